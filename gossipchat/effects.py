@@ -17,9 +17,10 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
-from gossipchat.wire.frames import MembershipFrame
+from gossipchat.wire.frames import InviteFrame, MembershipFrame, TeamFrame
 
 EffectT = TypeVar("EffectT")
 
@@ -91,6 +92,13 @@ class HandlingFailed(Struct, frozen=True):
 
     item: object
     exc: Exception
+
+
+class InviteFrameReceived(Struct, frozen=True):
+    """A notification of a frame that a peer forwards for a joining device."""
+
+    peer: AuthorKey
+    frame: InviteFrame
 
 
 # --- Events from the driver -----------------------------------------------------------
@@ -174,9 +182,9 @@ class WantLink(Struct, frozen=True):
 
 
 class SendOverLinks(Struct, frozen=True):
-    """Send a membership frame to peers over the links that are already open."""
+    """Send a frame to peers over the links that are already open."""
 
-    frame: MembershipFrame
+    frame: MembershipFrame | TeamFrame
     to: tuple[AuthorKey, ...] = ()
     """The recipients. If this is empty, the frame is sent to all linked peers."""
     exclude: AuthorKey | None = None
@@ -258,6 +266,19 @@ class Rename(Struct, frozen=True):
     """The entries to move."""
     first_hash: bytes | None = None
     """The hash of the first of those entries, if it is known."""
+
+
+class KeptEntriesChanged(Struct, frozen=True):
+    """
+    The entries of a team's device that count may have changed.
+
+    This follows every change to the stored feeds of a restricted device, including a
+    ``Rename``. It does not occur in a shared-key cluster.
+    """
+
+    device: AuthorKey
+    kept: KeptRanges | None
+    """The entries that count, or None if all of them do."""
 
 
 # --- Messages from chat ---------------------------------------------------------------

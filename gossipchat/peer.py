@@ -1,5 +1,5 @@
 """
-Combine membership, replication, chat and routing into one state machine without I/O.
+Combine a node's state machines into one, without I/O.
 
 ``Peer`` routes each event to the state machine that handles it. Effects that are meant
 for another state machine are delivered immediately, and the rest are returned for the
@@ -19,6 +19,12 @@ driver to carry out. This is the path of a chat message from one node to another
 Routing lies between these three and the network. Their network effects pass through it
 on the way to the driver, and it passes network events up to them.
 
+In a team, a fifth state machine maintains the roster and the cluster key. The others
+follow the roster through ``RosterChanged``. A sixth, admission, holds back each new
+link until its peer is known to be on the roster.
+
+The state machine for file transfers is created when the node first meets a file.
+
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
 
@@ -26,11 +32,15 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, get_args
+from typing import TYPE_CHECKING, Any, cast, get_args
 
 from gossipchat import effects
+from gossipchat.admission import events as admission
+from gossipchat.admission.machine import EvidenceOffer, LinkAdmission
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
+from gossipchat.files import events as files
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.membership.identity import KIND_TAG
@@ -41,26 +51,63 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.routing import events as routing
 from gossipchat.routing.machine import Routing
+from gossipchat.routing.transfers import TransferRoutes
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
-from gossipchat.wire.frames import HopMessage, MembershipFrame, RoutingFrame
+from gossipchat.wire.frames import (
+    AdmissionFrame,
+    HopMessage,
+    InviteFrame,
+    MembershipFrame,
+    RoutingFrame,
+    TeamFrame,
+)
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
     # A node that runs without chat does not need to load it.
     from gossipchat.chat.machine import Chat
+    from gossipchat.files.machine import FileTransfers
 
-Event = membership.Event | replication.Event | chat.Event
-Effect = membership.Effect | replication.Effect | chat.Effect | routing.SendIfRoom
+Event = (
+    membership.Event
+    | replication.Event
+    | chat.Event
+    | team_events.TeamEvent
+    | admission.Intercepted
+    | files.Event
+)
+Effect = (
+    membership.Effect
+    | replication.Effect
+    | chat.Effect
+    | routing.SendIfRoom
+    | team_events.DriverEffect
+    | admission.DialSeed
+    | admission.TrustLink
+    | files.DiskEffect
+    | files.ConnectionEffect
+)
 
-RoutingEffect = routing.Effect
-"""The effects of routing, some of which never leave ``Peer``."""
+InternalEffect = routing.Effect | team_events.Effect | admission.Effect
+"""The effects of the routing, team and admission state machines. ``Peer`` handles some
+of them itself instead of returning them to the driver."""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
 CHAT = "chat"
 ROUTING = "routing"
+TEAM = "team"
+ADMISSION = "admission"
+FILES = "files"
+
+ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION, FILES)
+"""The state machines that handle ``RosterChanged``, in the order of delivery. Chat must
+know the new roster before replication reports which of a removed device's entries are
+still valid."""
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -72,19 +119,32 @@ ROUTES: dict[type, str] = {
     effects.WantLink: REPLICATION,
     effects.SendOverLinks: REPLICATION,
     effects.RoundTrip: REPLICATION,
+    # Effects of the team.
+    effects.CloseLink: REPLICATION,
+    # Effects of admission.
+    team_events.OfferStatementsRequest: TEAM,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
+    effects.KeptEntriesChanged: CHAT,
     # Datagrams from other nodes.
     datagrams.DigestDatagram: REPLICATION,
     datagrams.DialBack: REPLICATION,
     datagrams.ReceiptDatagram: CHAT,
     datagrams.ReceiptQueryDatagram: CHAT,
+    datagrams.TypingDatagram: CHAT,
+    datagrams.TransferCall: FILES,
 }
 """The state machine that handles each type of internal message and datagram."""
 
 OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
+INTERCEPTED = frozenset(get_args(admission.Intercepted))
+FILE_EVENTS = frozenset(get_args(files.Event))
+
+NON_REPLICATION_FRAMES = (
+    MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame | InviteFrame
+)
 
 REACHABLE = (Status.ALIVE, Status.SUSPECT)
 """The statuses in which a member may be reachable, most promising first."""
@@ -103,6 +163,8 @@ class Peer:
         replication: Replication,
         chat: Chat | None,
         routing: Routing | None = None,
+        team: TeamMachine | None = None,
+        transfer_secret: bytes = bytes(32),
     ) -> None:
         """
         Combine the state machines.
@@ -112,8 +174,14 @@ class Peer:
             replication: The replication state machine.
             chat: The chat state machine, or None for a node that runs without chat.
             routing: The routing state machine, or None to use the network directly.
+            team: The team state machine, or None for a node that is not in a team.
+            transfer_secret: Random bytes for the transfer state machine.
         """
+        self._transfer_secret = transfer_secret
+        self._files: FileTransfers | None = None
         self._routing = routing
+        self.team = team
+        self._admission = LinkAdmission(team) if team else None
         self.membership = membership
         self.replication = replication
         self._chat = chat
@@ -150,10 +218,19 @@ class Peer:
             *self.membership.memory_usage(),
             *self.replication.memory_usage(),
             *chat_usage,
+            *(self.team.memory_usage() if self.team else ()),
+            *(self._files.memory_usage() if self._files else ()),
         ]
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
+        if type(event) in FILE_EVENTS:
+            return self._deliver(event, moment, FILES)
+        if self._admission is not None and type(event) in INTERCEPTED:
+            return self._deliver(event, moment, ADMISSION)
+        return self._handle_admitted(event, moment)
+
+    def _handle_admitted(self, event: Event, moment: Moment) -> list[Effect]:
         if self._routing is not None and type(event) in INCOMING:
             return self._deliver(event, moment, ROUTING)
         return self._dispatch(event, moment)
@@ -171,6 +248,7 @@ class Peer:
             case effects.Started():
                 started = self._deliver(event, moment, MEMBERSHIP, REPLICATION, CHAT)
                 started += self._report_remembered_members(moment)
+                started += self._deliver(event, moment, TEAM)
                 return started + self._start_routing(moment)
             case effects.Stalled():
                 return self._deliver(event, moment, MEMBERSHIP, REPLICATION, ROUTING)
@@ -184,7 +262,7 @@ class Peer:
     def _deliver(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
         """Pass an event to each state machine in turn, and route their effects."""
         result: list[Effect] = []
-        produced: Sequence[Effect | RoutingEffect]
+        produced: Sequence[Effect | InternalEffect]
         for machine in machines:
             if machine == MEMBERSHIP:
                 produced = self.membership.handle(event, moment.now)
@@ -193,19 +271,42 @@ class Peer:
             elif machine == ROUTING:
                 router = self._routing
                 produced = router.handle(event, moment.now) if router else []
+            elif machine == ADMISSION:
+                gate = self._admission
+                produced = gate.handle(event, moment.now) if gate else []
+            elif machine == TEAM:
+                produced = self.team.handle(event, moment.now) if self.team else []
+            elif machine == FILES:
+                produced = self._handle_for_files(event, moment.now)
             else:
                 produced = self._chat.handle(event, moment) if self._chat else []
             for effect in produced:
                 result += self._route(machine, effect, moment)
         return result
 
+    def _handle_for_files(self, event: Any, now: float) -> list[files.Effect]:
+        if self._files is None:
+            if self._routing is None or type(event) in (
+                MemberIdentified,
+                RosterChanged,
+            ):
+                return []
+            # A node that never meets a file does not need to load this.
+            from gossipchat.files.machine import FileTransfers
+
+            members = TransferRoutes(self._routing.state)
+            self._files = FileTransfers(members, self._transfer_secret)
+        return self._files.handle(event, now)
+
     def _route(
-        self, source: str, effect: Effect | RoutingEffect, moment: Moment
+        self, source: str, effect: Effect | InternalEffect, moment: Moment
     ) -> list[Effect]:
         """Route an effect to other state machines, and return the driver's effects."""
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
+        if self.team and isinstance(effect, SendPacket) and self.team.is_removed:
+            return []
         if source != ROUTING and self._routing and type(effect) in OUTGOING:
             return self._deliver(effect, moment, ROUTING)
         match effect:
@@ -220,6 +321,21 @@ class Peer:
                 return [effect, *self._deliver(effect, moment, CHAT)]
             case Notify():
                 return self._route_notification(effect, moment)
+        return (
+            self._route_in_team(effect, moment) if self.team else [cast(Effect, effect)]
+        )
+
+    def _route_in_team(self, effect: Any, moment: Moment) -> list[Effect]:
+        match effect:
+            case RosterChanged():
+                followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
+                return [*followed, Notify(effect)]
+            case admission.Release(event):
+                return self._handle_admitted(event, moment)
+            case effects.RequestCompleted(EvidenceOffer()) | effects.RequestRejected(
+                EvidenceOffer()
+            ):
+                return self._deliver(effect, moment, ADMISSION)
         return [effect]
 
     def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
@@ -227,9 +343,10 @@ class Peer:
         match event:
             case effects.LinkMade():
                 # Routing goes first, because membership may use the link immediately.
-                return [notify, *self._deliver(event, moment, ROUTING, MEMBERSHIP)]
+                machines = (ROUTING, MEMBERSHIP, TEAM)
+                return [notify, *self._deliver(event, moment, *machines)]
             case effects.LinkLost():
-                return [notify, *self._deliver(event, moment, MEMBERSHIP)]
+                return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM)]
             case effects.WarningRaised():
                 return [notify, *self._deliver(event, moment, ROUTING)]
             case membership.NameChanged(name):
@@ -239,8 +356,9 @@ class Peer:
             case membership.MemberChanged(member):
                 return [notify, *self.report_member(member, moment)]
             case effects.MemberForgotten(name):
+                stopped = self._stop_dialing(name, moment) if self.team else []
                 self._forget_name(name)
-                return [notify, *self._deliver(event, moment, ROUTING, CHAT)]
+                return [notify, *stopped, *self._deliver(event, moment, ROUTING, CHAT)]
             case membership.LeaveDone():
                 # Close the links last, so that the final messages are still replicated.
                 leave = effects.LeaveRequest()
@@ -251,21 +369,29 @@ class Peer:
     # --- Frames and datagrams ---------------------------------------------------------
 
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
-        if not isinstance(event.frame, MembershipFrame | RoutingFrame):
+        if not isinstance(event.frame, NON_REPLICATION_FRAMES):
             return self._deliver(event, moment, REPLICATION)
+        if isinstance(event.frame, AdmissionFrame):
+            return self._deliver(event, moment, ADMISSION)
         peer = self.replication.peer_on(event.link)
         if peer is None:
-            # The link closed after the frame was read.
+            # The link closed after the frame was read, or has not been admitted.
             return []
         if isinstance(event.frame, RoutingFrame):
             routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(routed, moment, ROUTING)
+        if isinstance(event.frame, InviteFrame):
+            invite = effects.InviteFrameReceived(peer=peer, frame=event.frame)
+            return [Notify(invite)] if self.team else []
+        if isinstance(event.frame, TeamFrame):
+            for_team = team_events.TeamFrameReceived(peer=peer, frame=event.frame)
+            return self._deliver(for_team, moment, TEAM)
         received = membership.MembershipFrameReceived(peer, event.frame)
         return self._deliver(received, moment, MEMBERSHIP)
 
     def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:
         """
-        Dispatch received frames to membership, routing and replication.
+        Dispatch received frames to the state machines that handle them.
 
         Replication's frames are delivered as a single event, and the others one at a
         time. If one frame causes an exception, the effects of the others are preserved.
@@ -273,7 +399,7 @@ class Peer:
         result: list[Effect] = []
         for_replication: list[FrameReceived] = []
         for received in event.frames:
-            if isinstance(received.frame, MembershipFrame | RoutingFrame):
+            if isinstance(received.frame, NON_REPLICATION_FRAMES):
                 handler = partial(self._receive_frame, received, moment)
                 result += guarded(received, handler)
             else:
@@ -363,7 +489,21 @@ class Peer:
             result += self._deliver(identified, moment, CHAT)
         else:
             result += self._deliver(effects.MemberForgotten(current.name), moment, CHAT)
-        return result + self._deliver(identified, moment, REPLICATION)
+        return result + self._deliver(identified, moment, REPLICATION, FILES)
+
+    def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
+        """
+        Tell replication to stop dialing a device that was dropped from the member list.
+
+        A device that is removed from the team is never declared dead, so replication
+        would not find out otherwise.
+        """
+        key = self._keys_by_name.get(name)
+        if key is None or len(self._members_by_key[key]) > 1:
+            return []
+        address = self._members_by_key[key][name].address
+        gone = MemberIdentified(name, key, address, reachable=False, left=True)
+        return self._deliver(gone, moment, REPLICATION)
 
     def _report_remembered_members(self, moment: Moment) -> list[Effect]:
         """
@@ -423,6 +563,8 @@ def _owner_of(event: Event) -> str:
         return REPLICATION
     if isinstance(event, chat.Event):
         return CHAT
+    if isinstance(event, team_events.TeamEvent):
+        return TEAM
     return MEMBERSHIP
 
 

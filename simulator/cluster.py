@@ -21,6 +21,7 @@ from typing import Any, Protocol, TypeVar, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
+from gossipchat.admission.events import DialSeed, SeedNotReached
 from gossipchat.chat import events as chat
 from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
@@ -43,7 +44,9 @@ from gossipchat.effects import (
     TimerFired,
 )
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.files.events import DialTransfer, ReplicasChanged, TransferDialFailed
 from gossipchat.identity.person import OWNER, PersonId, person_id
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
@@ -65,12 +68,16 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
+from gossipchat.team.stored import StoredTeam
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
 from simulator.disk import SimulatedDisk, WriteBackDisk
+from simulator.files import SimulatedFiles
 from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
 from simulator.network import Network, NetworkConditions
@@ -103,6 +110,9 @@ of the periodic check in ``gossipchat.node.seeds``."""
 KEY_FILE_LATENCY = 0.02
 """Seconds that an operation on the keyring file takes."""
 
+VERIFY_LATENCY = 0.005
+"""Seconds that the worker thread takes to verify and evaluate roster statements."""
+
 MIN_WRITE_INTERVAL = 1e-9
 """Minimum seconds between two disk writes, which keeps them in order."""
 
@@ -122,6 +132,7 @@ class Components:
     replication: type[Replication] = Replication
     chat: type[Chat] = Chat
     routing: type[Routing] = Routing
+    team: type[TeamMachine] = TeamMachine
     author: type[Author] = Author
     links: type[SimulatedLinks] = SimulatedLinks
 
@@ -257,7 +268,7 @@ class SimulatedCluster:
             site: The private network to put the host on. By default, a new host gets a
                 public address and an existing one stays where it is.
         """
-        self._record_action("start", name, *seeds)
+        self.record_action("start", name, *seeds)
         node = self.nodes.get(name) or self.add_node(name, hostname=name)
         node.tags |= tags or {}
         if site is not None:
@@ -339,7 +350,7 @@ class SimulatedCluster:
         The outcome is recorded in the node's ``sent_ids`` or ``refusals``, under the
         request ID. If no request ID is given, the text is used.
         """
-        self._record_action("say", name, text)
+        self.record_action("say", name, text)
         self.nodes[name].send(
             PublicRoom(room_name(room)),
             Say(text=text),
@@ -348,7 +359,7 @@ class SimulatedCluster:
 
     def leave(self, name: str) -> None:
         """Make a node leave gracefully, and kill it when it is done or after 5 s."""
-        self._record_action("leave", name)
+        self.record_action("leave", name)
         node = self.nodes[name]
         node.handle(LeaveRequest())
         self.run_until(lambda: node.has_left, timeout=5)
@@ -356,12 +367,12 @@ class SimulatedCluster:
 
     def crash(self, name: str) -> None:
         """Kill a node's process, as SIGKILL does. Writes in progress are lost."""
-        self._record_action("crash", name)
+        self.record_action("crash", name)
         self.nodes[name].host.kill()
 
     def lose_power(self, name: str) -> None:
         """Turn off a node's host. A ``WriteBackDisk`` may lose its unsynced writes."""
-        self._record_action("lose_power", name)
+        self.record_action("lose_power", name)
         node = self.nodes[name]
         node.host.power_off()
         if isinstance(node.disk, WriteBackDisk):
@@ -369,18 +380,18 @@ class SimulatedCluster:
 
     def pause(self, name: str) -> None:
         """Pause a node's process. Its kernel buffers up to 256 datagrams meanwhile."""
-        self._record_action("pause", name)
+        self.record_action("pause", name)
         self.nodes[name].host.pause()
 
     def resume(self, name: str) -> None:
         """Resume a node's process if it is paused, and wake its host if it sleeps."""
-        self._record_action("resume", name)
+        self.record_action("resume", name)
         self.network.set_asleep(name, is_asleep=False)
         self.nodes[name].host.resume()
 
     def sleep(self, name: str) -> None:
         """Suspend a whole host until ``resume``. Even its kernel stops responding."""
-        self._record_action("sleep", name)
+        self.record_action("sleep", name)
         self.network.set_asleep(name, is_asleep=True)
         self.nodes[name].host.pause()
 
@@ -391,43 +402,43 @@ class SimulatedCluster:
         Its connections go silent. The node is notified only if its address changes, and
         two sites may well give it the same one.
         """
-        self._record_action("move", name, site.name if site else "public")
+        self.record_action("move", name, site.name if site else "public")
         node = self.nodes[name]
         self._attach(node, site)
         node.call_later(ADDRESS_CHECK_DELAY, node.check_address)
 
     def set_uplink(self, site: Site, *, is_online: bool) -> None:
         """Disconnect a site from the rest of the network, or reconnect it."""
-        self._record_action("uplink", site.name, "up" if is_online else "down")
+        self.record_action("uplink", site.name, "up" if is_online else "down")
         site.is_online = is_online
 
     def forget_mappings(self, site: Site) -> None:
         """Make a site's router forget all connections, without notifying anyone."""
-        self._record_action("forget_mappings", site.name)
+        self.record_action("forget_mappings", site.name)
         site.forget_mappings(self.scheduler.now)
 
     def partition(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Silently drop all traffic between two groups of nodes."""
         side = list(side)
         other = list(other)
-        self._record_action("partition", "+".join(side), "+".join(other))
+        self.record_action("partition", "+".join(side), "+".join(other))
         self.network.partition(side, other)
 
     def partition_one_way(self, source: str, target: str) -> None:
         """Silently drop all traffic from one node to another, but not the reverse."""
-        self._record_action("partition_one_way", source, target)
+        self.record_action("partition_one_way", source, target)
         self.network.partition_one_way(source, target)
 
     def reject(self, side: Iterable[str], other: Iterable[str]) -> None:
         """Partition two groups of nodes with a firewall that refuses connections."""
         side = list(side)
         other = list(other)
-        self._record_action("reject", "+".join(side), "+".join(other))
+        self.record_action("reject", "+".join(side), "+".join(other))
         self.network.reject(side, other)
 
     def heal(self) -> None:
         """Remove all partitions and firewalls."""
-        self._record_action("heal")
+        self.record_action("heal")
         self.network.heal()
 
     def _attach(self, node: SimulatedNode, site: Site | None) -> None:
@@ -436,7 +447,10 @@ class SimulatedCluster:
         node.address = site.lease(node.hostname) if site else node.public_address
         self._nodes_by_address[site, node.address] = node
 
-    def _record_action(self, *words: str) -> None:
+    def record_action(self, *words: str) -> None:
+        """
+        Pass a description of a simulated action to the ``on_action`` callback, if set.
+        """
         if self.on_action is not None:
             self.on_action(" ".join(words))
 
@@ -548,7 +562,9 @@ class SimulatedNode(Process):
         public_address: The address that the host has when it is not at a site.
         reachable: The node's ``--reachable`` setting.
         key: The public identity key.
+        files: The node's attachments.
         key_file: The contents of the keyring file, which is loaded at startup.
+        team_file: The stored state of the node's team, or None if it has no team.
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
         peer: The state machines, or None if the node is not running.
         author: The writer of the current process's feed.
@@ -578,14 +594,15 @@ class SimulatedNode(Process):
         self.public_address = address
         self.reachable = Reachable.AUTO
         key_bytes = sha256(secret.encode()).digest()
-        self.signing_key = Ed25519PrivateKey.from_private_bytes(key_bytes)
-        self.key = AuthorKey(self.signing_key.public_key().public_bytes_raw())
+        self.set_identity(Ed25519PrivateKey.from_private_bytes(key_bytes))
         self.tags: dict[str, str] = {}
 
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
         self.disk = cluster.disk_class()
+        self.files = SimulatedFiles(self, cluster.links)
         self.key_file = cluster.keys
+        self.team_file: StoredTeam | None = None
         self.clock_offset_ms = 0
 
         self.keyring: KeyRing | None = None
@@ -619,6 +636,7 @@ class SimulatedNode(Process):
             membership.PersistCounter: self._write_membership_state,
             membership.QueryReplyReceived: self._record_query_reply,
             replication.Dial: self._dial,
+            DialSeed: self._dial_seed,
             replication.SendFrames: self._send_frames,
             SendIfRoom: self._send_if_room,
             replication.EndLink: self._close_link,
@@ -626,8 +644,19 @@ class SimulatedNode(Process):
             chat.Persist: self._persist,
             PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
+            chat.ApplyKept: self._apply_kept,
             chat.Deliver: self._deliver,
+            team_events.VerifyStatements: self._verify_statements,
+            team_events.PersistTeam: self._persist_team,
+            team_events.UseKeys: self._use_keys,
+            DialTransfer: self._dial_transfer,
+            **self.files.handlers,
         }
+
+    def set_identity(self, signing_key: Ed25519PrivateKey) -> None:
+        """Replace the node's identity key. The node must not be running."""
+        self.signing_key = signing_key
+        self.key = AuthorKey(signing_key.public_key().public_bytes_raw())
 
     # --- Inspecting the node ----------------------------------------------------------
 
@@ -664,6 +693,13 @@ class SimulatedNode(Process):
         return self.peer
 
     @property
+    def team(self) -> TeamMachine:
+        """This node's team state machine. The node must be running and in a team."""
+        team = self.running_peer.team
+        assert team is not None, f"{self.hostname} is not in a team"
+        return team
+
+    @property
     def moment(self) -> Moment:
         """The current time on the host's monotonic clock and wall clock."""
         now = self.cluster.scheduler.now
@@ -697,7 +733,7 @@ class SimulatedNode(Process):
     @property
     def owner(self) -> PersonId:
         """The person who runs this node."""
-        return person_id(self.key, OWNER)
+        return self.team_file.person if self.team_file else person_id(self.key, OWNER)
 
     def send(
         self, conversation: Conversation, body: SendableBody, request_id: Hashable
@@ -719,20 +755,32 @@ class SimulatedNode(Process):
 
     def start(self, *, silent: bool = False) -> None:
         """Start a new process. ``SimulatedCluster.start`` also joins the cluster."""
-        if self.key_file:
-            self.keyring = KeyRing(self.key_file)
+        team = self._create_team()
+        keys = team.keys if team else self.key_file
+        if keys:
+            self.keyring = KeyRing(keys)
             self.packets = PacketCodec(self.keyring, self.cluster.label)
-        peer = self._create_peer(silent=silent)
+        peer = self._create_peer(team, silent=silent)
         self.host.run(self)
         self.cluster.network.set_asleep(self.hostname, is_asleep=False)
         self.cluster.links.power_restored(self)
+        self.cluster.links.power_restored(self.files)
         self.peer = peer
         self.has_left = False
         if self.cluster.observer is not None:
             self.cluster.observer.node_started(self)
         self.handle(Started())
+        self.files.restore()
 
-    def _create_peer(self, *, silent: bool) -> Peer:
+    def _create_team(self) -> TeamMachine | None:
+        if self.team_file is None:
+            return None
+        rng = Random(f"{self.cluster.seed}/{self.hostname}/{self.host.generation}/team")
+        return self.cluster.components.team(
+            self.signing_key, self.team_file, random_bytes=rng.randbytes
+        )
+
+    def _create_peer(self, team: TeamMachine | None, *, silent: bool) -> Peer:
         # The state machines share one generator, so the order in which they are created
         # affects what every seed does.
         cluster = self.cluster
@@ -741,6 +789,7 @@ class SimulatedNode(Process):
         rng = Random(cluster.scheduler.rng.getrandbits(64))
         if cluster.membership_only:
             return MembershipOnlyPeer(self._create_membership(rng, self.address))
+        roster = team.roster if team else None
         routing = components.routing(
             key=self.key,
             local_address=self.address,
@@ -748,15 +797,16 @@ class SimulatedNode(Process):
             rng=Random(f"{cluster.seed}/{self.hostname}/{self.host.generation}"),
             counters=self.disk.counters,
             has_log=self.has_log,
+            roster=roster,
         )
         create_membership = partial(
-            self._create_membership, rng, routing.address, routing.route_tag
+            self._create_membership, rng, routing.address, routing.route_tag, roster
         )
         if not self.has_log:
             replicator = components.replication(
-                self.key, config, rng, {}, has_log=False
+                self.key, config, rng, {}, has_log=False, roster=roster
             )
-            return Peer(create_membership(), replicator, None, routing)
+            return Peer(create_membership(), replicator, None, routing, team)
 
         author = self.cloned_author
         if author is None:
@@ -764,16 +814,23 @@ class SimulatedNode(Process):
         self.author = author
         self.cloned_author = None
         feeds = self.disk.feeds()
-        replicator = components.replication(self.key, config, rng, feeds, author)
+        replicator = components.replication(
+            self.key, config, rng, feeds, author, roster=roster
+        )
         return Peer(
             create_membership(),
             replicator,
-            self._create_chat(author, replicator, rng, silent=silent),
+            self._create_chat(author, replicator, rng, team, silent=silent),
             routing,
+            team,
         )
 
     def _create_membership(
-        self, rng: Random, address: Address, route: str = ""
+        self,
+        rng: Random,
+        address: Address,
+        route: str = "",
+        roster: TeamRoster | None = None,
     ) -> Membership:
         cluster = self.cluster
         identity = identity_tag(self.signing_key, self.name, cluster.label)
@@ -795,10 +852,17 @@ class SimulatedNode(Process):
             cluster.label,
             self.packets.budget,
             self.disk.stored_members(),
+            roster=roster,
         )
 
     def _create_chat(
-        self, author: Author, log: Replication, rng: Random, *, silent: bool
+        self,
+        author: Author,
+        log: Replication,
+        rng: Random,
+        team: TeamMachine | None,
+        *,
+        silent: bool,
     ) -> Chat:
         disk = self.disk
         introduction = AuthorIntroduction(
@@ -810,12 +874,20 @@ class SimulatedNode(Process):
             conversations=disk.newest,
             highest_hlc=disk.highest_hlc,
             people=tuple(disk.people.values()),
+            restricted_devices=tuple(disk.restricted_devices),
             next_due_ms=disk.next_due_ms,
             rules=tuple(disk.rules),
         )
         config = self.cluster.chat_config
         machine = self.cluster.components.chat(
-            author, introduction, config, stored, rng.randbytes, log=log
+            author,
+            introduction,
+            config,
+            stored,
+            rng.randbytes,
+            log=log,
+            roster=team.roster if team else None,
+            person=team.person if team else None,
         )
         return cast(Chat, SilentChat(machine)) if silent else machine
 
@@ -823,6 +895,7 @@ class SimulatedNode(Process):
         self.peer = None
         self._disk_busy_until = 0.0
         self.cluster.links.drop_links_of(self, powered_off=powered_off)
+        self.cluster.links.drop_links_of(self.files, powered_off=powered_off)
 
     def call_later(self, delay: float, callback: Callable[[], object]) -> None:
         """Start a timer that is canceled if the current process exits."""
@@ -915,6 +988,8 @@ class SimulatedNode(Process):
             raise event.exc
         if isinstance(event, membership.LeaveDone):
             self.has_left = True
+        elif isinstance(event, ReplicasChanged):
+            self.files.replicas[event.file] = event.replicas
         cluster = self.cluster
         cluster.notifications.append((cluster.scheduler.now, self.name, event))
         if cluster.observer is not None:
@@ -986,6 +1061,9 @@ class SimulatedNode(Process):
     def _reveal(self, effect: chat.Reveal) -> None:
         self._queue_write(lambda: self.handle(self.disk.reveal(effect)))
 
+    def _apply_kept(self, effect: chat.ApplyKept) -> None:
+        self._queue_write(lambda: self.handle(self.disk.apply_kept(effect)))
+
     def _queue_write(self, write: Callable[[], object]) -> None:
         """Run a write after the disk's latency, and after all earlier writes."""
         now = self.cluster.scheduler.now
@@ -1013,6 +1091,26 @@ class SimulatedNode(Process):
         return membership.KeyTaskDone(
             task.task, ok=True, message="", keys=keys, primary=keys[0]
         )
+
+    # --- Effects of the team ----------------------------------------------------------
+
+    def _verify_statements(self, effect: team_events.VerifyStatements) -> None:
+        verified = team_events.StatementsVerified(effect.task.run())
+        self.call_later(VERIFY_LATENCY, partial(self.handle, verified))
+
+    def _persist_team(self, effect: team_events.PersistTeam) -> None:
+        def write() -> None:
+            error = self.disk.write_error or None
+            if error is None:
+                self.team_file = effect.stored
+            self.handle(team_events.TeamPersisted(error))
+
+        self.call_later(self.disk.latency, write)
+
+    def _use_keys(self, effect: team_events.UseKeys) -> None:
+        assert self.keyring is not None
+        self.keyring.retired = effect.retired
+        self.keyring.replace(effect.keys)
 
     # --- Effects on packets and streams -----------------------------------------------
 
@@ -1120,6 +1218,38 @@ class SimulatedNode(Process):
             self._clear_pending_dial(peer)
             self.cluster.links.connect(self, target)
 
+    def _dial_seed(self, dial: DialSeed, retries_left: int = MAX_DIAL_RETRIES) -> None:
+        self._after_handshake(partial(self._finish_seed_dial, dial, retries_left))
+
+    def _finish_seed_dial(self, dial: DialSeed, retries_left: int) -> None:
+        address = dial.address
+        target = self.cluster.node_at(address, self.site)
+        if target is self:
+            self.handle(SeedNotReached(address=address, reason="self", is_local=True))
+        elif target is None or not self._can_reach(target):
+            if retries_left:
+                retry = partial(self._dial_seed, dial, retries_left - 1)
+                self.call_later(DIAL_RETRY_DELAY, retry)
+            else:
+                self.handle(SeedNotReached(address=address, reason="timed out"))
+        elif not target.is_running:
+            self.handle(SeedNotReached(address=address, reason="connection refused"))
+        else:
+            self.cluster.links.connect(self, target, seed=address)
+
+    def _dial_transfer(self, dial: DialTransfer) -> None:
+        self._after_handshake(partial(self._finish_transfer_dial, dial))
+
+    def _finish_transfer_dial(self, dial: DialTransfer) -> None:
+        target = self.cluster.node_at(dial.address, self.site)
+        fail = partial(self.handle, TransferDialFailed(dial.peer))
+        if target is None or not self._can_reach(target):
+            self.call_later(MAX_DIAL_RETRIES * DIAL_RETRY_DELAY, fail)
+        elif not target.is_running or target.key != dial.peer:
+            fail()
+        else:
+            self.cluster.links.connect(self.files, target.files)
+
     def _fail_dial(self, peer: AuthorKey, reason: str) -> None:
         self._clear_pending_dial(peer)
         self.handle(replication.DialFailed(peer, reason))
@@ -1148,6 +1278,7 @@ class MembershipOnlyPeer(Peer):
 
     def __init__(self, membership: Membership) -> None:
         self.membership = membership
+        self.team = None
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Pass an event to the membership state machine and return its effects."""

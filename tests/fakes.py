@@ -16,7 +16,7 @@ import shutil
 import weakref
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from functools import lru_cache, partial
+from functools import lru_cache
 from hashlib import sha256
 from itertools import count
 from pathlib import Path
@@ -55,19 +55,22 @@ from gossipchat.node.api import (
     UserEvent,
 )
 from gossipchat.node.driver import Driver
+from gossipchat.node.enrollment import Enrollment
+from gossipchat.node.file_service import FileService
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
-from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
-from gossipchat.node.status import ClockWarnings
+from gossipchat.node.settings import NodeSettings
+from gossipchat.node.status import ClockWarnings, StatusWarning
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
-from gossipchat.tap import build_settings
+from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
 from tests.inline_chat import (
     ChatOnlyPeer,
     CompleteLog,
+    InlineExecutor,
     InlineReactor,
     InlineStore,
     InlineTransport,
@@ -178,7 +181,7 @@ class FakeNode(ChatNode):
         self.replies: list[QueryReply] = []
         """The replies that every query receives."""
         self.member_listings = 0
-        self.invites = self.make_invitations(NodeSettings(NO_DATA_DIR))
+        self.warnings: tuple[StatusWarning, ...] = ()
 
         # Attributes that tests inspect.
         self.stored_messages: deque[ChatMessage] = deque(maxlen=MAX_STORED)
@@ -194,6 +197,8 @@ class FakeNode(ChatNode):
         self.has_left = False
 
         self._start_chat(nick, config)
+        self.invites = InviteManager(self, self.people.all)
+        self.enrollment = Enrollment(self, None, self.settings, self._count_restart)
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
         if next(_node_numbers) % NODES_PER_COLLECTION == 0:
@@ -201,14 +206,9 @@ class FakeNode(ChatNode):
         self.store = InlineStore(self.settings.data / "messages.db")
         weakref.finalize(self, _discard, self.store, self.settings.data)
         stored = self.store.open(self.wall_ms, self.key)
-        author = Author(identity_of(self.name), EPOCH)
-        introduction = AuthorIntroduction(self.name)
-        self._log = CompleteLog()
-        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
-        chat.people.name_owner(nick)
-        peer = ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
-        self.peer = cast(Any, peer)
         self.transport = cast(Any, InlineTransport(self.clock))
+        self.peer = self._make_peer(stored, nick, config)
+        cast(Any, self.transport).identity = identity_of(self.name)
         self.driver = FakeDriver(
             peer=self.peer,
             transport=self.transport,
@@ -219,7 +219,7 @@ class FakeNode(ChatNode):
         )
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
-            name_of=peer.name_of,
+            name_of=self.peer.name_of,
             feed=self.driver.feed,
             on_warning=_ignore,
         )
@@ -228,6 +228,18 @@ class FakeNode(ChatNode):
         self.store.on_erased = _ignore
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
+        self.file_service.start()
+
+    def _make_file_service(self) -> FileService:
+        return FileService(self, self.clock, self._read, InlineExecutor)
+
+    def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
+        author = Author(identity_of(self.name), EPOCH)
+        introduction = AuthorIntroduction(self.name)
+        self._log = CompleteLog()
+        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
+        chat.people.name_owner(nick)
+        return ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):
@@ -386,21 +398,8 @@ class FakeNode(ChatNode):
         if member.name in self._cluster and member.name != self.name:
             self._identify(member)
 
-    def make_invitations(
-        self, settings: NodeSettings, keyring: KeyRing | None = None
-    ) -> InviteManager:
-        """Build the invite manager that a node with the given settings would have."""
-
-        def restart() -> None:
-            self.restarts += 1
-
-        return InviteManager(
-            settings=settings,
-            reload_settings=partial(build_settings, {"data": str(settings.data)}, {}),
-            keyring=keyring,
-            members=self.members,
-            restart=restart,
-        )
+    def _count_restart(self, *, is_alone: bool) -> None:
+        self.restarts += 1
 
     # --- Members ----------------------------------------------------------------------
 
@@ -482,6 +481,9 @@ class FakeNode(ChatNode):
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
+        *,
+        acks: bool = True,
+        relay_factor: int = 0,
     ) -> Deferred[QueryResult]:
         """Deliver ``replies`` immediately, filtered by name but not by tag."""
         self.query_filters.append((tuple(names), dict(tags or {})))
@@ -490,8 +492,8 @@ class FakeNode(ChatNode):
         ]
         for reply in replies:
             on_reply(reply)
-        acks = sum(reply.ack for reply in replies)
-        return succeed(QueryResult(acks=acks, responses=len(replies) - acks))
+        ack_count = sum(reply.ack for reply in replies)
+        return succeed(QueryResult(acks=ack_count, responses=len(replies) - ack_count))
 
     def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysResult]:
         return execute(self._apply_key_operation, operation, key)
@@ -520,7 +522,7 @@ class FakeNode(ChatNode):
             store_ok=True,
             store_bytes=4096,
             memory=tuple(source() for source in self.memory_sources),
-            warnings=(),
+            warnings=self.warnings,
             uptime_s=1.5,
         )
         return succeed(status)

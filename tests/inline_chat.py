@@ -7,6 +7,7 @@ Stand-ins that let the real chat state machine and store run without threads or 
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from concurrent.futures import Executor, Future
 from queue import SimpleQueue
 from typing import Any
 
@@ -48,10 +49,20 @@ class InlineStore(Store):
         job.done(result)
 
 
+class InlineExecutor(Executor):
+    """An executor that makes each call immediately."""
+
+    def submit(self, call: Any, /, *args: Any, **kwargs: Any) -> Future[Any]:
+        future: Future[Any] = Future()
+        future.set_result(call(*args, **kwargs))
+        return future
+
+
 class InlineTransport:
     """The parts of a transport that chat needs: timers and a worker thread."""
 
     links = None
+    transfers = None
 
     def __init__(self, reactor: Any) -> None:
         self.reactor = reactor
@@ -140,6 +151,7 @@ class ChatOnlyPeer:
     ) -> None:
         self.chat = chat
         self.replication = log
+        self.team = None
         self._wall_ms = wall_ms
         self._transmit = transmit
 

@@ -6,7 +6,15 @@ import msgspec
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers
-from gossipchat.api.handlers import cluster, conversations, messages, people
+from gossipchat.api.handlers import (
+    cluster,
+    conversations,
+    files,
+    invites,
+    messages,
+    people,
+    team,
+)
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash import typed_input
 from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_repr
@@ -14,8 +22,11 @@ from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_
 HANDLERS: Handlers = {
     **cluster.HANDLERS,
     **conversations.HANDLERS,
+    **files.HANDLERS,
+    **invites.HANDLERS,
     **messages.HANDLERS,
     **people.HANDLERS,
+    **team.HANDLERS,
     **typed_input.HANDLERS,
 }
 

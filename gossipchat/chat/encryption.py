@@ -32,7 +32,7 @@ from msgspec.structs import replace
 from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
 from nacl.exceptions import CryptoError
 
-from gossipchat.chat.entries import Bytes32, try_decode
+from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import RefusedError
 from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId
@@ -52,8 +52,8 @@ DIRECT_CONTEXT = b"direct"
 ENVELOPE_NONCE = bytes(NONCE_BYTES)
 """The nonce for everything in an envelope. Each key uses it only once."""
 
-RoomId = Annotated[bytes, Meta(min_length=48, max_length=48)]
-"""The founder's key followed by 16 random bytes."""
+RoomId = Bytes32
+"""The hash of the room's team, its creator and a nonce. See ``Team.room``."""
 
 _SEQ_BYTES = 6
 _ID = struct.Struct(">32sQQ")
@@ -72,8 +72,18 @@ class Envelope(Struct, frozen=True):
     box: bytes
     """The encrypted note."""
 
-    def for_reader(self, reader: AuthorKey) -> Envelope:
-        """Return a copy without the parts that ``reader`` cannot decrypt."""
+    def for_reader(self, reader: AuthorKey, *, keep: bool = False) -> Envelope:
+        """
+        Return a copy without the parts that ``reader`` cannot decrypt.
+
+        Args:
+            reader: This node's key.
+            keep: Whether to retain the encrypted payload and the list of readers, which
+                are needed in a team to share the key with a linked device.
+        """
+        if keep:
+            keys = {key: self.keys[key] if key == reader else b"" for key in self.keys}
+            return replace(self, keys=keys)
         if reader not in self.keys:
             return replace(self, keys={}, box=b"")
         return replace(self, keys={reader: self.keys[reader]})
@@ -84,8 +94,11 @@ class RoomKey(Struct, frozen=True):
 
     room: RoomId
     by: Bytes32
-    """The invitation ID of the member who created the key, or who is being welcomed."""
+    """The ID of the statement that granted room membership to the key's creator or, in
+    a welcome, to the invitee."""
     envelope: Envelope
+    hlc: Unsigned = 0
+    """The hybrid timestamp at which a key was created."""
 
 
 class NodeCipher:
@@ -105,6 +118,9 @@ class NodeCipher:
     def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
         self.local_key = author.feed.author
         self.random_bytes = random_bytes
+        self.handed_keys: dict[bytes, bytes] = {}
+        """The private room keys received from the owner's other devices, by key
+        hash."""
         self._key = author.exchange_key()
 
     def make_envelope(
@@ -130,25 +146,33 @@ class NodeCipher:
         box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, padded, associated_data)
         return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
 
+    def can_open(self, envelope: Envelope) -> bool:
+        """
+        Return whether this node has a key for an encrypted envelope.
+
+        It does if it is a recipient, or if another of the owner's devices sent it the
+        key.
+        """
+        return self.local_key in envelope.keys or envelope.sum in self.handed_keys
+
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
     ) -> tuple[bytes, bytes]:
         """Return the key and the note, both empty if this node cannot decrypt them."""
+        key = self.handed_keys.get(envelope.sum) or self._unwrap(context, by, envelope)
+        note = _open_box(context, by, envelope, key) if key else None
+        return (b"", b"") if note is None else (key, note)
+
+    def _unwrap(self, context: bytes, by: bytes, envelope: Envelope) -> bytes:
         wrapped = envelope.keys.get(self.local_key)
         if not wrapped:
-            return b"", b""
-        associated_data = DOMAIN + context + by
+            return b""
         try:
             salt = envelope.pen + _x25519_of(self.local_key)
             wrapper = _key_wrapping_cipher(self._key, envelope.pen, salt)
-            key = wrapper.decrypt(ENVELOPE_NONCE, wrapped, associated_data)
-            cipher = ChaCha20Poly1305(key)
-            note = cipher.decrypt(ENVELOPE_NONCE, envelope.box, associated_data)
+            return wrapper.decrypt(ENVELOPE_NONCE, wrapped, DOMAIN + context + by)
         except (InvalidTag, ValueError):
-            return b"", b""
-        if sha256(key).digest() != envelope.sum:
-            return b"", b""
-        return key, _unpadded(note)
+            return b""
 
     def encrypt(self, plaintext: bytes, readers: Collection[AuthorKey]) -> bytes:
         """
@@ -213,6 +237,24 @@ class MessageCipher:
 def key_seq(body: bytes) -> int:
     """Return the sequence number of an encrypted message's key, in the same feed."""
     return int.from_bytes(body[:_SEQ_BYTES])
+
+
+def open_with_key(context: bytes, by: bytes, envelope: Envelope, key: bytes) -> bytes:
+    """Decrypt an envelope's payload, or return empty bytes if ``key`` is wrong."""
+    return _open_box(context, by, envelope, key) or b""
+
+
+def _open_box(
+    context: bytes, by: bytes, envelope: Envelope, key: bytes
+) -> bytes | None:
+    if sha256(key).digest() != envelope.sum:
+        return None
+    try:
+        cipher = ChaCha20Poly1305(key)
+        note = cipher.decrypt(ENVELOPE_NONCE, envelope.box, DOMAIN + context + by)
+    except (InvalidTag, ValueError):
+        return None
+    return _unpadded(note)
 
 
 def _key_wrapping_cipher(

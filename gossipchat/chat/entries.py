@@ -45,11 +45,15 @@ class EntryKind(StrEnum):
     ROOM_MESSAGE = "room-message"
     """A ``MessagePayload`` that is encrypted with the key of a private room."""
     ROOM_CHANGE = "room-change"
-    """A change to the members of a private room."""
+    """A ``RoomChange``: a statement about the members of a private room."""
     ROOM_KEY = "room-key"
     """A key with which one member encrypts messages for a private room."""
     ROOM_WELCOME = "room-welcome"
     """The state of a private room, encrypted for a person who is being invited."""
+    HANDOVER = "handover"
+    """Keys and preferences, encrypted for the devices of the author's own person."""
+    FILE = "file"
+    """A ``FileRecord`` for the attachment of the preceding message."""
 
 
 class EntryDraft(NamedTuple):
@@ -64,6 +68,8 @@ class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     account: CheckedAccountId = OWNER
     """The sender's account on the node that signed the entry."""
+    person: CheckedPersonId | None = None
+    """The person who owns the sending node, if that node is a linked device."""
     body: SendableBody
     room: str = ""
     """The name of the room, if it is public."""

@@ -15,12 +15,16 @@ from msgspec import Struct, field
 from gossipchat import effects
 from gossipchat.chat.bodies import Invitation, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
+from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
-from gossipchat.chat.room_members import HashChain, HeldSpan
+from gossipchat.chat.retained_messages import HashChain, HeldSpan
+from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.statements import PersistPeople, PersonRecord
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import KeptRanges
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
@@ -46,6 +50,27 @@ class PrivateRoomChanged(Struct, frozen=True):
     """A notification that a private room's members or their states may have changed."""
 
     room: RoomName
+
+
+class PreferencesChanged(Struct, frozen=True):
+    """A notification that the owner's shared preferences or devices have changed."""
+
+    names: tuple[bytes, ...] | None = None
+    """The preferences that have new values on disk, or None if the devices changed."""
+
+
+class MessagesHidden(Struct, frozen=True):
+    """A notification that the removal of a device has hidden some of its messages."""
+
+    messages: tuple[ChatMessage, ...]
+    """The messages, each with a ``Void`` body in place of its content."""
+
+
+class PersonTyping(Struct, frozen=True):
+    """A notification that a person is typing in a conversation."""
+
+    person: PersonId
+    conversation: Conversation
 
 
 class Receipt(Struct, frozen=True):
@@ -102,14 +127,27 @@ class StoredBatch(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
     broadcasts: tuple[Broadcast, ...] = ()
     """The store ignores these, because a broadcast is delivered only on arrival."""
+    shared: tuple[HeldItem, ...] = ()
+    """The keys and preferences that the batch shares among the owner's devices."""
+    may_erase: frozenset[AuthorKey] | None = None
+    """The devices whose messages the batch may erase, or None for only its author's."""
+
+
+class StoredName(NamedTuple):
+    """
+    A statement that sets a person's name, and the ID of the log entry that contains it.
+    """
+
+    entry: EntryId
+    statement: NameStatement
 
 
 class StoredRoom(NamedTuple):
-    """A private room that has a stored change that mentions this node."""
+    """A private room for which this node has received an invitation."""
 
     id: bytes
     inviter: AuthorKey
-    """The node that published the first such change."""
+    """The node that published the room's first record or welcome seen by this node."""
     is_joined: bool
     """Whether this node has published a record in the room."""
 
@@ -127,6 +165,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """If local entries are left out, the highest plausible timestamp among them."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
+    restricted_devices: tuple[AuthorKey, ...] = ()
+    """The devices whose stored messages may be hidden because they left the roster."""
     next_due_ms: int | None = None
     """The time at which the next future-dated entry is due, or None if there is
     none."""
@@ -136,6 +176,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     records: tuple[RoomRecord, ...] = ()
     """All records of some of those rooms. The other rooms need a ``LoadRoom``."""
     room_names: tuple[RememberRoom, ...] = ()
+    shared: tuple[HeldItem, ...] = ()
+    """The items that the owner's devices share, except the keys of direct messages."""
     needs_reread: bool = False
     """Whether stored messages may still have to be decoded again. See
     ``Persist.needs_reread``."""
@@ -161,6 +203,22 @@ class SendRequest(Struct, frozen=True):
     """Stored with the message, so that a client can check whether it was sent."""
     tags: str = ""
     """The client-only tags that an IRC client attached."""
+    target_lock: bytes | None = None
+    """The hash of the key that erases the message being edited or deleted, if it is
+    known."""
+
+
+class SharePreferences(Struct, frozen=True):
+    """A request to send changed preferences to the owner's other devices."""
+
+    values: Mapping[bytes, bytes]
+
+
+class LocalTyping(Struct, frozen=True):
+    """A request to tell a conversation's participants that a local person is typing."""
+
+    person: PersonId
+    conversation: Conversation
 
 
 class BroadcastRequest(Struct, frozen=True, kw_only=True):
@@ -242,6 +300,9 @@ class Persisted(Struct, frozen=True):
     erased: frozenset[int] = frozenset()
     """The arrival numbers of the messages that had been deleted before they arrived.
     Their content was not written, and must not be shown."""
+    has_new_keys: bool = False
+    """Whether the write stored new keys with which ``OpenMessages`` can decrypt
+    messages."""
 
 
 class PersistFailed(Struct, frozen=True):
@@ -272,6 +333,31 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
+class KeptApplied(Struct, frozen=True, kw_only=True):
+    """
+    The store's result for one step of hiding or restoring a removed device's messages.
+
+    This is the response to ``ApplyKept``.
+    """
+
+    hidden: tuple[ChatMessage, ...] = ()
+    """The messages that this step has hidden, without their content."""
+    resume_from: int | None = None
+    """The position for the next step, or None if this step was the last."""
+    next_due_ms: int | None = None
+    """The time at which the next message is due. Restored messages are usually due."""
+    rules: tuple[ChatMessage, ...] = ()
+    """The room rule changes made by the device or in the requested rooms. Only the last
+    step returns them."""
+    names: tuple[StoredName, ...] = ()
+    """The latest name statements of the requested devices that are not hidden. Only the
+    last step returns them."""
+    branch_records: frozenset[bytes] = frozenset()
+    """The digests of the device's private room records that remain valid but are stored
+    in a branch of a forked feed. Only the last step returns them."""
+    failed: bool = False
+
+
 class RoomLoaded(Struct, frozen=True):
     """The response to ``LoadRoom``."""
 
@@ -287,12 +373,52 @@ class KeysLoaded(Struct, frozen=True):
     records: tuple[RoomRecord, ...] = ()
 
 
-_FromUsers = WriteRequest | SessionsChanged | ReceiptRequest | PeopleEdited
-_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired
+class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
+    """
+    The direct message keys that the owner's other devices lack, as found by the store.
+
+    This is the response to ``FindUnsharedKeys``.
+    """
+
+    devices: frozenset[AuthorKey]
+    items: tuple[SharedItem, ...] = ()
+    resume_after: int = 0
+    is_finished: bool = False
+    failed: bool = False
+
+
+class MessagesOpened(Struct, frozen=True, kw_only=True):
+    """
+    The direct messages that the store decrypted with keys from a linked device.
+
+    This is the response to ``OpenMessages``. The messages have new arrival numbers.
+    """
+
+    messages: tuple[ChatMessage, ...] = ()
+    has_more: bool = False
+    next_due_ms: int | None = None
+    failed: bool = False
+
+
+_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened
+_FromUsers = (
+    WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
+)
+_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
-Event = _FromUsers | _FromNode | _FromStore | _FromPeers | _FromLogs | DatagramMessage
+_AboutRemovals = effects.KeptEntriesChanged | KeptApplied
+Event = (
+    _FromUsers
+    | _FromDevices
+    | _AboutRemovals
+    | _FromNode
+    | _FromStore
+    | _FromPeers
+    | _FromLogs
+    | DatagramMessage
+)
 
 # --- Effects --------------------------------------------------------------------------
 
@@ -333,6 +459,28 @@ class Reread(Struct, frozen=True):
     """The store fills in ``last`` and ``chains`` during the first step."""
 
 
+class ApplyKept(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to update which of a device's messages are hidden.
+
+    Removing a device from the team hides its messages, except for the entries that the
+    removal keeps. Each request processes a limited number of messages.
+
+    The store responds with ``KeptApplied``.
+    """
+
+    device: AuthorKey
+    kept: KeptRanges | None
+    """The device's entries that remain valid, or None if all of them do."""
+    position: int = 0
+    """Where to resume: 0 at first, then the ``resume_from`` of the previous
+    response."""
+    rooms: frozenset[str] = frozenset()
+    """The names of the rooms whose rule changes the last step reads."""
+    name_sources: Mapping[AuthorKey, KeptRanges | None] = field(default_factory=dict)
+    """The devices whose name statements the last step reads, and their kept entries."""
+
+
 class LoadRoom(Struct, frozen=True):
     """
     Read the next few stored records of a private room, in order of arrival.
@@ -350,6 +498,37 @@ class LoadKeys(Struct, frozen=True):
 
     ids: tuple[EntryId, ...]
     """The IDs that the keys were signed with."""
+
+
+class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store for the keys of direct messages that a person's other devices lack.
+
+    Each request covers a limited number of messages. The store responds with
+    ``UnsharedKeysFound``.
+    """
+
+    person: PersonId
+    devices: frozenset[AuthorKey]
+    after: int | None
+    """The arrival number of the last message whose key has been sent to the devices.
+    The store persists this position, and resumes from it when a later request for the
+    same devices passes None."""
+    key_of: Callable[[AuthorKey, Envelope], bytes]
+    """Returns the key of an author's envelope, or empty bytes if it is not for us."""
+
+
+class OpenMessages(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to decrypt direct messages with keys that a linked device has sent.
+
+    Each request covers a limited number of messages. The store responds with
+    ``MessagesOpened``.
+    """
+
+    read: Callable[[Batch, int, bytes], ChatMessage | None]
+    """Decrypts the entry with a sequence number in a batch, given its key."""
+    wall_ms: int
 
 
 class RereadsFinished(Struct, frozen=True):
@@ -394,11 +573,14 @@ _ToNode = effects.StartTimer | effects.Notify
 _ToStore = (
     Persist
     | Reveal
+    | ApplyKept
     | Reread
     | RereadsFinished
     | RememberRoom
     | LoadRoom
     | LoadKeys
+    | FindUnsharedKeys
+    | OpenMessages
     | PersistPeople
 )
 _ToPeers = effects.Publish | SendDatagram

@@ -14,15 +14,16 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import MarkedUp, Void
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
-from gossipchat.chat.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.decoding import (
     MAX_CLOCK_ADVANCE_MS,
-    RoomOnlyBody,
+    build_direct_message,
     build_message,
     decode_payload,
     postponed,
 )
 from gossipchat.chat.entries import (
+    AuthorIntroduction,
     BroadcastPayload,
     EntryKind,
     try_decode,
@@ -32,6 +33,7 @@ from gossipchat.chat.heads import position_of
 from gossipchat.chat.markup import may_have_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
+from gossipchat.chat.shared_items import HeldItem, read_handover
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
@@ -40,7 +42,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-from gossipchat.types import EntryId, room_name
+from gossipchat.types import AuthorKey, EntryId, room_name
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
@@ -48,12 +50,14 @@ The time is estimated, not measured, so that a simulation can be replayed."""
 
 ENTRY_MICROSECONDS = 8
 ENVELOPE_MICROSECONDS = 150
+ITEM_MICROSECONDS = 5
 STATEMENT_MICROSECONDS = 250
+ATTACHMENT_MICROSECONDS = 100
 MARKUP_MICROSECONDS = 150
 MARKUP_MICROSECONDS_PER_CHARACTER = 10
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
-"""The estimated costs of decoding an entry, decrypting it, applying a name statement
-and parsing text."""
+"""The estimated costs of decoding an entry, decrypting it, checking an item in a
+handover, applying a name statement, cleaning a file's name and parsing text."""
 
 
 class _PartialBatch(Struct):
@@ -63,6 +67,7 @@ class _PartialBatch(Struct):
     next_seq: int
     messages: list[ChatMessage] = field(default_factory=list)
     broadcasts: list[Broadcast] = field(default_factory=list)
+    shared: list[HeldItem] = field(default_factory=list)
 
     @property
     def is_complete(self) -> bool:
@@ -74,6 +79,7 @@ class _PartialBatch(Struct):
             messages=tuple(self.messages),
             records=self.incoming.records,
             broadcasts=tuple(self.broadcasts),
+            shared=tuple(self.shared),
         )
 
 
@@ -149,7 +155,7 @@ class BatchDecoder:
                 return
 
     def _decode_entry(self, current: _PartialBatch, id: EntryId, entry: Entry) -> None:
-        """Decode an entry as a message, a broadcast or a name statement."""
+        """Decode an entry as a message, a broadcast, a handover or a name statement."""
         self._microseconds_left -= ENTRY_MICROSECONDS
         ahead_ms = milliseconds(entry.hlc) - self._state.reference_ms
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
@@ -157,16 +163,42 @@ class BatchDecoder:
 
         if entry.is_erased:
             return
+        if self._state.hidden.hides(id):
+            # Replication rejects hidden entries, but this entry was accepted before the
+            # removal. Its message is stored without being shown, in case the removal is
+            # invalidated.
+            if message := self._decode_message(current.incoming.batch, id, entry):
+                self._microseconds_left -= _markup_microseconds(message)
+                current.messages.append(postponed(message))
+        else:
+            self._decode_counting_entry(current, id, entry, ahead_ms)
+
+    def _decode_counting_entry(
+        self, current: _PartialBatch, id: EntryId, entry: Entry, ahead_ms: int
+    ) -> None:
         if entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
+        elif entry.kind == EntryKind.HANDOVER:
+            current.shared += self._decode_handover(id, entry)
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
             if statement := NameStatement.decode(entry.body):
                 self._state.people.apply(statement, id)
+        elif entry.kind == EntryKind.INTRODUCTION:
+            self._name_device(id.author, entry)
         elif message := self._decode_message(current.incoming.batch, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
             current.messages.append(self._mark(message, current.incoming, ahead_ms))
+
+    def _name_device(self, device: AuthorKey, entry: Entry) -> None:
+        """Learn the name of a team's device from its log, in case it stays offline."""
+        people = self._state.people
+        if people.roster is None or people.device_name(device) is not None:
+            return
+        introduction = try_decode(entry.body, AuthorIntroduction)
+        if introduction is not None:
+            people.name_device(device, introduction.name)
 
     def _decode_message(
         self, batch: Batch, id: EntryId, entry: Entry
@@ -188,21 +220,29 @@ class BatchDecoder:
             room = PublicRoom(room_name(payload.room))
         except UsageError:
             return None
-        sender = self._state.people.sender_of(id.author, payload.account)
-        return build_message(id, entry, payload, conversation=room, sender=sender)
+        sender_of = self._state.people.sender_of
+        sender = sender_of(id.author, payload.account, payload.person)
+        if sender is None:
+            return None
+        return build_message(
+            id, entry, payload, conversation=room, sender=sender, sender_of=sender_of
+        )
 
     def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
         self._microseconds_left -= ENVELOPE_MICROSECONDS
-        payload = decode_payload(self._rooms.cipher.decrypt(id.author, entry.body))
-        if payload is None or payload.to is None:
-            return None
-        if isinstance(payload.body, RoomOnlyBody):
-            return None
-        # The sender follows from the signature, so an author can write only to the
-        # conversations of its own people.
-        sender = self._state.people.sender_of(id.author, payload.account)
-        direct = DirectConversation.between(sender, payload.to)
-        return build_message(id, entry, payload, conversation=direct, sender=sender)
+        plaintext = self._rooms.cipher.decrypt(id.author, entry.body)
+        return build_direct_message(id, entry, plaintext, self._state.people.sender_of)
+
+    def _decode_handover(self, id: EntryId, entry: Entry) -> list[HeldItem]:
+        state = self._state
+        cipher = self._rooms.cipher
+        items = read_handover(
+            state.people, cipher, id.author, entry, state.reference_ms
+        )
+        self._microseconds_left -= ENVELOPE_MICROSECONDS + ITEM_MICROSECONDS * len(
+            items
+        )
+        return items
 
     def _mark(
         self, message: ChatMessage, incoming: IncomingBatch, ahead_ms: int
@@ -294,6 +334,9 @@ def _markup_microseconds(message: ChatMessage) -> int:
     body = message.body
     if not isinstance(body, MarkedUp):
         return 0
+    cost = 0 if message.attachment is None else ATTACHMENT_MICROSECONDS
     if not may_have_markup(body.text, body.mentions):
-        return len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
-    return MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)
+        return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
+    return (
+        cost + MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)
+    )

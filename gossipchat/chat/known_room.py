@@ -1,156 +1,335 @@
 """Everything that this node has in memory about one private room."""
 
+from collections import Counter
+from collections.abc import Generator, Iterator
 from typing import Annotated
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct
 
 from gossipchat.chat.bodies import ModeChange
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import Bytes32
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.room_members import MemberList, RoomChange, Seat
-from gossipchat.identity.person import OWNER, CheckedAccountId
-from gossipchat.memory import MIB, Budget
+from gossipchat.chat.room_roster import (
+    MembershipId,
+    RoomRoster,
+    RoomStatement,
+    evaluate_room,
+)
+from gossipchat.identity.people import People
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import Team, TeamRank
+from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
-MAX_MEMBER_BYTES = 2 * MIB
-"""The budget, within one room, for the members other than the founder. It stops them
-from making the room so large that it is unloaded."""
+OWNER_BYTES = 4 * MIB
+ADMIN_BYTES = 1 * MIB
+"""Memory limits, per room, for the membership statements signed by the owner and by
+each admin. The limits are separate so that one signer's flood cannot cause another
+signer's removals to be refused."""
 
-ROOM_BYTES = 4096
+LAPSED_BYTES = 1 * MIB
+"""Memory limit, per room, for the membership statements signed by each device that was
+removed from the team. A thief may have signed them, so they are not charged to the
+device's owner."""
+
+LEAVE_BYTES = 2 * MIB
+OPENED_WELCOME_BYTES = 2 * MIB
+"""Memory limits, per room, for all leave statements and for all decrypted welcomes."""
+
+ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
 
 RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
 
+MIN_STATEMENT_BYTES = 3072
+"""Minimum size that a statement is counted as in memory budgets. This limits the number
+of statements, and so the time needed to compute a room's members."""
 
-class SeatNote(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """
-    The details of a seat that only the room's members may see.
+SPAN_BYTES = 200
+HASH_BYTES = 80
+"""Approximate memory for each decoded span or hash in a statement."""
 
-    The note travels encrypted, in the member's invitation and with each of their keys.
-    """
+HASHES_PER_WELCOME = 800
+"""Maximum number of keys or statement IDs in one ``RoomWelcome``, which must fit in a
+log entry."""
 
-    account: CheckedAccountId = OWNER
-    """The member's account on the invited node."""
-    name: Annotated[str, Meta(max_length=256)] = ""
-    """The name of the room."""
+_LEAVES = "leaves"
 
 
 class RoomWelcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The room state that an inviter sends to a new member, in one or more entries."""
+    """
+    The name, topic, rules and earlier keys that an inviter sends to a new member.
 
+    They are encrypted for the invitee's devices, and split over as many log entries as
+    needed.
+    """
+
+    name: Annotated[str, Meta(max_length=256)] = ""
     topic: str = ""
     rules: tuple[ModeChange, ...] = ()
-    people: dict[bytes, SeatNote] = {}
-    """The identities of the members, by seat."""
     keys: tuple[Bytes32, ...] = ()
     """The keys of earlier messages, if the inviter shares the history."""
+    vouched: tuple[Bytes32, ...] = ()
+    """The IDs of membership statements whose original log entries have expired. The
+    inviter republishes these statements and vouches that they are valid."""
 
 
-class KnownRoom(Struct, eq=False, kw_only=True):
-    """Everything that this node knows about one private room."""
+class KnownRoom:
+    """
+    Everything that this node knows about one private room.
 
-    id: bytes
-    name: RoomName | None = None
-    """The room's permanent name on this node, or None if nobody here was invited."""
-    inviter: AuthorKey = AuthorKey(b"")
-    """The node that published our invitation. The room's memory is charged to that
-    node until we join."""
-    is_joined: bool = False
-    """Whether this node has published a record in the room."""
-    is_loading: bool = False
-    """Whether stored changes may be missing. If so, the members are not computed."""
-    invitees: set[bytes] = set()
-    """The nodes that the founder or another invitee has invited."""
-    promoted: set[bytes] = set()
-    """The seats that the founder has ever made operators."""
-    has_skipped: bool = False
-    """Whether a record was left on disk because of who signed it."""
-    needs_load: bool = False
-    """Whether such a record may have become relevant since the latest load began."""
-    usage: Budget[bytes, object] = field(
-        default_factory=lambda: Budget("room", MAX_MEMBER_BYTES)
-    )
-    """The size of the changes and opened welcomes of each member but the founder."""
-    founder_items: set[object] = set()
-    """The founder's changes and opened welcomes, which are never refused."""
-    founder_bytes: int = 0
-    changes: dict[bytes, RoomChange] = {}
-    records: dict[bytes, RoomRecord] = {}
-    """The latest entry that carried each change."""
-    keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
-    """The published keys, by invitation ID and author."""
-    seats_with_evicted_keys: set[bytes] = set()
-    """The seats that have published more keys than those in ``keys``."""
-    welcomes: dict[RoomRecord, RoomKey] = {}
-    """Welcomes for this node that have not been decrypted yet."""
-    key_records: dict[RoomRecord, None] = {}
-    """Every key and welcome of the room that is in memory, as an ordered set."""
-    members: MemberList = field(default_factory=lambda: MemberList({}))
-    secrets: dict[bytes, bytes] = {}
-    """Older keys that arrived in welcomes, by their SHA-256."""
-    notes: dict[bytes, SeatNote | None] = {}
-    """A cache of the identity of each seat."""
-    people: dict[bytes, SeatNote] = {}
-    """The identities that arrived in welcomes."""
-    opened_welcomes: dict[bytes, dict[EntryId, RoomWelcome]] = {}
-    """The welcomes that contained a topic or rules, by invitation ID."""
+    Args:
+        id: The room's ID.
+        inviter: The node that published our first welcome. The room's memory is
+            charged to that node.
+        people: Supplies the devices of the room's members.
+        local_key: The key of this node.
+    """
 
-    @property
-    def founder(self) -> AuthorKey:
-        """The key of the node that created the room."""
-        return AuthorKey(self.id[:32])
+    def __init__(
+        self, id: bytes, inviter: AuthorKey, people: People, local_key: AuthorKey
+    ) -> None:
+        self.id = id
+        self.inviter = inviter
+        self._people = people
+        self._local_key = local_key
+        self.name: RoomName | None = None
+        """The room's permanent name on this node, or None before the first welcome."""
+        self.is_joined = False
+        """Whether the owner's devices have published a record in the room."""
+        self.is_loading = False
+        """Whether statements may still be on disk only. If so, no message can be
+        sent."""
+        self.has_skipped = False
+        """Whether a stored record was skipped that a later statement could make
+        valid."""
+        self.needs_load = False
+        """Whether a skipped record may have become valid since the latest load
+        began."""
+
+        self.statements: dict[bytes, RoomStatement] = {}
+        """The membership statements that were accepted into memory, in order of
+        arrival."""
+        self.by_encoding: dict[bytes, RoomStatement] = {}
+        """The accepted statements by their encoded bytes, to avoid verifying
+        duplicates."""
+        self.sources: dict[bytes, RoomRecord] = {}
+        """For each statement, the log record that justified accepting it."""
+        self.local_copies: dict[bytes, EntryId] = {}
+        """The latest local entry that carries each statement, if there is one."""
+        self.hidden: set[bytes] = set()
+        """The statements whose signers have since been removed from the team."""
+        self.lapsed: set[bytes] = set()
+        """The statements from devices since removed from the team that can still end a
+        membership, but have no other effect."""
+        self.kept: set[bytes] = set()
+        """The IDs of admins' statements that the room's owner has declared still
+        valid."""
+        self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
+        """For each welcome that may vouch for statements, the statement IDs that it
+        lists."""
+        self.trusted_vouchers: set[RoomRecord] = set()
+        """The welcomes in ``vouchers`` that came from an inviter or the owner's
+        devices."""
+        self.devices: set[AuthorKey] = set()
+        """The current and former devices of everyone who was ever invited."""
+        self.has_stale_signers = False
+        """Whether the team's roster has changed since ``hide`` was last called."""
+        self.evaluated: frozenset[bytes] = frozenset()
+        """The statements that had been admitted when ``roster`` was computed."""
+        empty = evaluate(Team(id=id, root_keys=frozenset()), ())
+        self.roster = RoomRoster(empty, {}, people, local_key)
+        """The room's members. Each recomputation replaces this with a new instance."""
+
+        self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
+        """The published keys, by grant ID and author."""
+        self.key_records: dict[RoomRecord, RoomKey] = {}
+        """Every key and welcome of the room that is in memory."""
+        self.unoffered: dict[RoomRecord, RoomKey] = {}
+        """The keys and welcomes not yet offered to the owner's other devices."""
+        self.accepted: set[MembershipId] = set()
+        """The memberships whose member has joined the room by publishing a key."""
+        self.has_evicted_keys = False
+        self.unopened_welcomes: dict[RoomRecord, RoomKey] = {}
+        self.opened_welcomes: dict[MembershipId, dict[EntryId, RoomWelcome]] = {}
+        """The welcomes that contained a topic or rules, by membership."""
+        self.secrets: dict[bytes, bytes] = {}
+        """Older keys that arrived in welcomes, by their SHA-256."""
+        self.welcome_bytes = 0
+
+        self._statement_bytes = 0
+        self._usage = Counter[str]()
+        """The total bytes of statements that are not hidden, for each memory budget."""
+        self._lapsed_usage = Counter[AuthorKey]()
+        self._left: set[MembershipId] = set()
 
     @property
     def size(self) -> int:
         """An estimate of the room's bytes in memory, without its keys."""
-        return ROOM_BYTES + self.founder_bytes + self.usage.used
+        vouched = sum(map(len, self.vouchers.values()))
+        voucher_bytes = (
+            RECORD_OVERHEAD_BYTES * len(self.vouchers) + HASH_BYTES * vouched
+        )
+        return ROOM_BYTES + self._statement_bytes + self.welcome_bytes + voucher_bytes
 
-    def admits(self, signer: bytes, size: int, *, seat: bytes = b"") -> bool:
+    def counts(self, id: bytes) -> bool:
         """
-        Return whether a member's record fits in memory. If not, set ``has_skipped``.
+        Return whether a membership statement still has its full effect.
 
-        The founder and the operators are the only ones who can remove members. They
-        have allowances of their own, so that a flood by anyone else cannot cause their
-        changes to be refused.
-
-        Args:
-            signer: The key of the node that signed the record.
-            size: The memory that the record would use.
-            seat: The ID of the seat for which the signer claims to act.
+        It does not if the device that signed it has been removed from the team and the
+        removal invalidated the statement.
         """
-        if signer == self.founder:
-            return True
-        invitation = self.changes.get(seat)
-        if seat in self.promoted and invitation and invitation.to == signer:
-            fits = self.usage.used_by(signer) + size <= MAX_MEMBER_BYTES // 2
+        return id not in self.hidden and id not in self.lapsed
+
+    def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
+        """
+        Return the statement that gave a statement's signer the right to sign it.
+
+        Returns None if there is none. This does not check that the signer still has
+        that right, which is up to ``evaluate``.
+        """
+        grant = statement.grant
+        holder = self.statements.get(grant.authority or b"")
+        if statement.terms.is_leave:
+            is_allowed = (
+                holder is not None
+                and grant.role is None
+                and holder.membership == statement.membership
+            )
+        elif grant.rank is TeamRank.ROOT:
+            # Only the creator can be the owner.
+            holder = statement
+            is_allowed = statement.creates(self.id, self._people)
         else:
-            fits = signer in self.invitees and self.usage.admits(signer, size)
-        self.has_skipped |= not fits
-        return fits
+            is_allowed = holder is not None and holder.grant.role is grant.rank
+        if holder is None or not is_allowed:
+            return None
+        is_by_holder = statement.signed.signer in holder.all_devices(self._people)
+        return holder if is_by_holder else None
 
-    def charge(self, signer: bytes, item: object, size: int) -> None:
-        """Count a change or an opened welcome toward the room's size."""
-        if signer != self.founder:
-            self.usage.charge(signer, item, size)
-        elif item not in self.founder_items:
-            self.founder_items.add(item)
-            self.founder_bytes += size
-
-    def keys_of(self, seat: Seat) -> dict[RoomRecord, RoomKey]:
-        """Return the keys that a member has published."""
-        return self.keys.get((seat.id, seat.node), {})
-
-    def has_joined(self, seat: Seat) -> bool:
-        """Return whether an invitation was accepted. Joining publishes a key."""
-        has_key = bool(self.keys_of(seat)) or seat.id in self.seats_with_evicted_keys
-        return seat.is_founder or has_key
-
-    def precedence(self, seat: Seat) -> tuple[bool, ...]:
+    def has_space_for(self, statement: RoomStatement, share: float = 1.0) -> bool:
         """
-        Return a sort key for a person's seats that puts the seat in use first.
+        Return whether a membership statement fits in its signer's memory budget.
 
-        An ordinary member cannot displace that seat by inviting the person again.
+        ``share`` is the fraction of the budget that may be used.
         """
-        return not seat.is_founder, not seat.is_operator, not self.has_joined(seat)
+        if statement.id in self.kept:
+            return True
+        if statement.terms.is_leave and statement.membership in self._left:
+            return False
+        payer, limit = self._allowance_for(statement)
+        return self._usage[payer] + _size_of(statement) <= share * limit
+
+    def has_space_for_lapsed(self, statement: RoomStatement) -> bool:
+        """
+        Return whether a statement from a device that left the team fits in memory.
+
+        Each removed device has its own budget of ``LAPSED_BYTES`` per room.
+        """
+        used = self._lapsed_usage[statement.signed.signer]
+        return used + _size_of(statement) <= LAPSED_BYTES
+
+    def admit(
+        self, statement: RoomStatement, source: RoomRecord, *, is_lapsed: bool = False
+    ) -> None:
+        """
+        Add a membership statement. The caller must have checked its authority and size.
+        """
+        if statement.id not in self.statements:
+            self._statement_bytes += _size_of(statement)
+        self.statements[statement.id] = statement
+        self.by_encoding[statement.signed.encoded] = statement
+        self.sources[statement.id] = source
+        self.hidden.discard(statement.id)
+        if is_lapsed:
+            self.lapsed.add(statement.id)
+        else:
+            self.lapsed.discard(statement.id)
+        self._index(statement)
+
+    def hide(self, hidden: set[bytes], lapsed: set[bytes]) -> None:
+        """
+        Set which statements are invalid because their devices have left the team.
+
+        The statements in ``hidden`` are ignored completely. Those in ``lapsed`` can
+        still end a membership, but have no other effect. The indexes and memory budgets
+        are rebuilt to match.
+        """
+        self.hidden = hidden
+        self.lapsed = lapsed
+        self._usage.clear()
+        self._lapsed_usage.clear()
+        self.kept.clear()
+        self._left.clear()
+        for id, statement in self.statements.items():
+            if id not in hidden:
+                self._index(statement)
+
+    def evaluate(self) -> Iterator[None]:
+        """Compute the members again, yielding wherever the work can be paused."""
+        admitted = frozenset(self.statements)
+        visible = {
+            id: item for id, item in self.statements.items() if id not in self.hidden
+        }
+        counting = {id: item for id, item in visible.items() if id not in self.lapsed}
+        with_lapsed = None
+        if self.lapsed:
+            with_lapsed = yield from self._evaluate(visible, with_lapsed=None)
+        self.roster = yield from self._evaluate(counting, with_lapsed)
+        self.evaluated = admitted
+
+    def _evaluate(
+        self, statements: dict[bytes, RoomStatement], with_lapsed: RoomRoster | None
+    ) -> Generator[None, None, RoomRoster]:
+        for roster in evaluate_room(self.id, statements, self._people):
+            yield
+            if roster is not None:
+                return RoomRoster(
+                    roster, statements, self._people, self._local_key, with_lapsed
+                )
+        raise AssertionError("an evaluation must end with a roster")
+
+    def has_joined(self, grant: RoomStatement) -> bool:
+        """
+        Return whether the member whom a statement is about has accepted the invitation.
+
+        A member accepts by publishing a key. The room's creator has always joined.
+        """
+        return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
+
+    def _index(self, statement: RoomStatement) -> None:
+        self.devices.update(statement.all_devices(self._people))
+        if statement.id in self.lapsed:
+            self._lapsed_usage[statement.signed.signer] += _size_of(statement)
+            return
+        payer, _ = self._allowance_for(statement)
+        self._usage[payer] += _size_of(statement)
+        if statement.terms.is_leave:
+            self._left.add(statement.membership)
+        elif statement.grant.rank >= TeamRank.OWNER:
+            self.kept.update(statement.grant.kept)
+
+    def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
+        """
+        Return the name and byte limit of the memory budget that a statement uses.
+
+        Each signer has a budget, but the statements with which members leave share one.
+        """
+        if statement.terms.is_leave:
+            return _LEAVES, LEAVE_BYTES
+        holder = self.statements.get(statement.grant.authority or b"", statement)
+        is_admin = statement.grant.rank is TeamRank.ADMIN
+        return holder.person, ADMIN_BYTES if is_admin else OWNER_BYTES
+
+
+def _size_of(statement: RoomStatement) -> int:
+    hash_count = len(statement.grant.kept) + len(statement.terms.welcomes)
+    size = (
+        RECORD_OVERHEAD_BYTES
+        + 4 * len(statement.signed.encoded)
+        + SPAN_BYTES * statement.terms.span_count
+        + HASH_BYTES * hash_count
+    )
+    return max(size, MIN_STATEMENT_BYTES)

@@ -23,29 +23,34 @@ from gossipchat.chat.bodies import Kick, RuleChange, Void
 from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependencies_of
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
-from gossipchat.chat.deletions import hide_erased
+from gossipchat.chat.deletions import erasable_devices, hide_erased
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.heads import position_of
+from gossipchat.chat.hiding import Hiding
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.names import Names
 from gossipchat.chat.outgoing import LocalFeed
 from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.presence_types import SessionsChanged
-from gossipchat.chat.private_rooms import PrivateRooms, records_in
+from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
+from gossipchat.chat.typing_hints import TypingHints
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
-from gossipchat.identity.person import PersonChanged
+from gossipchat.identity.person import PersonChanged, PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import EntryId, FeedId, RoomName
-from gossipchat.wire.datagrams import DatagramMessage
+from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
 """Messages older than this are acknowledged only if their author asks for a receipt."""
@@ -92,23 +97,39 @@ class Chat:
         random_bytes: Callable[[int], bytes],
         *,
         log: LogView,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
     ) -> None:
-        state = ChatState(author, introduction, config, stored, log)
+        state = ChatState(
+            author, introduction, config, stored, log, roster=roster, person=person
+        )
         self._state = state
         self._log = log
         self.people = state.people
         self.rules = state.rules
+        self.hidden = state.hidden
         self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
-        self.private_rooms = PrivateRooms(cipher, stored, state.people.sender_of)
+        self.handovers = Handovers(state, cipher, stored.shared, self._append_entries)
+        self.private_rooms = PrivateRooms(state, cipher, self.handovers, stored)
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
             state, self._persisted_up_to, self.room_actions.access.member_nodes
         )
-        self._local_feed = LocalFeed(state, self.room_actions)
+        self._typing = TypingHints(
+            state,
+            presence=self.presence,
+            moderation=self.moderation,
+            rooms=self.private_rooms,
+            access=self.room_actions.access,
+            random_bytes=random_bytes,
+        )
+        self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)
-        self._buffer = CausalBuffer(config, log.holds)
+        self._buffer = CausalBuffer(
+            config, log.holds if roster is None else self._has_or_skips
+        )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._needs_reread = stored.needs_reread
         """The flag that the store has recorded. See ``Persist.needs_reread``."""
@@ -125,6 +146,9 @@ class Chat:
         """The number of the last write that may depend on a failed one, because its
         batches had already left the causal buffer at the time of the failure. This is
         infinite while such batches are still being decoded."""
+        self._hiding = Hiding(
+            state, self._hidden_entries_changed, stored.restricted_devices
+        )
         self._handlers = self._build_handlers()
 
     def handle(self, event: events.Event, moment: Moment) -> list[Effect]:
@@ -133,10 +157,18 @@ class Chat:
         self._state.wall_ms = moment.wall_ms
         handler = self._handlers.get(type(event))
         result = [] if handler is None else handler(event)
+        if self.handovers.has_new_offers:
+            result = [*result, *self.handovers.advance()]
         # Many events change the table of people, and so do frontends between events.
         if self.people.has_changes:
             return [*result, *self._flush_people()]
         return result
+
+    def is_hidden(self, entry: EntryId) -> bool:
+        """
+        Return whether an entry is hidden because its device was removed from the team.
+        """
+        return self._state.hidden.hides(entry)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's budgets."""
@@ -155,25 +187,32 @@ class Chat:
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
+            events.SharePreferences: self.handovers.set_preferences,
+            events.LocalTyping: self._typing.handle_local,
             # From the node
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
             effects.TimerFired: self._handle_timer,
             events.ClocksCompared: self._handle_clocks_compared,
+            RosterChanged: self._handle_roster_changed,
             # From the store
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
+            events.KeptApplied: self._handle_kept_applied,
             events.RereadDone: self._handle_reread_done,
             events.RoomLoaded: self._handle_room_loaded,
             events.KeysLoaded: self._handle_keys_loaded,
+            events.UnsharedKeysFound: self.handovers.handle_keys_found,
+            events.MessagesOpened: self._handle_messages_opened,
             # From membership and replication
             effects.MemberIdentified: self._handle_member_identified,
             effects.MemberForgotten: self._handle_member_forgotten,
             effects.BatchesArrived: self._handle_batches,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
-            DatagramMessage: self.receipts.handle_datagram,
+            effects.KeptEntriesChanged: self._hiding.handle_report,
+            DatagramMessage: self._handle_datagram,
         }
 
     # --- The node and other members ---------------------------------------------------
@@ -187,9 +226,11 @@ class Chat:
             *self._names.start(),
             *self._flush_people(),
             *self._sign(),
+            *self._hiding.start(),
             *self._reveal_later(),
             *self.private_rooms.unpersisted_names,
-            *self._reread(),
+            *self._continue_room_changes(),
+            *self.handovers.start(),
         ]
 
     def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
@@ -202,9 +243,18 @@ class Chat:
         self._state.timers.discard(timer)
         return timer.callback(*timer.args)
 
+    def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
+        self.people.follow(change.roster)
+        self._hiding.follow(change.roster)
+        self.receipts.forget_removed()
+        handovers = self.handovers.handle_roster_changed()
+        self.private_rooms.handle_signers_changed()
+        return handovers + self._continue_room_changes()
+
     def _handle_member_identified(
         self, member: effects.MemberIdentified
     ) -> list[Effect]:
+        self.people.name_device(member.key, member.name)
         self.receipts.handle_member(member)
         return self.presence.handle_member(member)
 
@@ -212,12 +262,18 @@ class Chat:
         self.receipts.forget(member.name)
         return self.presence.forget(member.name)
 
+    def _handle_datagram(self, received: DatagramMessage) -> list[Effect]:
+        if isinstance(received.datagram, TypingDatagram):
+            return self._typing.handle_datagram(received.sender, received.datagram)
+        return self.receipts.handle_datagram(received)
+
     def _handle_register_changed(self, change: effects.RegisterChanged) -> list[Effect]:
         return self.presence.handle_register(change.feed, change.batch)
 
     def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
         moved = range(rename.part.first, rename.part.last + 1)
         self._state.heads.rename(rename.old, rename.new, moved)
+        self._hiding.handle_rename(rename.old.author)
         return []
 
     def _flush_people(self) -> list[Effect]:
@@ -271,6 +327,12 @@ class Chat:
         stored, rejections = self._local_feed.sign()
         if stored is None:
             return [*rejections]
+        if stored.records:
+            stored = replace(
+                stored, records=self.private_rooms.to_store(stored.records)
+            )
+        if shared := self.handovers.items_in(stored.batch):
+            stored = replace(stored, shared=shared)
         return [*self._write([stored], is_local=True), *rejections]
 
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
@@ -280,7 +342,7 @@ class Chat:
         result += self._local_feed.handle_write_done(stored.batch)
         result += shown
         if stored.records:
-            self.private_rooms.add_records(records_in(stored.batch), is_local=True)
+            self.private_rooms.add_records(stored.records, is_local=True)
             result += self._apply_room_changes()
         result += self._sign()
         last_entries = list(_last_entry_by_audience(stored).items())
@@ -363,7 +425,41 @@ class Chat:
             result.append(persisted)
         result += shown
         result += self._add_persisted_records(write)
+        if self.people.roster is not None:
+            batches = map(self._log.with_current_feed, _batches_of(write))
+            result += self._hide_stragglers(
+                each.feed.entry(each.last) for each in batches
+            )
         return [*result, *self._reveal_later(), *receipts]
+
+    # --- Entries of devices that have left a team's roster ----------------------------
+
+    def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
+        """
+        Update private rooms after the set of a device's hidden entries has changed.
+        """
+        self.private_rooms.handle_signers_changed(device)
+        return self._continue_room_changes()
+
+    def _handle_kept_applied(self, applied: events.KeptApplied) -> list[Effect]:
+        if not applied.failed:
+            due_ms = applied.next_due_ms
+            self._next_due_ms = inf if due_ms is None else due_ms
+        return self._hiding.handle_applied(applied) + self._reveal()
+
+    def _hide_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
+        """Hide entries that were stored or decrypted after their device's removal."""
+        devices = dict.fromkeys(id.author for id in written if self.is_hidden(id))
+        return [effect for key in devices for effect in self._hiding.recheck(key)]
+
+    def _has_or_skips(self, entry: EntryId) -> bool:
+        """
+        Return whether messages that depend on an entry can stop waiting for it.
+
+        They can if the entry is stored, or will never arrive because its device was
+        removed from the team.
+        """
+        return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 
     # --- Private rooms ----------------------------------------------------------------
 
@@ -374,7 +470,12 @@ class Chat:
             match effect:
                 case Notify(events.PrivateRoomChanged(name)):
                     self._enqueue_automatic_changes(name)
+        if self.private_rooms.has_changes:
+            room_effects += self._state.call_later(0, self._continue_room_changes)
         return room_effects
+
+    def _continue_room_changes(self) -> list[Effect]:
+        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
 
     def _apply_room_changes_and_sign(self) -> list[Effect]:
         room_effects = self._apply_room_changes()
@@ -409,11 +510,11 @@ class Chat:
         self.private_rooms.handle_room_loaded(loaded)
         if loaded.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
-        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+        return self._continue_room_changes()
 
     def _handle_keys_loaded(self, loaded: events.KeysLoaded) -> list[Effect]:
         self.private_rooms.handle_keys_loaded(loaded)
-        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+        return self._continue_room_changes()
 
     def _add_persisted_records(self, write: Persist) -> list[Effect]:
         """Add records that a ``LoadRoom`` missed because they were not on disk yet."""
@@ -429,7 +530,8 @@ class Chat:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
         for room, rule_changes in done.rules:
-            self.rules.replace(room.name, rule_changes)
+            counting = (each for each in rule_changes if not self.is_hidden(each.id))
+            self.rules.replace(room.name, counting)
             # The backlog may contain a change that has just become void.
             self._rule_backlog = deque(
                 item
@@ -438,7 +540,35 @@ class Chat:
             )
         if done.next_due_ms is not None:
             self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
-        return [shown, *self._reveal_later(), *self._reread()]
+        return [*shown, *self._reveal_later(), *self._reread()]
+
+    # --- Linked devices ---------------------------------------------------------------
+
+    def _apply_handovers(self, write: Persist, done: events.Persisted) -> list[Effect]:
+        """
+        Apply the keys and preferences that linked devices shared in a persisted write.
+        """
+        if self.people.roster is None:
+            return []
+        room_keys, result = self.handovers.handle_persisted(write, done)
+        for room_id, hashes in room_keys.items():
+            self.private_rooms.handle_keys_handed(room_id, hashes)
+        if room_keys:
+            result += self._state.call_later(0, self._continue_room_changes)
+        return result
+
+    def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
+        if opened.next_due_ms is not None:
+            self._next_due_ms = min(self._next_due_ms, opened.next_due_ms)
+        return [
+            *self._redeliver(opened.messages),
+            *self._reveal_later(),
+            *self.handovers.handle_messages_opened(opened),
+        ]
+
+    def _with_erasable_devices(self, stored: StoredBatch) -> StoredBatch:
+        devices = erasable_devices(self.people, stored.batch)
+        return stored if devices is None else replace(stored, may_erase=devices)
 
     # --- Persistence ------------------------------------------------------------------
 
@@ -449,6 +579,8 @@ class Chat:
             for stored in batches
         )
         self._needs_reread |= needs_reread
+        if self.people.roster is not None:
+            batches = [self._with_erasable_devices(stored) for stored in batches]
         write = Persist(
             number=self._next_write_number,
             batches=tuple(batches),
@@ -465,6 +597,7 @@ class Chat:
         if write is None:
             return []
         shown = self._index_and_deliver(write, done)
+        shown += self._apply_handovers(write, done)
         if write.is_local:
             return self._finish_local_write(write, shown) + self._reread()
         return self._finish_remote_write(write, shown) + self._reread()
@@ -506,7 +639,7 @@ class Chat:
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
         """Set ``gap`` on a message if one of its dependencies failed to persist."""
-        if all(map(self._log.holds, dependencies_of(batch, message.id.seq))):
+        if all(map(self._has_or_skips, dependencies_of(batch, message.id.seq))):
             return message
         return replace(message, gap=True)
 
@@ -517,7 +650,8 @@ class Chat:
         batches = _batches_of(write)
         if write.is_local:
             self._names.handle_local_write_failed(batches[0])
-            return [*self._local_feed.handle_write_failed(batches[0], failure.reason)]
+            rejected = self._local_feed.handle_write_failed(batches[0], failure.reason)
+            return [*rejected, *self.handovers.handle_write_failed()]
         last_write = self._next_write_number - 1
         self._last_write_at_risk = last_write if self._decoder.is_idle else inf
         self._buffer.handle_write_failed(batches)
@@ -556,6 +690,8 @@ class Chat:
 
     def _apply_rule(self, message: ChatMessage) -> list[Effect]:
         """Apply a rule change. A kick removes a local person from the room."""
+        if self.is_hidden(message.id):
+            return []
         self.rules.add(message)
         kick = message.body
         room = message.conversation
@@ -578,7 +714,11 @@ class Chat:
     def _handle_revealed(self, revealed: events.Revealed) -> list[Effect]:
         due_ms = revealed.next_due_ms
         self._next_due_ms = inf if due_ms is None else due_ms
-        return [self._redeliver(revealed.messages), *self._reveal_later()]
+        return [
+            *self._redeliver(revealed.messages),
+            *self._reveal_later(),
+            *self.handovers.handle_messages(revealed.messages),
+        ]
 
     def _reveal_later(self) -> list[Effect]:
         if self._next_due_ms == inf:
@@ -590,19 +730,21 @@ class Chat:
     def _reveal(self) -> list[Effect]:
         """Ask the store for the messages that are now due, if there are any."""
         state = self._state
-        if self._next_due_ms > state.reference_ms:
+        # Postponed messages may still have to be marked as hidden.
+        if self._next_due_ms > state.reference_ms or not self._hiding.is_idle:
             return self._reveal_later()
         return [events.Reveal(now_ms=state.reference_ms, wall_ms=state.wall_ms)]
 
-    def _redeliver(self, messages: tuple[ChatMessage, ...]) -> Deliver:
-        """Index and show messages that were already on disk but hidden or encrypted."""
-        for message in messages:
+    def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
+        """Index and show messages that were on disk, but postponed or encrypted."""
+        shown = tuple(each for each in messages if not self.is_hidden(each.id))
+        for message in shown:
             self._state.clock.witness(message.hlc)
             if not isinstance(message.body, Void):
                 conversation = message.conversation.id
                 self._state.heads.add(conversation, position_of(message), after=())
             self.rules.add(message)
-        return Deliver(messages)
+        return [Deliver(shown), *self._hide_stragglers(each.id for each in messages)]
 
 
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:
@@ -624,7 +766,8 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     if entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
-    return any(entry.kind != EntryKind.ROOM_MESSAGE for entry in entries)
+    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.HANDOVER, EntryKind.FILE)
+    return any(entry.kind not in unacknowledged for entry in entries)
 
 
 def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, EntryId]:
@@ -644,6 +787,7 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
         if entry.kind not in PRIVATE_ROOM_KINDS
+        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE)
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

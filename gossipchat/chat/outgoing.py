@@ -17,10 +17,11 @@ from math import inf
 from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Written
+from gossipchat.chat.attachments import Attachment
+from gossipchat.chat.bodies import Written, attachment_of
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
 from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
-from gossipchat.chat.deletions import Locksmith
+from gossipchat.chat.deletions import DeletionSecrets, Locksmith
 from gossipchat.chat.drafts import (
     Drafter,
     KeylessJoin,
@@ -109,6 +110,8 @@ class _NextBatch(Struct):
             return False
         # One position is reserved for the introduction.
         free_positions = MAX_BATCH_ENTRIES - 1 - len(self.entries)
+        if _attachment_in(pending) is not None:
+            free_positions -= 1  # Its record follows it.
         if isinstance(pending, ReadyEntry):
             return free_positions >= 1
         # An encrypted message may need a new key before it.
@@ -124,14 +127,16 @@ class LocalFeed:
         signing_limiter: Limits how often a batch is signed.
     """
 
-    def __init__(self, state: ChatState, rooms: RoomActions) -> None:
+    def __init__(
+        self, state: ChatState, rooms: RoomActions, secrets: DeletionSecrets
+    ) -> None:
         self._state = state
         self._rooms = rooms
         self._author = state.author
         self._config = state.config
         self._drafter = Drafter(state, rooms.cipher)
         self._locksmith = Locksmith(
-            author=state.author, log=state.log, random_bytes=rooms.cipher.random_bytes
+            secrets=secrets, log=state.log, random_bytes=rooms.cipher.random_bytes
         )
         self.signing_limiter = TokenBucket(
             burst=state.config.signing_burst, interval=state.config.signing_interval
@@ -165,6 +170,8 @@ class LocalFeed:
             )
         # The rate is checked first, because preparing a message can take milliseconds.
         limiter = self._check_rate_limit(request)
+        if isinstance(request, SendRequest):
+            self._locksmith.check(request)
         self._push(self._drafter.prepare(request))
         if limiter is not None:
             limiter.spend(self._state.now)
@@ -274,6 +281,9 @@ class LocalFeed:
             try:
                 for entry in self._finish(pending, position=len(batch.entries)):
                     batch.add(entry)
+                if attachment := _attachment_in(pending):
+                    record = msgpack.encode(attachment.record())
+                    batch.add(ready_entry(EntryDraft(EntryKind.FILE, record)))
             except UsageError as exc:
                 if pending.request_id is not None:
                     rejections.append(RequestRejected(pending.request_id, str(exc)))
@@ -323,7 +333,7 @@ class LocalFeed:
     def _create_key(self, join: KeylessJoin, id: EntryId) -> ReadyEntry:
         room = join.request.room
         key = self._rooms.new_key(room, join.request.sender, id)
-        self._republish_changes(room)
+        self._republish_changes(room, join.request.sender)
         return replace(ready_entry(key), request_id=join.request_id)
 
     def _encrypt(self, message: UnencryptedMessage, id: EntryId) -> list[ReadyEntry]:
@@ -333,7 +343,7 @@ class LocalFeed:
             message.room, request.sender, message.plaintext, id
         )
         if keys:
-            self._republish_changes(message.room)
+            self._republish_changes(message.room, request.sender)
         last = ReadyEntry(
             request_id=message.request_id,
             size=len(encrypted.body),
@@ -343,9 +353,9 @@ class LocalFeed:
         )
         return [*map(ready_entry, keys), last]
 
-    def _republish_changes(self, room: PrivateRoom) -> None:
+    def _republish_changes(self, room: PrivateRoom, sender: PersonId) -> None:
         """Republish the changes that readers of a new key need to verify it."""
-        self.enqueue_entries(self._rooms.changes_to_republish(room))
+        self.enqueue_entries(self._rooms.changes_to_republish(room, sender))
 
     # --- Signing ----------------------------------------------------------------------
 
@@ -354,6 +364,7 @@ class LocalFeed:
         state = self._state
         feed = self._author.feed
         referenced: set[ConversationId] = set()
+        message: Entry | None = None
         for seq, item in enumerate(ready, start=self._author.next_seq):
             after: tuple[EntryId, ...] = ()
             if isinstance(item.content, SendRequest):
@@ -375,8 +386,10 @@ class LocalFeed:
                 body=item.draft.body,
             )
             if isinstance(item.content, SendRequest):
-                body = item.content.body
-                entry = self._locksmith.complete(entry, feed.entry(seq), body)
+                entry = self._locksmith.complete(entry, feed.entry(seq), item.content)
+                message = entry
+            elif item.draft.kind is EntryKind.FILE and message is not None:
+                entry = self._locksmith.attach(entry, message, feed.entry(seq - 1))
             yield entry
 
     def _next_timestamp(self, parent: Reference | None) -> int:
@@ -390,12 +403,22 @@ class LocalFeed:
 
 def _parent_of(pending: Pending) -> Reference | None:
     """Return the message that a queued item replies to, if it is a reply."""
+    body = _written_in(pending)
+    return None if body is None else body.reply_to
+
+
+def _attachment_in(pending: Pending) -> Attachment | None:
+    body = _written_in(pending)
+    return None if body is None else attachment_of(body)
+
+
+def _written_in(pending: Pending) -> Written | None:
     match pending:
         case (
             ReadyEntry(content=SendRequest(body=body))
             | UnencryptedMessage(request=SendRequest(body=body))
         ) if isinstance(body, Written):
-            return body.reply_to
+            return body
     return None
 
 

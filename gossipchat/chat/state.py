@@ -8,9 +8,13 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.events import Effect, StoredChat
 from gossipchat.chat.heads import Heads
+from gossipchat.chat.hidden import HiddenEntries
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
 from gossipchat.log.feed import Author, Feed
@@ -61,6 +65,8 @@ class ChatState:
         config: The chat settings.
         stored: The state that was loaded from disk.
         log: The view of the replicated log.
+        roster: The team's roster, or None outside a team.
+        person: In a team, the person whom this device belongs to.
     """
 
     def __init__(
@@ -70,6 +76,9 @@ class ChatState:
         config: ChatConfig,
         stored: StoredChat,
         log: LogView,
+        *,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
     ) -> None:
         self.author = author
         self.introduction = introduction
@@ -86,8 +95,22 @@ class ChatState:
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
-        self.rules = Rules(stored.rules)
-        self.people = People(self.local_key, stored.people)
+        self.hidden = HiddenEntries(roster, self.local_key)
+        self.rules = Rules()
+        for change in stored.rules:
+            self.apply_rule(change)
+        self.people = People(
+            self.local_key, stored.people, roster=roster, person=person
+        )
+
+    def apply_rule(self, message: ChatMessage) -> None:
+        """
+        Apply a persisted message to the rules of its room, unless it is hidden.
+
+        A message is hidden if the removal of its device from the team invalidated it.
+        """
+        if not self.hidden.hides(message.id):
+            self.rules.add(message)
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

@@ -10,6 +10,8 @@ from gossipchat.cli.commands import (
     cluster,
     events,
     export,
+    files,
+    invites,
     keys,
     launch,
     meta,
@@ -18,6 +20,7 @@ from gossipchat.cli.commands import (
     rooms,
     sending,
     status,
+    team,
 )
 from gossipchat.cli.examples import EXAMPLES
 
@@ -27,8 +30,8 @@ SECTIONS: dict[str, list[click.Command]] = {
         launch.web,
         launch.demo,
         launch.node,
-        launch.invite,
-        launch.accept,
+        invites.invite,
+        invites.accept,
     ],
     "Send messages": [
         sending.say,
@@ -48,6 +51,7 @@ SECTIONS: dict[str, list[click.Command]] = {
         reading.mute,
         reading.unmute,
     ],
+    "Share files": [files.upload, files.download, files.files],
     "Manage rooms": [
         rooms.rooms,
         rooms.room,
@@ -63,9 +67,18 @@ SECTIONS: dict[str, list[click.Command]] = {
         people.users,
         people.nick,
         people.verify,
+        invites.invites,
+        invites.leave_team,
         accounts.account,
         accounts.sessions,
         accounts.irc,
+    ],
+    "Manage the team": [
+        team.team,
+        team.remove,
+        team.role,
+        team.primary_device,
+        team.owner,
     ],
     "Inspect the cluster": [
         status.status,

@@ -70,7 +70,7 @@ RECONNECT_INTERVAL = 0.2
 BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
-READ_SIZE = 65536
+READ_SIZE = 256 * 1024
 
 PEER_CREDENTIALS = struct.Struct("iII")
 """Linux's ``struct ucred``: the process, user and group IDs of a socket's peer."""
@@ -169,6 +169,8 @@ class Client:
         self.output_fd: int | None = None
         """The file descriptor that the caller writes its output to. If this is set and
         the reader of that output exits, a blocked call raises ``BrokenPipeError``."""
+        self.closing_error: GossipChatError | None = None
+        """The reason that the node has given for closing the connection, if any."""
         self._socket = sock
         self._data_dir = data_dir
         self._request_ids = itertools.count(1)
@@ -177,6 +179,10 @@ class Client:
         self._is_greeted = False
         self._responses: deque[JsonObject] = deque()
         self._partial_line: list[bytes] = []
+        self._content_id: int | None = None
+        self._content_bytes = 0
+        """The number of bytes of file content that the node has yet to send for the
+        request ``_content_id``."""
 
     def __enter__(self) -> Self:
         """Return the client, which is closed at the end of the ``with`` block."""
@@ -190,16 +196,29 @@ class Client:
         """Close the connection."""
         self._socket.close()
 
+    def interrupt(self) -> None:
+        """Make another thread's calls on this client raise ``NodeStoppedError``."""
+        with contextlib.suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
+    def connect_again(self) -> Client:
+        """Open a second connection to the same node."""
+        return connect(self._data_dir, startup_wait=0)
+
     # --- One request at a time --------------------------------------------------------
 
-    def request(self, request: schema.SingleRequest[ResultT]) -> ResultT:
+    def request(
+        self,
+        request: schema.SingleRequest[ResultT],
+        timeout: float | None = RESPONSE_TIMEOUT,
+    ) -> ResultT:
         """
-        Send a request and return its result.
+        Send a request and return its result, waiting up to ``timeout`` seconds.
 
         Raises:
             GossipChatError: The node responded with an error.
         """
-        (response,) = self.wait_for_responses([self.send(request)])
+        (response,) = self.wait_for_responses([self.send(request)], timeout)
         result: ResultT = response.unwrap()
         return result
 
@@ -217,7 +236,7 @@ class Client:
         request_id = self.send(request)
         try:
             while True:
-                response = self._decode(self._next_response(timeout=None))
+                response = self.next_response()
                 if response.request_id != request_id:
                     continue
                 item = response.unwrap()
@@ -251,7 +270,12 @@ class Client:
         fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
         if chain is not None:
             fields["chain"] = chain
-        unsent = memoryview(json.dumps(fields).encode("ascii") + b"\n")
+        self.send_bytes(json.dumps(fields).encode("ascii") + b"\n")
+        return request_id
+
+    def send_bytes(self, data: bytes) -> None:
+        """Send raw bytes to the node, such as the file content of an upload."""
+        unsent = memoryview(data)
         while unsent:
             # Read while writing. The node stops reading requests when its responses
             # are not being read, so only writing could deadlock.
@@ -261,7 +285,10 @@ class Client:
             if events & select.POLLOUT:
                 sent_bytes = self._write(unsent)
                 unsent = unsent[sent_bytes:]
-        return request_id
+
+    def next_response(self) -> ApiResponse:
+        """Wait for the next response to any request, however long that takes."""
+        return self._decode(self._next_response(timeout=None))
 
     def receive(self) -> list[ApiResponse]:
         """
@@ -276,12 +303,14 @@ class Client:
         self._responses.clear()
         return responses
 
-    def wait_for_responses(self, request_ids: Sequence[int]) -> list[ApiResponse]:
+    def wait_for_responses(
+        self, request_ids: Sequence[int], timeout: float | None = RESPONSE_TIMEOUT
+    ) -> list[ApiResponse]:
         """Wait for the responses to the given requests, and return them in order."""
         wanted = set(request_ids)
         responses: dict[int | None, ApiResponse] = {}
         while len(responses) < len(wanted):
-            response = self._decode(self._next_response(RESPONSE_TIMEOUT))
+            response = self._decode(self._next_response(timeout))
             if response.request_id in wanted:
                 responses[response.request_id] = response
         return [responses[request_id] for request_id in request_ids]
@@ -301,26 +330,42 @@ class Client:
 
     # --- Connecting -------------------------------------------------------------------
 
-    def reconnect(self) -> None:
+    def reconnect(self, *, allow_new_identity: bool = False) -> None:
         """
         Connect again after the node has restarted. Pending requests are abandoned.
 
+        Args:
+            allow_new_identity: Whether to accept a node that has joined or left a team.
+                A caller that would resend messages must not, because they were written
+                for other people.
+
         Raises:
             NodeNotRunningError: The node has not restarted yet.
-            RefusedError: The new process fails the checks that ``connect`` makes.
+            RefusedError: The new process fails the checks that ``connect`` makes, or
+                has a new identity.
         """
+        previous_id = self.hello.id
         self.close()
         self._responses.clear()
         self._partial_line.clear()
+        self._content_bytes = 0
+        self.closing_error = None
         self._result_types.clear()
         self._is_greeted = False
         self._socket = _open_socket(self._data_dir)
         self.check_peer_user()
         self.read_greeting()
+        if self.hello.id != previous_id and not allow_new_identity:
+            raise RefusedError(
+                "the node has joined or left a team, and now has other conversations;"
+                " run the command again"
+            )
 
-    def wait_for_node(self, timeout: float = RECONNECT_TIMEOUT) -> None:
+    def wait_for_node(
+        self, timeout: float = RECONNECT_TIMEOUT, *, allow_new_identity: bool = False
+    ) -> None:
         """
-        Reconnect as soon as the node has restarted.
+        Reconnect as soon as the node has restarted. See ``reconnect``.
 
         Raises:
             NodeNotRunningError: The node did not restart within ``timeout`` seconds.
@@ -328,7 +373,7 @@ class Client:
         deadline = time.monotonic() + timeout
         while True:
             try:
-                return self.reconnect()
+                return self.reconnect(allow_new_identity=allow_new_identity)
             except (NodeNotRunningError, NodeStoppedError):
                 if time.monotonic() >= deadline:
                     raise
@@ -438,6 +483,7 @@ class Client:
         except BlockingIOError:
             return 0
         except OSError:
+            self._read()  # The node may have said why it closed the connection.
             raise self._disconnect_error() from None
 
     def _read(self) -> None:
@@ -449,11 +495,46 @@ class Client:
             chunk = b""
         if not chunk:
             raise self._disconnect_error()
-        continuation, *new_lines = chunk.split(b"\n")
-        self._partial_line.append(continuation)
-        for start_of_line in new_lines:
-            self._responses.append(self._parse_response(b"".join(self._partial_line)))
-            self._partial_line = [start_of_line]
+        position = 0
+        while position < len(chunk):
+            if self._content_bytes:
+                position = self._take_content(chunk, position)
+            else:
+                position = self._take_line(chunk, position)
+
+    def _take_line(self, chunk: bytes, start: int) -> int:
+        """
+        Parse one JSON response line from ``chunk``, or buffer it if it is incomplete.
+
+        Returns the offset of the first byte of ``chunk`` that was not consumed.
+        """
+        end = chunk.find(b"\n", start)
+        if end < 0:
+            self._partial_line.append(chunk[start:])
+            return len(chunk)
+        response = self._parse_response(
+            b"".join([*self._partial_line, chunk[start:end]])
+        )
+        self._partial_line.clear()
+        if "error" in response and response.get("id") is None:
+            self.closing_error = _error_from_response(response)
+        if "bytes" in response:
+            self._content_id = response["id"]
+            self._content_bytes = response["bytes"]
+        else:
+            self._responses.append(response)
+        return end + 1
+
+    def _take_content(self, chunk: bytes, start: int) -> int:
+        """
+        Queue the received file bytes in ``chunk`` as an item of their response stream.
+
+        Returns the offset of the first byte of ``chunk`` that was not consumed.
+        """
+        data = chunk[start : start + self._content_bytes]
+        self._content_bytes -= len(data)
+        self._responses.append({"id": self._content_id, "item": {"data": data}})
+        return start + len(data)
 
     def _parse_response(self, line: bytes) -> JsonObject:
         try:

@@ -62,6 +62,18 @@ class Capacity:
         self._latest_device = device
         return dropped
 
+    def remove(self, record: PersonRecord) -> None:
+        """
+        Stop counting a person toward the limit on remote people.
+
+        The person must have been accepted by ``add``, and not evicted since.
+        """
+        if record.id in self._recent:
+            self._drop(record.id)
+            return
+        self._established_count -= 1
+        self._established_by_device[record.device] -= 1
+
     def usage(self) -> MemoryUsage:
         """Return a snapshot for the status and the metrics."""
         return MemoryUsage(

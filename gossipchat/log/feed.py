@@ -50,7 +50,6 @@ REGISTER_ENTRIES = 16
 REGISTER_ENTRY_BYTES = 2048
 """Maximum size of each entry in the value of a register."""
 
-CHANGE_DOMAIN = b"gossipchat room change 1\0"
 """The prefix that is signed together with a change to a private room's members."""
 
 _DELETION_DOMAIN = b"gossipchat deletion 1\0"
@@ -333,21 +332,24 @@ class Author:
         writer.tip = b"\xff" * 32
         return writer
 
-    def deletion_key(self, signed_id: EntryId, hlc: int) -> bytes:
+    def deletion_secret(self, account: str = "", generation: int = 0) -> bytes:
         """
-        Derive the key that deletes one of this author's messages, in any epoch.
+        Derive the secret from which the keys that delete a sender's messages are made.
+
+        The secret is the same in every epoch. Pass it to ``derive_deletion_key``.
 
         Args:
-            signed_id: The message's ID, with the epoch that it was signed for.
-            hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+            account: The sender's account. Secrets are shared with the sender's other
+                devices, which must not be able to erase the messages of anyone else.
+            generation: Increases when one of those devices is removed.
         """
-        message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
-        key = hmac.digest(self._deletion_secret, message, "sha256")
-        return key[:DELETION_KEY_BYTES]
+        scope = generation.to_bytes(8) + account.encode()
+        return hmac.digest(self._deletion_secret, scope, "sha256")
 
-    def sign_change(self, change: bytes) -> bytes:
-        """Sign an encoded change to the membership of a private room."""
-        return self._key.sign(CHANGE_DOMAIN + change)
+    @property
+    def signing_key(self) -> Ed25519PrivateKey:
+        """This node's private identity key, for signing data other than log batches."""
+        return self._key
 
     def exchange_key(self) -> X25519PrivateKey:
         """Convert the identity key to an X25519 key (RFC 8032, section 5.1.5)."""
@@ -376,6 +378,19 @@ class Author:
         if batch.signed == self.feed and batch.first < self.next_seq:
             self.next_seq = batch.first
             self.tip = batch.prev
+
+
+def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
+    """
+    Derive the per-message key that a sender reveals to authorize deleting a message.
+
+    Args:
+        secret: The result of ``Author.deletion_secret`` on the device that sent it.
+        signed_id: The message's ID, with the epoch that it was signed for.
+        hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+    """
+    message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
+    return hmac.digest(secret, message, "sha256")[:DELETION_KEY_BYTES]
 
 
 def branch_of(signed: FeedId, first: int, first_hash: bytes) -> FeedId:

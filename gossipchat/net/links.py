@@ -9,9 +9,13 @@ them. A link goes through three stages:
    aborts unless the key belongs to the member that it meant to reach.
 2. **Hello.** Each side sends a ``Hello`` frame that proves that it has the cluster key.
    The dialer goes first, so a client without the key never receives anything that was
-   derived from it.
+   derived from it. In a team, the frame proves knowledge of the team's ID instead. The
+   peer then remains subject to the limits for unauthenticated connections until
+   ``gossipchat.admission`` has found it on the roster.
 3. **Frames** flow in both directions until one side sends a ``Close`` frame with the
    reason. ``ReadScheduler`` paces reading, and ``Link.send`` paces writing.
+
+Transfer connections have the same stages (see ``gossipchat.net.transfers``).
 """
 
 from __future__ import annotations
@@ -21,7 +25,7 @@ import socket
 import struct
 import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
@@ -44,13 +48,21 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
 from gossipchat.memory import Budget
-from gossipchat.net.connections import ClockOffsetMeasured, NetContext, TcpConnection
+from gossipchat.net.connections import (
+    ClockOffsetMeasured,
+    NetContext,
+    TcpConnection,
+    team_key,
+)
 from gossipchat.replication import events
-from gossipchat.types import Address, AuthorKey
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
+    LENGTH_BYTES,
+    MAX_EVIDENCE_BYTES,
     MAX_FIRST_FRAME_BYTES,
     Batches,
     Clock,
@@ -126,6 +138,18 @@ MAX_TOTAL_ROUTED_BACKLOG = 1 << 20
 
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"
 
+MISMATCHES = {
+    "key": KEY_MISMATCH,
+    "other team": "belongs to a different team",
+    "team": "belongs to a team, and this node does not: ask for an invite",
+    "no team": "is not in a team: it is alone or belongs to a shared-key cluster",
+}
+"""Maps each reason for rejecting a hello frame to a description of the rejecting node,
+for use in error messages."""
+
+MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
+"""Maximum number of bytes accepted from a peer in a team until it has been admitted."""
+
 
 class TcpInfo(NamedTuple):
     """The fields of Linux's ``struct tcp_info`` that reveal a stalled connection."""
@@ -144,29 +168,51 @@ class LinkManager:
     Attributes:
         open: The authenticated links, by link number. Events and effects refer to a
             link by its number.
+        transfers: The manager that takes over an incoming transfer connection.
     """
 
-    def __init__(self, net: NetContext) -> None:
+    is_for_transfers = False
+    max_unread_bytes = MAX_UNREAD_BYTES
+
+    def __init__(self, net: NetContext, parent: LinkManager | None = None) -> None:
         self.net = net
-        self.numbers = count(1)
+        self.numbers: Iterator[int] = parent.numbers if parent else count(1)
+        self.transfers = self
         self.open: dict[int, Link] = {}
-        self.scheduler = ReadScheduler(net, self.open.values())
+        self.scheduler = ReadScheduler(net, self.open.values(), self.emit)
         self.routed_backlog: Counter[Link] = Counter()
         self.buffers = Budget[AuthorKey, Link](
             "link_buffers", net.config.max_link_buffer_bytes
         )
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
-        self._tls_context = make_tls_context(net.identity)
+        self._tls_context: SSL.Context = (
+            parent.getContext() if parent else make_tls_context(net.identity)
+        )
 
     @property
     def cluster_keys(self) -> tuple[bytes, ...]:
-        """The cluster keys, primary first, or one empty key if there is no keyring."""
+        """
+        The keys that authenticate hello frames, primary first.
+
+        A node without a cluster key uses one empty key.
+        """
+        if self.net.team_id is not None:
+            return (team_key(self.net.team_id, b"link"),)
         return (b"",) if self.net.keyring is None else self.net.keyring.keys
 
     def getContext(self) -> SSL.Context:  # noqa: N802
         """Return the TLS context that all links share."""
         return self._tls_context
+
+    def emit(self, event: events.Event) -> None:
+        """Report an event about a link."""
+        self.net.emit(event)
+
+    def add(self, link: Link) -> None:
+        """Start reading from a link whose peer has been authenticated."""
+        self.open[link.number] = link
+        self.scheduler.update_flow_control(link)
 
     def accept(self, source: Address) -> Any:
         """Return the protocol for an incoming connection that starts with TLS."""
@@ -188,6 +234,31 @@ class LinkManager:
         self._dials[peer] = link
         link.outcome.addBoth(self._dial_finished, peer)
         link.dial()
+
+    def dial_seed(self, address: Address) -> None:
+        """
+        Open a link to a seed address, without knowing which node will answer.
+
+        The outcome is emitted as ``SeedReached`` or ``SeedNotReached``.
+        """
+
+        def report(failure: Failure) -> None:
+            reason = str(failure.value)
+            self.net.emit(
+                SeedNotReached(address=address, reason=reason, is_local=link.is_to_self)
+            )
+
+        link = Link(self, address, expected_peer=None, is_seed=True)
+        link.outcome.addErrback(report)
+        link.dial()
+
+    def trust(self, number: int) -> None:
+        """
+        Lift the limits for unauthenticated peers from a link to a verified team member.
+        """
+        link = self.open.get(number)
+        if link is not None:
+            link.trust()
 
     def check_key(self, peer: AuthorKey, address: Address) -> None:
         """
@@ -248,7 +319,8 @@ class LinkManager:
     def charge_buffers(self, link: Link) -> None:
         """Update the size of a link's buffers, and close the links that do not fit."""
         size = len(link.unread) + link.unsent_bytes
-        if size <= MAX_UNREAD_BYTES or link.is_ended:
+        # An untrusted link has a quota of its own, so that it cannot displace others.
+        if size <= MAX_UNREAD_BYTES or link.is_ended or not link.is_trusted:
             self.buffers.release(link.peer, link)
             return
         self.buffers.charge(link.peer, link, size)
@@ -257,7 +329,7 @@ class LinkManager:
 
     def keys_changed(self) -> None:
         """Close the links that were authenticated with a key that has been removed."""
-        for link in self.open.values():
+        for link in dict.fromkeys((*self.open.values(), *self.transfers.open.values())):
             if link.cluster_key not in self.cluster_keys:
                 link.end("key")
 
@@ -278,7 +350,7 @@ class LinkManager:
     def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
         del self._dials[peer]
         if failure is not None:
-            self.net.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
+            self.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
 
     def _watch_delivery(self, link: Link) -> None:
         if not self._awaiting_acks:
@@ -313,6 +385,7 @@ class Link(TcpConnection):
         manager: The node's link manager.
         address: The peer's address.
         expected_peer: The member to dial, or None for an incoming link.
+        is_seed: Whether to dial the address without expecting a particular member.
     """
 
     peer: AuthorKey
@@ -321,10 +394,19 @@ class Link(TcpConnection):
     """The cluster key that the peer authenticated with, or None until it has."""
 
     def __init__(
-        self, manager: LinkManager, address: Address, expected_peer: AuthorKey | None
+        self,
+        manager: LinkManager,
+        address: Address,
+        expected_peer: AuthorKey | None,
+        *,
+        is_seed: bool = False,
     ) -> None:
         super().__init__(manager.net, address)
-        self.dialed = expected_peer is not None
+        self.dialed = is_seed or expected_peer is not None
+        self.is_to_self = False
+        self.is_trusted = False
+        self._untrusted_bytes = 0
+        self._is_seed = is_seed
         self.number = next(manager.numbers)
         self.unread = bytearray()
         self.is_paused = False
@@ -402,7 +484,8 @@ class Link(TcpConnection):
         """Check the peer's identity, then send our hello if we are the dialer."""
         peer = certificate_key(self.transport.getPeerCertificate())
         expected = self._expected_peer
-        if peer is None or peer == self.net.key:
+        self.is_to_self = peer == self.net.key
+        if peer is None or self.is_to_self:
             self._fail_handshake("is this node itself")
             return
         if expected is not None and peer != expected:
@@ -424,12 +507,17 @@ class Link(TcpConnection):
             receiver=self.peer,
             is_dialer=self.dialed,
         )
+        is_team = self.net.team_id is not None
         self.write(
             Hello(
                 version=LINK_VERSION,
                 mac=mac,
-                name=self.net.name,
+                # In a team, omit our name. The peer may be a stranger or a removed
+                # device.
+                name=NodeName("") if is_team else self.net.name,
                 has_log=self.net.has_log,
+                is_team=is_team,
+                is_transfer=self._manager.is_for_transfers,
             )
         )
 
@@ -444,8 +532,8 @@ class Link(TcpConnection):
                 pass  # The frame is still incomplete.
             case Hello():
                 self._handle_hello(frame)
-            case Close(reason="key"):
-                self._fail_handshake(KEY_MISMATCH)
+            case Close(reason=reason) if reason in MISMATCHES:
+                self._fail_handshake(MISMATCHES[reason])
             case Close(reason=reason):
                 self._fail_handshake(f"rejected the link: {short_repr(reason)}")
             case _:
@@ -456,14 +544,15 @@ class Link(TcpConnection):
         if self.cluster_key is not None:
             self._open(hello)
             return
-        problem = KEY_MISMATCH
+        is_team = self.net.team_id is not None
+        problem = MISMATCHES[_mismatch(is_team=hello.is_team, is_peer_team=is_team)]
         if hello.version != LINK_VERSION:
             problem = (
                 f"uses link protocol version {hello.version}, but this node uses"
                 f" version {LINK_VERSION}: run the same release on both"
             )
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
-        self.end("key")
+        self.end(_mismatch(is_team=is_team, is_peer_team=hello.is_team))
 
     def _find_cluster_key(self, hello: Hello) -> bytes | None:
         """Return the key in our keyring that the peer's MAC was made with, if any."""
@@ -481,33 +570,44 @@ class Link(TcpConnection):
 
     def _open(self, hello: Hello) -> None:
         """Put the link into service now that the peer is authenticated."""
-        self.release_quotas()
-        self.net.record_member_address(self.address)
+        if hello.is_transfer and not self.dialed:
+            self._manager = self._manager.transfers
+        if self.net.team_id is None:
+            self.trust()
         if not self.dialed:
             self._send_hello()
         self.settle(None)
         self.transport.registerProducer(self, streaming=True)
-        self._manager.open[self.number] = self
-        self._manager.scheduler.update_flow_control(self)
+        self._manager.add(self)
         # Older versions have another format for batches. The link still carries
         # membership's frames, and the node tells its user to upgrade the peer.
         is_older = hello.version < LINK_VERSION
-        self.net.emit(
-            events.LinkOpened(
-                link=self.number,
-                peer=self.peer,
-                dialed=self.dialed,
-                has_log=hello.has_log and not is_older,
-                is_older=is_older,
-            )
+        opened = events.LinkOpened(
+            link=self.number,
+            peer=self.peer,
+            dialed=self.dialed,
+            has_log=hello.has_log and not is_older,
+            is_older=is_older,
         )
+        if self._is_seed:
+            self.net.emit(SeedReached(address=self.address, opened=opened))
+        else:
+            self._manager.emit(opened)
         self._manager.cancel_redundant_dial(self)
 
         # The event handler may have closed the link.
-        if not self.is_ended:
+        if not self.is_ended and not self._manager.is_for_transfers:
             # Offset the two sides by half an interval so that they take turns.
             interval = self.net.config.clock_interval
             self._request_clock(next_in=interval if self.dialed else interval / 2)
+
+    def trust(self) -> None:
+        """
+        Mark the peer as a member, and lift the limits for unauthenticated connections.
+        """
+        self.is_trusted = True
+        self.release_quotas()
+        self.net.record_member_address(self.address)
 
     def _handshake_timed_out(self) -> None:
         step = "respond" if self.transport is None else "complete the handshake"
@@ -555,6 +655,14 @@ class Link(TcpConnection):
             tcp.doWrite()
         return len(data)
 
+    def request_drained_event(self) -> None:
+        """
+        Ask for a ``Drained`` event when the write buffer has room again.
+
+        Call this only while the buffer is full.
+        """
+        self._is_drained_event_due = True
+
     def pauseProducing(self) -> None:
         """Record that the write buffer is full."""
         self.is_buffer_full = True
@@ -575,17 +683,40 @@ class Link(TcpConnection):
             return
         if self._is_drained_event_due:
             self._is_drained_event_due = False
-            self.net.emit(events.Drained(link=self.number))
+            self._manager.emit(events.Drained(link=self.number))
 
     # --- Reading ----------------------------------------------------------------------
 
     def dataReceived(self, data: bytes) -> None:
         """Buffer decrypted data until the scheduler gives this link a turn."""
+        if self.net.team_id is not None and not self.is_trusted:
+            self._charge_untrusted(len(data))
         if not self.is_ended:
             self.unread += data
         if not self.outcome.called:
             self._read_hello()
+        # TLS delivers a large frame in many pieces. Schedule a read only once the frame
+        # is complete.
+        if self._manager.is_for_transfers and self._is_awaiting_rest_of_segment():
+            return
         self._manager.scheduler.request_turn(self)
+
+    def _is_awaiting_rest_of_segment(self) -> bool:
+        length = int.from_bytes(self.unread[:LENGTH_BYTES])
+        return len(self.unread) < LENGTH_BYTES + length <= self.max_unread_bytes
+
+    @property
+    def max_unread_bytes(self) -> int:
+        """The backlog of unprocessed input above which the socket is paused."""
+        return self._manager.max_unread_bytes
+
+    def _charge_untrusted(self, size: int) -> None:
+        # The bytes stay charged after they have been read, because the statements in
+        # them may still be waiting for verification.
+        self._untrusted_bytes += size
+        if self._untrusted_bytes > MAX_UNTRUSTED_BYTES:
+            self.abort(PeerError(f"{self.address} sent too much before its admission"))
+        self.net.stream_bytes_quota.acquire(self, size)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         """Fail the handshake if it is incomplete, or process the remaining frames."""
@@ -594,6 +725,10 @@ class Link(TcpConnection):
         if not self.outcome.called:
             message = f"{self.address} closed the connection during the handshake"
             self.abort(UnreachableError(message))
+        if self.is_ended and not self.is_trusted:
+            # A quota may have aborted the link while it was waiting for admission.
+            self.unread.clear()
+            self.net.call_later(0, self._emit_ended, None)
         # Buffered frames are still valid, and the last one may say why the link closed.
         self._manager.scheduler.request_turn(self)
 
@@ -680,7 +815,7 @@ class Link(TcpConnection):
 
     def _emit_ended(self, reason: str | None) -> None:
         if self._manager.open.pop(self.number, None):
-            self.net.emit(events.LinkEnded(link=self.number, reason=reason))
+            self._manager.emit(events.LinkEnded(link=self.number, reason=reason))
 
     # --- Comparing clocks -------------------------------------------------------------
 
@@ -722,7 +857,7 @@ class Link(TcpConnection):
         wall_ms = self.net.wall_ms()
         # This is nonzero if our wall clock was set while the request was in flight.
         clock_step = abs((wall_ms - request.wall_ms) / 1000 - round_trip)
-        if round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
+        if self.is_trusted and round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
             midpoint_ms = (request.wall_ms + wall_ms) / 2
             offset = (response.wall_ms - midpoint_ms) / 1000
             self.net.emit(ClockOffsetMeasured(peer=self.peer, offset=offset))
@@ -741,9 +876,16 @@ class ReadScheduler:
     Args:
         net: The transport that the links belong to.
         links: A live view of the open links.
+        emit: Receives the events.
     """
 
-    def __init__(self, net: NetContext, links: Iterable[Link]) -> None:
+    def __init__(
+        self,
+        net: NetContext,
+        links: Iterable[Link],
+        emit: Callable[[events.Event], None],
+    ) -> None:
+        self._emit = emit
         self._net = net
         self._links = links
         self._queue: dict[Link, None] = {}
@@ -768,7 +910,7 @@ class ReadScheduler:
         """
         Pause a link's socket if it has a backlog or traffic is heavy, else resume it.
         """
-        has_backlog = link in self._queue and len(link.unread) > MAX_UNREAD_BYTES
+        has_backlog = link in self._queue and len(link.unread) > link.max_unread_bytes
         was_paused = link.is_paused
         link.is_paused = self._is_paused or has_backlog
         if link.is_paused == was_paused or link.is_ended or link.closed.called:
@@ -787,9 +929,9 @@ class ReadScheduler:
         self._decay_batch_rate()
         received = self._read_frames()
         if len(received) == 1:
-            self._net.emit(received[0])
+            self._emit(received[0])
         elif received:
-            self._net.emit(events.FramesReceived(frames=tuple(received)))
+            self._emit(events.FramesReceived(frames=tuple(received)))
 
         if self._queue:
             self._schedule_turn()
@@ -864,6 +1006,13 @@ class LinkTLSProtocol(TLSMemoryBIOProtocol):
                     return
         if data:
             super().dataReceived(data)  # type: ignore[no-untyped-call]
+
+
+def _mismatch(*, is_team: bool, is_peer_team: bool) -> str:
+    """Return the reason that a node gives for rejecting its peer's hello frame."""
+    if is_team:
+        return "other team" if is_peer_team else "team"
+    return "no team" if is_peer_team else "key"
 
 
 def make_tls_context(key: ed25519.Ed25519PrivateKey) -> SSL.Context:

@@ -19,6 +19,10 @@ from gossipchat.node.rooms import RoomService
 from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
+MAX_FORMER_DEVICES = 32
+"""Maximum number of a person's former devices that are checked for replies. A reply to
+a message from one of these devices counts as a mention of the person."""
+
 
 class Access:
     """
@@ -38,8 +42,11 @@ class Access:
 
     @property
     def devices(self) -> tuple[AuthorKey, ...]:
-        """The person's devices."""
-        return tuple(self._people.devices_of(self.person))
+        """
+        The keys of the person's current devices, and of some of their former devices.
+        """
+        former = self._people.former_devices_of(self.person)
+        return (*self._people.devices_of(self.person), *former[:MAX_FORMER_DEVICES])
 
     @property
     def is_active(self) -> bool:

@@ -92,6 +92,8 @@ class Login(Struct, frozen=True, kw_only=True):
 class PeopleRegistry(Protocol):
     """The part of ``node.people`` that accounts need."""
 
+    owner: PersonId
+
     def get(self, person: PersonId, /) -> Person:
         """Return a person, or a placeholder if the ID is unknown."""
 
@@ -344,6 +346,25 @@ class Accounts:
         self._end(session.id)
         await self._save()
 
+    def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
+        """
+        Copy a person's password and sessions to another data directory.
+
+        The copies are stored under the person ID ``new_id``.
+        """
+        password = self._passwords.get(person)
+        sessions = [
+            _StoredSession(
+                session=replace(self._sessions[session_id], person=new_id),
+                token_hash=key,
+            )
+            for key, session_id in self._tokens.items()
+            if self._sessions[session_id].person == person
+        ]
+        passwords = {} if password is None else {new_id: password}
+        credentials = _Credentials(version=1, passwords=passwords, sessions=sessions)
+        write_json(data_dir / CREDENTIALS_FILE, credentials, sync=True)
+
     def flush(self) -> Deferred[None]:
         """Wait for the writes that are in progress."""
         return self._write_lock.run(lambda: None)
@@ -351,6 +372,9 @@ class Accounts:
     # --- Helpers ----------------------------------------------------------------------
 
     def _can_sign_in(self, person: PersonId) -> bool:
+        if person == self._people.owner:
+            # A removed owner still has to sign in to see the removal and to leave.
+            return True
         described = self._people.get(person)
         return (
             self._people.local_account(person) is not None

@@ -13,6 +13,9 @@ from typing import Any
 from twisted.internet.error import CannotListenError
 from twisted.python.failure import Failure
 
+from gossipchat.chat.attachments import Attachment as Attachment
+from gossipchat.chat.attachments import image_type_of as image_type_of
+from gossipchat.chat.events import MessagesHidden as MessagesHidden
 from gossipchat.chat.events import PrivateRoomChanged as PrivateRoomChanged
 from gossipchat.chat.events import Receipt as Receipt
 from gossipchat.chat.events import ReceiptChanged as ReceiptChanged
@@ -36,11 +39,15 @@ from gossipchat.errors import RefusedError as RefusedError
 from gossipchat.errors import StoreError as StoreError
 from gossipchat.errors import UsageError as UsageError
 from gossipchat.identity.handles import casefold_handle as casefold_handle
+from gossipchat.identity.roster.edits import RosterEdit as RosterEdit
+from gossipchat.identity.roster.statements import TeamRank as TeamRank
 from gossipchat.membership.events import KeysResult as KeysResult
 from gossipchat.membership.events import Member as Member
+from gossipchat.membership.events import QueryReceived as QueryReceived
 from gossipchat.membership.events import QueryReply as QueryReply
 from gossipchat.membership.events import Reachability as Reachability
 from gossipchat.membership.events import Status as Status
+from gossipchat.membership.serf.filters import search_regex as search_regex
 from gossipchat.net.addresses import DOCUMENTATION_ADDRESSES as DOCUMENTATION_ADDRESSES
 from gossipchat.net.addresses import source_address_for as source_address_for
 from gossipchat.net.connections import wall_ms as wall_ms
@@ -53,20 +60,38 @@ from gossipchat.node.conversations import ConversationState as ConversationState
 from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
+from gossipchat.node.enrollment import Enrollment as Enrollment
+from gossipchat.node.event_handlers import MEMBER_EVENTS as MEMBER_EVENTS
+from gossipchat.node.file_links import FileLink as FileLink
+from gossipchat.node.file_service import FileState as FileState
+from gossipchat.node.file_service import FileStatus as FileStatus
 from gossipchat.node.log_events import LogLine as LogLine
+from gossipchat.node.member import Change as Change
+from gossipchat.node.member import MemberReaped as MemberReaped
 from gossipchat.node.member import UserEvent as UserEvent
 from gossipchat.node.people import OnlineSession as OnlineSession
 from gossipchat.node.people import PeopleService as PeopleService
+from gossipchat.node.person_files import FileReader as FileReader
+from gossipchat.node.person_files import FileUpdate as FileUpdate
+from gossipchat.node.person_files import PersonFiles as PersonFiles
 from gossipchat.node.person_view import PersonView as PersonView
 from gossipchat.node.person_view import RoomSummary as RoomSummary
+from gossipchat.node.recovery_key import recovery_key_path as recovery_key_path
+from gossipchat.node.settings import is_event_type as is_event_type
 from gossipchat.node.settings import is_loopback as is_loopback
+from gossipchat.node.settings import matches_event as matches_event
 from gossipchat.node.status import NodeStatus as NodeStatus
+from gossipchat.node.team_admin import DescribedChange as DescribedChange
+from gossipchat.node.team_admin import TeamAdmin as TeamAdmin
+from gossipchat.node.uploads import Upload as Upload
 from gossipchat.node.user_files import MuteTarget as MuteTarget
+from gossipchat.team.inviter import IssuedInvite as IssuedInvite
 from gossipchat.types import AuthorKey as AuthorKey
 from gossipchat.types import EntryId as EntryId
 from gossipchat.types import NodeName as NodeName
 from gossipchat.types import any_room_name as any_room_name
 from gossipchat.types import new_private_room_name as new_private_room_name
+from gossipchat.wire.keyring import parse_key as parse_key
 
 
 def listen_for_frontend(

@@ -6,8 +6,11 @@ import secrets
 import socket
 from random import Random
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
 from gossipchat import __version__
 from gossipchat.chat.entries import AuthorIntroduction
+from gossipchat.errors import DecodeError, RefusedError
 from gossipchat.identity.handles import validate_handle
 from gossipchat.identity.people import People
 from gossipchat.log.feed import Author
@@ -16,17 +19,46 @@ from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.transport import Transport
+from gossipchat.node import team_files
 from gossipchat.node.default_handle import default_handle, personal_login
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.machine import Routing
 from gossipchat.store.startup import StoredState
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName
 
 
+def make_team(settings: NodeSettings, key: Ed25519PrivateKey) -> TeamMachine | None:
+    """
+    Create the team state machine, or return None if the node is not in a team.
+
+    Raises:
+        StoreError: The team's state cannot be read.
+        RefusedError: The settings are for a shared-key cluster.
+    """
+    stored = team_files.read_team(settings.data)
+    if stored is None:
+        return None
+    if settings.keyring is not None or settings.open:
+        option = "--open" if settings.open else "--keyring"
+        raise RefusedError(
+            f"{option} cannot be used in a team, which manages its own keys; remove the"
+            " option, or choose another data directory with --data DIR"
+        )
+    try:
+        return TeamMachine(key, stored, random_bytes=os.urandom)
+    except DecodeError:
+        raise team_files.corrupt_team_error(settings.data) from None
+
+
 def make_peer(
-    settings: NodeSettings, transport: Transport, address: Address, stored: StoredState
+    settings: NodeSettings,
+    transport: Transport,
+    address: Address,
+    stored: StoredState,
+    team: TeamMachine | None = None,
 ) -> Peer:
     """
     Create the membership, replication, chat and routing state machines.
@@ -36,8 +68,10 @@ def make_peer(
         transport: Supplies the node's identity, label and packet size limit.
         address: The address to advertise if other members can connect to it.
         stored: The state that was persisted by earlier runs.
+        team: The result of ``make_team``.
     """
     rng = Random(secrets.randbits(64))
+    roster = team.roster if team else None
     routing = Routing(
         key=transport.key,
         local_address=address,
@@ -45,6 +79,7 @@ def make_peer(
         rng=rng,
         counters=stored.counters,
         has_log=not settings.no_chat,
+        roster=roster,
     )
     local_node = _make_local_node(settings, transport, routing, stored)
     membership = Membership(
@@ -54,13 +89,20 @@ def make_peer(
         label=transport.label,
         budget=transport.packets.budget,
         stored_members=stored.members,
+        roster=roster,
     )
+    transfer_secret = secrets.token_bytes(32)
     replication_config = settings.config_for("replication")
     if settings.no_chat:
         replication = Replication(
-            transport.key, replication_config, rng, feeds={}, has_log=False
+            transport.key,
+            replication_config,
+            rng,
+            feeds={},
+            has_log=False,
+            roster=roster,
         )
-        return Peer(membership, replication, chat=None, routing=routing)
+        return Peer(membership, replication, None, routing, team, transfer_secret)
 
     # A member without chat never loads this package.
     from gossipchat.chat.machine import Chat
@@ -69,7 +111,12 @@ def make_peer(
     # even if the database was lost or restored from a backup.
     author = Author(transport.identity, epoch=secrets.randbits(64))
     replication = Replication(
-        transport.key, replication_config, rng, feeds=stored.feeds, author=author
+        transport.key,
+        replication_config,
+        rng,
+        feeds=stored.feeds,
+        author=author,
+        roster=roster,
     )
     introduction = AuthorIntroduction(
         name=local_node.name,
@@ -83,9 +130,11 @@ def make_peer(
         stored,
         random_bytes=os.urandom,
         log=replication,
+        roster=roster,
+        person=team.person if team else None,
     )
     _name_owner(chat.people, settings, local_node.name, transport.key)
-    return Peer(membership, replication, chat, routing)
+    return Peer(membership, replication, chat, routing, team, transfer_secret)
 
 
 def _name_owner(

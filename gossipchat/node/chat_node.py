@@ -5,20 +5,26 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from functools import cached_property
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
 from gossipchat.chat import events
-from gossipchat.chat.conversation import DirectConversation, PrivateRoom
+from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
 from gossipchat.chat.message import ChatMessage
+from gossipchat.files.config import FileUsage
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.access import Access
 from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
+from gossipchat.node.enrollment import Enrollment
+from gossipchat.node.file_links import FileLinks
+from gossipchat.node.file_service import FileService, new_file_thread
 from gossipchat.node.invites import InviteManager
 from gossipchat.node.log_events import LogOutput
 from gossipchat.node.member import RunningMember
@@ -27,12 +33,22 @@ from gossipchat.node.people import PeopleService
 from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.settings import NodeSettings
-from gossipchat.node.user_files import PreferenceFiles
+from gossipchat.node.shared_preferences import SharedPreferences
+from gossipchat.node.team_admin import TeamAdmin
+from gossipchat.node.user_files import MuteTarget, PreferenceFiles
+from gossipchat.node.web_access import WebAccess
+from gossipchat.replication.events import BatchesErased
 from gossipchat.store.startup import StoredState
 
 T = TypeVar("T")
 
-WATCHABLE_TYPES = (ChatMessage, events.PrivateRoomChanged, events.ReceiptChanged)
+WATCHABLE_TYPES = (
+    ChatMessage,
+    events.MessagesHidden,
+    events.PrivateRoomChanged,
+    events.PersonTyping,
+    events.ReceiptChanged,
+)
 
 
 class ChatNode(RunningMember):
@@ -46,13 +62,19 @@ class ChatNode(RunningMember):
     Attributes:
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
+        team_admin: Changes the team's roster. It is None outside a team.
+        observers: Callbacks for the node's events, including member changes, user
+            events and queries. The service notifies them.
         frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
-        invites: Creates and accepts invite codes. The service sets this.
+        web_access: Opens the web UI to other devices, or None if it is off.
+        invites: This device's invites. The service sets this.
+        enrollment: Creates, joins and leaves a team. The service sets this.
         log: The process's log. The service sets this.
     """
 
     invites: InviteManager
+    enrollment: Enrollment
     log: LogOutput
 
     def __init__(
@@ -65,9 +87,13 @@ class ChatNode(RunningMember):
         super().__init__(settings, reactor, on_event, on_crash)
         self.frontends = {"irc": "none", "web": "none"}
         self.web_url: str | None = None
+        self.observers: Watchers[object] = Watchers()
+        self.team_admin: TeamAdmin | None = None
+        self.web_access: WebAccess | None = None
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }
+        self._shared_preferences: SharedPreferences | None = None
         self._views: dict[PersonId, PersonView] = {}
         self._refreshes = RefreshScheduler(reactor, self._conversation_lists)
 
@@ -85,6 +111,11 @@ class ChatNode(RunningMember):
             preferences = self._preferences.of(person, is_guest=is_guest)
             self._views[person] = PersonView(self, access, preferences)
         return self._views[person]
+
+    @cached_property
+    def file_links(self) -> FileLinks:
+        """The object that creates and verifies download links for attachments."""
+        return FileLinks(self.transport.identity)
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """
@@ -136,7 +167,7 @@ class ChatNode(RunningMember):
     def _open_chat(self, stored: StoredState) -> None:
         super()._open_chat(stored)
         self.people = PeopleService(
-            self.peer.chat, self.driver.feed, self._reactor.seconds
+            self.peer.chat, self.driver.feed, self._reactor.seconds, self.peer.name_of
         )
         self.people.watch(PersonChanged, self._person_changed)
         self.accounts = Accounts(
@@ -145,17 +176,59 @@ class ChatNode(RunningMember):
         self._closers.append(self.accounts.flush)
         self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read)
+        self.file_service = self._make_file_service()
+        self.driver.on_file_effect = self.file_service.perform
+        self.store.on_erased = self._batches_erased
+        self._closers.append(self.file_service.close)
         self._preferences = PreferenceFiles(
             self._reactor, self.settings.data, stored.last_n
         )
         self._closers.append(self._preferences.flush)
         self._closers.append(self._refreshes.stop)
+        if self.peer.chat.people.roster is not None:
+            self._share_preferences()
+        if self.peer.team is not None:
+            self.team_admin = TeamAdmin(
+                self, self.peer.team, self.people, self._reactor
+            )
+            self.warning_sources.append(self.team_admin.warnings)
+            self._closers.append(self.team_admin.stop)
+
+    def _make_file_service(self) -> FileService:
+        return FileService(self, self._reactor, self._read, new_file_thread)
+
+    def _file_usage(self) -> FileUsage:
+        return self.file_service.usage() if self.has_chat else FileUsage()
+
+    def start(self) -> None:
+        """
+        Start the protocols and the file service, and act on requests to leave the team.
+        """
+        super().start()
+        if self.has_chat:
+            self.file_service.start()
+        if self.team_admin is not None:
+            self.team_admin.roster_changed()
 
     def _handle_event(self, event: object) -> None:
+        if not (self.has_chat and self.file_service.handle_event(event)):
+            self._handle_chat_event(event)
+
+    def _handle_chat_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):
             self._refreshes.mark_changed(event.conversation)
+        elif isinstance(event, RosterChanged) and self.team_admin is not None:
+            self.team_admin.roster_changed()
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))
+            if self._shared_preferences is not None:
+                self._shared_preferences.mark_changed(PrivateRoom(event.room))
+        elif isinstance(event, events.PreferencesChanged):
+            if self._shared_preferences is not None:
+                self._shared_preferences.handle_changed(event)
+            return
+        elif isinstance(event, events.MessagesHidden):
+            self._messages_hidden(event.messages)
 
         watchers = self._watching.get(type(event))
         if watchers is not None:
@@ -163,7 +236,41 @@ class ChatNode(RunningMember):
         elif not (self.has_chat and self.people.handle_event(event)):
             super()._handle_event(event)
 
+    def _messages_hidden(self, messages: tuple[ChatMessage, ...]) -> None:
+        for conversation in dict.fromkeys(each.conversation for each in messages):
+            self.message_service.revise(conversation)
+            self._refreshes.mark_changed(conversation)
+
+    def _batches_erased(self, erased: BatchesErased) -> None:
+        """
+        Notify the driver and the file service that log batches were erased from disk.
+
+        This runs on the store's writer thread.
+        """
+        self.driver.feed_from_thread(erased)
+        self._reactor.callFromThread(self.file_service.records_changed)
+
+    def _share_preferences(self) -> None:
+        shared = SharedPreferences(
+            self.peer.chat,
+            self._preferences.of(self.people.owner, is_guest=False),
+            self._reactor,
+            feed=self.driver.feed,
+            read=self._read,
+            on_applied=self._preference_applied,
+        )
+        self._shared_preferences = shared
+        self.warning_sources.append(shared.warnings)
+        self._closers.append(shared.stop)
+
+    def _preference_applied(self, target: MuteTarget) -> None:
+        if isinstance(target, Conversation):
+            self._refreshes.mark_changed(target)
+        else:
+            self._refreshes.mark_all_changed()
+
     def _history_trimmed(self) -> None:
+        self.file_service.records_changed()
         self._refreshes.mark_all_changed()
 
     def _person_changed(self, change: PersonChanged) -> None:

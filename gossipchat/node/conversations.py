@@ -11,17 +11,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
-from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
+    NotifyLevel,
     PrivateRoom,
     PublicRoom,
 )
@@ -30,8 +30,15 @@ from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
 from gossipchat.node.access import Access
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.messages import MessageService
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
+from gossipchat.store.read_positions import (
+    ReadPosition,
+    first_arrival_after,
+    positions_parameter,
+    skip_read_elsewhere,
+)
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
 from gossipchat.store.unread import Unread, UnreadQuery, count_unread
 from gossipchat.types import AuthorKey
@@ -73,6 +80,7 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     is_open: bool = False
     """Whether the person has opened the conversation, and has not closed it since."""
     is_muted: bool = False
+    notify: NotifyLevel = NotifyLevel.MENTIONS
     is_archived: bool = False
     is_gone: bool = False
     """True only in the update that removes the conversation from the list."""
@@ -89,6 +97,9 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     """The arrival number of the last message, or 0 if there is none."""
     last_ms: int | None = None
     """The time of the last message, or None if there is none."""
+    revision: int = 0
+    """A number that changes whenever some of the conversation's messages are hidden
+    because their device was removed from the team."""
 
     @property
     def sort_key(self) -> str:
@@ -102,6 +113,8 @@ class _Counted(Struct, frozen=True, kw_only=True):
 
     summary: ConversationSummary
     unread: Unread
+    closed_at: int | None
+    """The arrival number of the last message before the conversation was closed."""
 
 
 class _Inputs(Struct, frozen=True, kw_only=True):
@@ -110,6 +123,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     readable: Readable
     devices: tuple[AuthorKey, ...]
     bookmarks: Mapping[Conversation, Bookmark]
+    read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
     previous: Mapping[Conversation, Unread]
@@ -123,7 +137,7 @@ class ConversationList:
         access: The person's access rights.
         preferences: The person's bookmarks and mutes.
         rooms: The source of rules and private rooms.
-        read: Runs a query on the store's reader thread.
+        messages: The source of stored messages.
     """
 
     def __init__(
@@ -131,12 +145,12 @@ class ConversationList:
         access: Access,
         preferences: Preferences,
         rooms: RoomService,
-        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        messages: MessageService,
     ) -> None:
         self._access = access
         self._preferences = preferences
         self._rooms = rooms
-        self._read = read
+        self._messages = messages
         self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
         self._states: dict[Conversation, ConversationState] = {}
         self._counts: dict[Conversation, Unread] = {}
@@ -194,11 +208,14 @@ class ConversationList:
             readable=self._access.readable(),
             devices=self._access.devices,
             bookmarks=dict(self._preferences.bookmarks),
+            read_elsewhere=dict(self._preferences.read_elsewhere),
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
             previous=dict(self._counts),
         )
-        counts: list[_Counted] = await self._read(partial(_count, inputs, changed))
+        counts: list[_Counted] = await self._messages.read(
+            partial(_count, inputs, changed)
+        )
         states = {}
         for counted in counts:
             conversation = counted.summary.conversation
@@ -208,6 +225,7 @@ class ConversationList:
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
             self._counts[conversation] = counted.unread
+            self._remember_skipped(conversation, counted.unread.query.read_marker)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
         return {
@@ -215,6 +233,19 @@ class ConversationList:
             for conversation, state in states.items()
             if self._access.can_read(conversation)
         }
+
+    def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
+        """
+        Record that messages up to ``marker`` were read on the person's other devices.
+
+        The next unread count can then start from there.
+        """
+        bookmark = self._preferences.bookmark(conversation)
+        # Update only an existing bookmark. The number of bookmarks is limited, so a new
+        # one could evict a bookmark that the person has chosen.
+        if conversation in self._preferences.bookmarks and marker > bookmark.last_read:
+            skipped = replace(bookmark, skipped_to=marker)
+            self._preferences.set_bookmark(conversation, skipped)
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
         conversation = counted.summary.conversation
@@ -231,25 +262,29 @@ class ConversationList:
             conversation=conversation,
             name=self._access.name_of(conversation),
             topic=topic,
-            is_joined=not is_archived and self._is_joined(bookmark, unread),
+            is_joined=not is_archived
+            and self._is_joined(bookmark, unread, counted.closed_at),
             is_open=bookmark.is_open,
             is_muted=is_muted,
+            notify=bookmark.notify or NotifyLevel.MENTIONS,
             is_archived=is_archived,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
             read_marker=unread.query.read_marker,
-            read_until_ms=bookmark.read_until_ms,
+            read_until_ms=self._preferences.read_until_ms(conversation),
             newest=counted.summary.newest,
             last_ms=counted.summary.last_ms,
+            revision=self._messages.revision_of(conversation),
         )
 
-    def _is_joined(self, bookmark: Bookmark, unread: Unread) -> bool:
+    def _is_joined(
+        self, bookmark: Bookmark, unread: Unread, closed_at: int | None
+    ) -> bool:
         conversation = unread.query.conversation
         if isinstance(conversation, PrivateRoom):
             room = self._rooms.view(self._access.person, conversation)
             if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
                 return False
-        closed_at = bookmark.closed_at
         if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
             return True
         if isinstance(conversation, DirectConversation):
@@ -276,7 +311,10 @@ class ConversationList:
             if last is not None:
                 updates.append(
                     ConversationState(
-                        conversation=conversation, name=last.name, is_gone=True
+                        conversation=conversation,
+                        name=last.name,
+                        is_gone=True,
+                        revision=self._messages.revision_of(conversation),
                     )
                 )
         for state in updates:
@@ -372,18 +410,43 @@ def _count(
     }
     for summary in _summarize(inputs, changed, reader):
         conversation = summary.conversation
+        person = inputs.readable.person
+        bookmark = inputs.bookmarks.get(conversation, Bookmark())
+        marker = bookmark.last_read
+        positions = positions_parameter(inputs.read_elsewhere.get(conversation, ()))
+        if positions is not None:
+            marker = skip_read_elsewhere(
+                reader, person, conversation, marker, positions
+            )
         query = UnreadQuery(
-            person=inputs.readable.person,
+            person=person,
             conversation=conversation,
-            read_marker=inputs.bookmarks.get(conversation, Bookmark()).read_marker,
+            read_marker=marker,
+            read_positions=positions,
             muted_people=inputs.muted_people,
             devices=inputs.devices,
             part=parts.get(conversation),
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
-        counts.append(_Counted(summary=summary, unread=unread))
+        closed_at = _closed_at(reader, summary, bookmark)
+        counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
     return counts
+
+
+def _closed_at(
+    reader: Reader, summary: ConversationSummary, bookmark: Bookmark
+) -> int | None:
+    """
+    Return the arrival number of the last message before a conversation was closed.
+
+    Returns None if the person has not closed it. Arrival numbers are local to a node,
+    so if it was closed on another device, the number is derived from a timestamp.
+    """
+    if bookmark.closed_at is not None or bookmark.closed_hlc is None:
+        return bookmark.closed_at
+    later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)
+    return summary.newest if later is None else later - 1
 
 
 def _summarize(

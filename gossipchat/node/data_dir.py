@@ -74,8 +74,7 @@ def read_identity(data_dir: Path) -> Ed25519PrivateKey:
     path = data_dir / "identity.json"
     try:
         if not path.exists():
-            content = msgspec.json.encode({"ed25519": os.urandom(32)})
-            replace_file(path, content + b"\n", sync=True)
+            write_identity(data_dir, Ed25519PrivateKey.generate())
         _restrict_to_owner(path)
         saved = json.loads(path.read_bytes())
         return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
@@ -86,6 +85,12 @@ def read_identity(data_dir: Path) -> Ed25519PrivateKey:
             f"{path} is not a valid identity file; restore it from a backup, or move"
             " it aside to start this node with a new identity"
         ) from None
+
+
+def write_identity(data_dir: Path, key: Ed25519PrivateKey) -> None:
+    """Durably save a node's identity key, or raise ``OSError``."""
+    content = msgspec.json.encode({"ed25519": key.private_bytes_raw()})
+    replace_file(data_dir / "identity.json", content + b"\n", sync=True)
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
@@ -109,6 +114,14 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
             f"{path} is not a valid keyring; expected a JSON array of base64 keys of"
             " 16, 24 or 32 bytes (`gossipchat keygen --write` creates one)"
         ) from None
+
+
+def create_keyring(path: Path, key: bytes) -> None:
+    """Durably write a keyring file with one key, or raise ``StoreError``."""
+    try:
+        replace_file(path, keyring.format_keyring_file([key]).encode(), sync=True)
+    except OSError as exc:
+        raise StoreError(f"cannot write the keyring {path}: {exc.strerror}") from None
 
 
 class KeyringManager(Struct):
@@ -361,11 +374,16 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
             os.fsync(file)
     temporary.replace(path)
     if sync:
-        directory = os.open(path.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
+        sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Fsync a directory, so that files created or renamed in it survive a crash."""
+    directory = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

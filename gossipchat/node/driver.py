@@ -12,7 +12,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, get_args
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -22,19 +22,24 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat import effects
+from gossipchat.admission.events import DialSeed, TrustLink
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
+from gossipchat.files import events as files
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transport import Transport
+from gossipchat.node.async_utils import deferred
 from gossipchat.node.data_dir import KeyringManager
+from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.routing.events import SendIfRoom
+from gossipchat.team import events as team_events
 from gossipchat.types import DurationHistogram
 
 if TYPE_CHECKING:
@@ -69,6 +74,7 @@ UNTRUSTED_EVENTS = (
     membership.PacketRejected,
     replication.FrameReceived,
     replication.FramesReceived,
+    files.TransferFrameReceived,
     # Salvage resumes after a restart, so a bad batch would crash the node every time.
     replication.Salvaged,
 )
@@ -81,6 +87,8 @@ BEST_EFFORT_EFFECTS = (
     replication.SendFrames,
     replication.EndLink,
     SendIfRoom,
+    files.SendTransferFrame,
+    files.EndTransfer,
     chat.Deliver,
     chat.DeliverBroadcasts,
     Notify,
@@ -112,10 +120,13 @@ class Driver:
             delivered chat message.
         on_crash: Called if a bug has left the peer in a state that cannot be trusted.
             The node must then shut down. Data on disk is not affected.
+        team_worker: Carries out the team's effects, if the node is in a team.
 
     Attributes:
         counts: The totals of all ``Count`` effects, and the driver's own counters.
         commit_durations: The times from submitting a write until it was on disk.
+        on_file_effect: Carries out the effects on stored files, and responds through
+            ``feed_from_thread``. It must be set before the first event about a file.
     """
 
     def __init__(
@@ -126,15 +137,18 @@ class Driver:
         keys: KeyringManager,
         on_event: Callable[[object], None],
         on_crash: Callable[[], None],
+        team_worker: TeamWorker | None = None,
     ) -> None:
         self.counts: Counter[str] = Counter()
         self.commit_durations = DurationHistogram()
+        self.on_file_effect: Callable[[files.DiskEffect], None] | None = None
         self._peer = peer
         self._transport = transport
         self._reactor = transport.reactor
         self._links = transport.links
         self._store = store
         self._keys = keys
+        self._team_worker = team_worker
         self._on_event = on_event
         self._on_crash = on_crash
         self._events: deque[Event] = deque()
@@ -271,10 +285,13 @@ class Driver:
         elif isinstance(item, replication.FrameReceived | replication.SendFrames):
             self._links.end(item.link, "error")
             self.feed(replication.LinkEnded(link=item.link, reason="error"))
+        elif isinstance(item, files.TransferFrameReceived | files.SendTransferFrame):
+            self._transport.transfers.end(item.connection, "error")
+            self.feed(files.TransferEnded(item.connection))
 
     # --- Effects ----------------------------------------------------------------------
 
-    def _build_effect_handlers(self) -> dict[type, Callable[[Any], None]]:
+    def _build_effect_handlers(self) -> dict[type, Callable[[Any], object]]:
         return {
             StartTimer: self._start_timer,
             Count: self._count,
@@ -294,12 +311,17 @@ class Driver:
             replication.SendFrames: self._send_frames,
             replication.EndLink: self._end_link,
             SendIfRoom: self._send_if_room,
+            DialSeed: self._dial_seed,
+            TrustLink: self._trust_link,
             # Disk
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
+            chat.ApplyKept: self._apply_kept,
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
+            chat.FindUnsharedKeys: self._find_unshared_keys,
+            chat.OpenMessages: self._open_messages,
             chat.RememberRoom: self._remember,
             PersistPeople: self._remember,
             chat.RereadsFinished: self._remember,
@@ -309,6 +331,16 @@ class Driver:
             membership.ForgetMember: self._remember,
             membership.PersistCounter: self._remember,
             membership.KeyTask: self._perform_key_task,
+            # Files
+            files.DialTransfer: self._dial_transfer,
+            files.TrustTransfer: self._trust_transfer,
+            files.SendTransferFrame: self._send_transfer_frame,
+            files.EndTransfer: self._end_transfer,
+            **dict.fromkeys(get_args(files.DiskEffect), self._perform_on_file),
+            # Team
+            team_events.VerifyStatements: self._perform_for_team,
+            team_events.PersistTeam: self._perform_for_team,
+            team_events.UseKeys: self._perform_for_team,
         }
 
     def _perform(self, effect: Effect) -> None:
@@ -410,6 +442,12 @@ class Driver:
     def _dial(self, dial: replication.Dial) -> None:
         self._links.dial(dial.peer, dial.address)
 
+    def _dial_seed(self, dial: DialSeed) -> None:
+        self._links.dial_seed(dial.address)
+
+    def _trust_link(self, trust: TrustLink) -> None:
+        self._links.trust(trust.link)
+
     def _send_frames(self, send: replication.SendFrames) -> None:
         has_room_for_more = self._links.send(send.link, send.frames)
         if has_room_for_more:
@@ -449,6 +487,10 @@ class Driver:
         retry = chat.Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
         self._store.reveal(request, partial(self._feed_result, on_error=retry))
 
+    def _apply_kept(self, request: chat.ApplyKept) -> None:
+        failed = chat.KeptApplied(failed=True)
+        self._store.apply_kept(request, partial(self._feed_result, on_error=failed))
+
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), remaining=request, failed=True)
         self._store.reread(request, partial(self._feed_result, on_error=failed))
@@ -460,6 +502,15 @@ class Driver:
     def _load_keys(self, request: chat.LoadKeys) -> None:
         failed = chat.KeysLoaded()
         self._store.load_keys(request, partial(self._feed_result, on_error=failed))
+
+    def _find_unshared_keys(self, request: chat.FindUnsharedKeys) -> None:
+        failed = chat.UnsharedKeysFound(devices=request.devices, failed=True)
+        done = partial(self._feed_result, on_error=failed)
+        self._store.find_unshared_keys(request, done)
+
+    def _open_messages(self, request: chat.OpenMessages) -> None:
+        failed = chat.MessagesOpened(failed=True)
+        self._store.open_messages(request, partial(self._feed_result, on_error=failed))
 
     def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
         self.feed_from_thread(
@@ -498,6 +549,40 @@ class Driver:
 
     def _perform_key_task(self, task: membership.KeyTask) -> None:
         self._keys.perform(task).addCallback(self.feed)
+
+    # --- Effects: files ---------------------------------------------------------------
+
+    def _dial_transfer(self, dial: files.DialTransfer) -> None:
+        self._transport.transfers.dial(dial.peer, dial.address)
+
+    def _trust_transfer(self, trust: files.TrustTransfer) -> None:
+        self._transport.transfers.trust(trust.connection)
+
+    def _send_transfer_frame(self, send: files.SendTransferFrame) -> None:
+        self._transport.transfers.write(send.connection, send.frame)
+
+    def _end_transfer(self, end: files.EndTransfer) -> None:
+        self._transport.transfers.end(end.connection, end.reason)
+
+    def _perform_on_file(self, effect: files.DiskEffect) -> None:
+        if self.on_file_effect is not None:
+            self.on_file_effect(effect)
+        elif isinstance(effect, files.OpenDownload):
+            self.feed(files.DownloadFailed(effect.file, "this node stores no files"))
+
+    # --- Effects: team ----------------------------------------------------------------
+
+    @deferred
+    async def _perform_for_team(self, effect: team_events.DriverEffect) -> None:
+        if self._team_worker is None:
+            return
+        try:
+            response = await self._team_worker.perform(effect)
+        except Exception:
+            self._crash(f"internal error while performing {type(effect).__name__}")
+            return
+        if response is not None:
+            self.feed(response)
 
 
 def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:

@@ -20,6 +20,7 @@ from twisted.internet.task import deferLater
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
+from gossipchat.admission.events import BeaconReceived
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import (
     LeaveRequest,
@@ -34,19 +35,21 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.files.config import FileUsage
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.feed import MAX_BRANCHES
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.identity import KIND_TAG
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
-from gossipchat.membership.serf.serf import estimate_rtt
+from gossipchat.membership.serf.serf import coordinate_of, estimate_rtt
 from gossipchat.memory import MemoryUsage
 from gossipchat.net.addresses import (
     choose_advertise_address,
     resolve,
     source_address_for,
 )
-from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
+from gossipchat.net.connections import ClockOffsetMeasured, team_key, wall_ms
 from gossipchat.net.discovery import Discovery
 from gossipchat.net.proxy import Proxy
 from gossipchat.net.transport import Transport
@@ -59,30 +62,39 @@ from gossipchat.node.async_utils import (
     deferred,
     public_api,
 )
-from gossipchat.node.bootstrap import make_peer
+from gossipchat.node.bootstrap import make_peer, make_team
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_loopback
+from gossipchat.node.starting_point import read_first_contacts
 from gossipchat.node.status import (
+    REMOVED_WARNING,
     ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
     NodeStatus,
+    StatusWarning,
     StatusWatch,
+    TeamStatus,
     memory_warnings,
     name_contributor,
     retention_warnings,
+    team_warnings,
 )
+from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
+from gossipchat.wire.go_codec import MAX_NAME_BYTES
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
-from gossipchat.wire.serf import QueryResponse, encode_serf
+from gossipchat.wire.serf import Coordinate, QueryResponse, encode_serf
 from gossipchat.wire.streams import KEY_REQUIRED
 
 log = Logger()
@@ -137,6 +149,8 @@ class UserEvent(Struct, frozen=True):
     payload: bytes
     received_ms: int
     """The time at which this member received the event, in Unix milliseconds."""
+    coalesce: bool = True
+    """Whether a Serf agent may skip the event for a newer one with the same name."""
 
 
 class ChangeKind(Enum):
@@ -213,6 +227,8 @@ class RunningMember:
         self._warnings = ActiveWarnings(reactor.seconds)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
         """The ``usage`` method of each budget outside the state machines."""
+        self.warning_sources: list[Callable[[], list[str]]] = []
+        """Functions that return further warnings, which only the node's owner sees."""
         self._inbound = InboundMonitor(
             reactor.seconds, settings.config_for("membership").probe_interval
         )
@@ -264,6 +280,14 @@ class RunningMember:
         settings = self.settings
         self.lock_data_dir()
         identity = data_dir.read_identity(settings.data)
+        team = make_team(settings, identity)
+        if team is not None:
+            if self.keyring is not None:
+                raise RefusedError(
+                    f"{settings.data} belongs to a team, which manages its own keys;"
+                    " do not pass a keyring"
+                )
+            self.keyring = KeyRing(team.keys)
         keyring_file = settings.keyring_file if self.keyring is None else None
         if keyring_file is not None:
             is_ours = settings.keyring is None
@@ -278,11 +302,13 @@ class RunningMember:
             label=settings.label.encode(),
             has_log=self.has_chat,
             proxy=Proxy(self._reactor, settings.proxy) if settings.proxy else None,
+            team_id=team.roster.team.id if team else None,
         )
         self.key = self.transport.key
         self.memory_sources += [
             self.transport.stream_bytes_quota.memory_usage,
             self.transport.links.buffers.usage,
+            self.transport.transfers.buffers.usage,
         ]
         storage, stored = self._open_storage()
         self.bound = self._bind(listen, allow_other_port)
@@ -290,7 +316,7 @@ class RunningMember:
         self._seed_ips = seed_ips
         self._advertised = self._choose_address(advertise, allow_offline)
 
-        self.peer = make_peer(settings, self.transport, self.address, stored)
+        self.peer = make_peer(settings, self.transport, self.address, stored, team)
         self.transport.name = self.name
         keys = data_dir.KeyringManager(
             ring=self.keyring,
@@ -298,6 +324,12 @@ class RunningMember:
             in_thread=self.transport.in_thread,
             on_change=self.transport.links.keys_changed,
         )
+        self.team_worker: TeamWorker | None = None
+        if team is not None and self.keyring is not None:
+            self.team_worker = TeamWorker(
+                settings.data, self.keyring, self.transport.in_thread
+            )
+            self._closers.append(self.team_worker.close)
         self.driver = Driver(
             peer=self.peer,
             transport=self.transport,
@@ -305,6 +337,7 @@ class RunningMember:
             keys=keys,
             on_event=self._handle_event,
             on_crash=self._fail,
+            team_worker=self.team_worker,
         )
         # Acquiring the lock waits for any write to the keyring to finish.
         self._closers += [keys.lock.acquire, self.driver.stop, self._cancel_jobs]
@@ -407,6 +440,29 @@ class RunningMember:
         return self.peer.membership.name
 
     @property
+    def team(self) -> TeamMachine:
+        """The team state machine. Outside a team, this raises ``RefusedError``."""
+        if self.peer.team is None:
+            raise RefusedError("this node is not in a team")
+        return self.peer.team
+
+    @property
+    def admission_mode(self) -> AdmissionMode:
+        """Whether this member is alone, in a team or in a shared-key cluster."""
+        if self.peer.team is not None:
+            return AdmissionMode.TEAM
+        has_peers = any(
+            member.name != self.name
+            and member.key != self.key
+            and member.status is not Status.LEFT
+            for member in self.members()
+        )
+        settings = self.settings
+        if self.keyring is not None or settings.open or settings.seeds or has_peers:
+            return AdmissionMode.SHARED_KEY
+        return AdmissionMode.ALONE
+
+    @property
     def is_leaving(self) -> bool:
         """Whether ``leave`` has been called."""
         return self._is_leaving
@@ -470,6 +526,26 @@ class RunningMember:
                 f"{name} is {member.status.value}; only dead members can be forgotten"
             )
         self.driver.feed(events.ForgetMemberRequest(member.name))
+
+    def force_leave(self, name: str, *, prune: bool) -> None:
+        """
+        Mark a dead member as having left, and with ``prune``, forget it too.
+
+        As in Serf, this has no lasting effect on a live or unknown member.
+
+        Raises:
+            UsageError: The name is empty or too long.
+        """
+        if not 0 < len(name.encode(errors="surrogateescape")) <= MAX_NAME_BYTES:
+            raise UsageError(f"a member's name must have 1 to {MAX_NAME_BYTES} bytes")
+        self.driver.feed(events.ForceLeaveRequest(name=NodeName(name), prune=prune))
+
+    def coordinate_of(self, name: str) -> Coordinate | None:
+        """Return a member's network coordinate, or None if it is not known yet."""
+        try:
+            return coordinate_of(self.peer.membership.state, name)
+        except RefusedError:
+            return None
 
     @public_api
     @deferred
@@ -537,7 +613,11 @@ class RunningMember:
         sent_ms = wall_ms()
         return queued.addCallback(
             lambda ltime: UserEvent(
-                ltime=ltime, name=name, payload=payload, received_ms=sent_ms
+                ltime=ltime,
+                name=name,
+                payload=payload,
+                received_ms=sent_ms,
+                coalesce=coalesce,
             )
         )
 
@@ -559,6 +639,9 @@ class RunningMember:
         on_reply: Callable[[QueryReply], None],
         names: Sequence[str] = (),
         tags: Mapping[str, str] | None = None,
+        *,
+        acks: bool = True,
+        relay_factor: int = 0,
     ) -> Deferred[events.QueryResult]:
         """
         Send a Serf query and collect replies until it times out.
@@ -571,6 +654,8 @@ class RunningMember:
             names: If not empty, only the members with these names are queried.
             tags: If given, only members whose tags match all of these regular
                 expressions (in Go's syntax) are queried.
+            acks: Whether members acknowledge the query as soon as they receive it.
+            relay_factor: The number of other members that also relay each reply.
 
         Returns:
             A Deferred that fires when the timeout has passed.
@@ -582,7 +667,8 @@ class RunningMember:
             timeout=timeout,
             names=tuple(NodeName(member_name) for member_name in names),
             tags=tuple((tags or {}).items()),
-            acks=True,
+            acks=acks,
+            relay_factor=relay_factor,
         )
         return self.driver.request(request, on_reply)
 
@@ -653,22 +739,31 @@ class RunningMember:
         dead = [name for name, status in statuses.items() if status is Status.DEAD]
         linked = [self.peer.name_of(key) for key in replication.links()]
         memory = self._memory_usage()
+        team = self.peer.team
+        for_owner = tuple(
+            StatusWarning(member=None, text=text, is_for_owner=True)
+            for source in self.warning_sources
+            for text in source()
+        )
         return NodeStatus(
             members={status: status_counts[status] for status in Status},
             unreachable=tuple(sorted(dead)),
             linked=tuple(sorted(name for name in linked if name)),
             warnings=self._warnings.list(
+                *team_warnings(team),
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *memory_warnings(memory),
                 *(self.peer.chat.people.warnings() if self.has_chat else ()),
-            ),
+            )
+            + for_owner,
             uptime_s=self._reactor.seconds() - self._opened_at,
             counts=dict(sorted(counts.items())),
             entries=replication.entries,
             behind=behind,
             store_ok=store_ok,
             store_bytes=store_bytes,
+            files=self._file_usage(),
             memory=memory,
             refused_name=membership.state.names.preferred_name,
             is_leaving=self._is_leaving,
@@ -678,6 +773,7 @@ class RunningMember:
             relays=self.peer.routing.relay_names(),
             proxy=self._proxy_in_use(),
             relay_clients=self.peer.routing.client_count(),
+            team=TeamStatus.of(team) if team else None,
         )
 
     @deferred
@@ -717,7 +813,7 @@ class RunningMember:
             await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
 
     def _reachability_warnings(self) -> list[str]:
-        if self._is_leaving:
+        if self._is_leaving or (self.peer.team and self.peer.team.is_removed):
             return []
         if self.peer.routing.is_relayed:
             return self._relay_warnings()
@@ -747,6 +843,12 @@ class RunningMember:
                 await deferLater(self._reactor, 0)
             missing.update(replication.behind(feeds[start : start + FEEDS_PER_TURN]))
         return dict(missing)
+
+    def _file_usage(self) -> FileUsage:
+        """
+        Return the disk usage of attachments, which is zero unless the node has chat.
+        """
+        return FileUsage()
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:
         budgets = [*self.peer.memory_usage()]
@@ -869,6 +971,7 @@ class RunningMember:
             for member in stored.members
             if member.name != self.name and not member.address.is_relayed
         ]
+        remembered += read_first_contacts(self.settings.data)
         self._add_job(self._seeds.try_remembered, remembered)
 
     def _has_live_member_at(self, address: Address) -> bool:
@@ -884,13 +987,20 @@ class RunningMember:
 
     def _schedule_discovery(self) -> None:
         if self.keyring is not None and self.settings.uses_discovery:
+            keyring = self.keyring
+            join: Callable[[Address], object] = self._seeds.join
+            if self.transport.team_id is not None:
+                # Derive the beacon key from the team's ID, because a device that has
+                # been offline may not have the current cluster key.
+                keyring = KeyRing([team_key(self.transport.team_id, b"beacon")])
+                join = self._respond_to_beacon
             discovery = Discovery(
                 net=self.transport,
-                keyring=self.keyring,
+                keyring=keyring,
                 bound=self.bound,
                 advertise=self.address if self._advertised.is_settled else None,
                 live_keys=self.peer.membership.live_keys,
-                join=self._seeds.join,
+                join=join,
             )
             self._add_job(discovery.run)
         elif self.settings.discover:
@@ -966,7 +1076,10 @@ class RunningMember:
                 self._check_peer_version(event)
             case events.PacketRejected():
                 self.driver.counts["dropped.undecodable"] += 1
-                self._handle_event(event)
+                # In a team, a packet with an unknown key is normal after a key
+                # rotation. The nodes exchange the new key over a link.
+                if self.peer.team is None or not event.unknown_key:
+                    self._handle_event(event)
             case events.StreamReceived(message=PushPull()):
                 # Do this first, so that our response advertises the right address.
                 self._advertised.member_contacted(event.source.host)
@@ -1006,7 +1119,8 @@ class RunningMember:
             "the cluster is encrypted and this node has no key; copy keyring.json from"
             f" a member to {self.settings.data / 'keyring.json'} or pass --keyring"
             " FILE, then restart this node. For a Serf cluster, the file must contain"
-            ' the agents\' -encrypt key as ["KEY"]'
+            ' the agents\' -encrypt key as ["KEY"]. To join a team, ask for an'
+            " invite instead"
         )
         return replace(failure, reason=reason)
 
@@ -1025,8 +1139,19 @@ class RunningMember:
                 self._seeds.join_finished(address, reason)
             case events.NameChanged(name):
                 self.transport.name = name
+            case RosterChanged():
+                self._log_own_admission(event)
             case events.LeaveDone():
                 self.left.fire(None)
+
+    def _log_own_admission(self, change: RosterChanged) -> None:
+        is_on_roster = self.key in change.roster.devices
+        if is_on_roster == (self.key in change.previous.devices):
+            return
+        if is_on_roster:
+            log.info("this device is part of the team again")
+        else:
+            log.warn(REMOVED_WARNING)
 
     def _member_changed(self, member: Member, previous_status: Status | None) -> None:
         if member.status is not previous_status:
@@ -1063,6 +1188,7 @@ class RunningMember:
             name=received.name,
             payload=received.payload,
             received_ms=wall_ms(),
+            coalesce=received.coalesce,
         )
         self._recent_events.append(event)
         self._event_watchers.notify(event)
@@ -1075,6 +1201,10 @@ class RunningMember:
     def _request_join(self, address: Address) -> None:
         self._advertised.before_join(address.host)
         self.driver.feed(events.JoinClusterRequest(address))
+
+    def _respond_to_beacon(self, address: Address) -> None:
+        self._advertised.before_join(address.host)
+        self.driver.feed(BeaconReceived(address))
 
     def _store_crashed(self, exc: BaseException) -> None:
         log.failure("the database stopped working", Failure(exc))

@@ -15,15 +15,22 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.events import InviteRequest, Receipt, ReceiptRequest, SendRequest
+from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.events import (
+    InviteRequest,
+    LocalTyping,
+    Receipt,
+    ReceiptRequest,
+    SendRequest,
+)
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.identity.person import PersonId
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
 from gossipchat.store.reader import ConversationScope, Reader
-from gossipchat.types import EntryId, FeedId, PageBound
+from gossipchat.types import BoundedDict, EntryId, FeedId, PageBound
 
 BACKFILL_TIMEOUT = 2.0
 """Maximum seconds that ``history`` waits for messages that are missing from a page."""
@@ -33,6 +40,10 @@ BACKFILL_STALL_TIMEOUT = 0.7
 
 POLL_INTERVAL = 0.05
 """Seconds between progress checks while waiting for missing entries."""
+
+MAX_REVISIONS = 4096
+"""Maximum number of conversations whose revision number is remembered (see
+``revision_of``). Forgetting a revision only makes clients reload that conversation."""
 
 
 class MessageService:
@@ -56,6 +67,31 @@ class MessageService:
         self.read = read
         # Tokens are chosen by clients, so they are unique only for one sender.
         self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
+        self._revisions = BoundedDict[Conversation, int](MAX_REVISIONS)
+
+    def revision_of(self, conversation: Conversation) -> int:
+        """
+        Return a number that tells clients when to reload a conversation.
+
+        The number changes when messages are hidden from the conversation because the
+        device that sent them was removed from the team.
+        """
+        return self._revisions.get(conversation, 0)
+
+    def revise(self, conversation: Conversation) -> None:
+        """
+        Change a conversation's revision number, so that clients reload its messages.
+
+        Call this when removing a device from the team has hidden some of those
+        messages.
+        """
+        # A time, unlike a counter, is not repeated after a restart.
+        revision = max(wall_ms(), self.revision_of(conversation) + 1)
+        self._revisions.put(conversation, revision)
+
+    def report_typing(self, person: PersonId, conversation: Conversation) -> None:
+        """Tell the others in a conversation that a local person is typing."""
+        self._member.driver.feed(LocalTyping(person, conversation))
 
     def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
         """Send a message, unless one with its token is already stored or pending."""

@@ -52,6 +52,7 @@ class PeopleService:
         chat: The chat state machine.
         feed: Passes an event to that state machine.
         now: Returns the reactor's time in seconds.
+        member_name: Returns the name of the member with a key, even if it has no chat.
 
     Attributes:
         owner: The ID of this node's own person.
@@ -62,11 +63,13 @@ class PeopleService:
         chat: Chat,
         feed: Callable[[PeopleEdited | SessionsChanged], None],
         now: Callable[[], float],
+        member_name: Callable[[AuthorKey], NodeName | None],
     ) -> None:
         self._chat = chat
         self._people = chat.people
         self._feed = feed
         self._now = now
+        self._member_name = member_name
         self._rename_limiters: dict[PersonId, TokenBucket] = {}
         self.owner = chat.people.owner
         self._sessions: dict[PersonId, list[OnlineSession]] = {}
@@ -104,13 +107,24 @@ class PeopleService:
         """Raise ``ChangedKeyError`` if private text must not be sent to a person."""
         self._people.require_trusted(id)
 
-    def sender_of(self, device: AuthorKey, account: AccountId) -> PersonId:
+    def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
         """Return the person who uses an account on a device."""
-        return self._people.sender_of(device, account)
+        return self._people.person_on(device, account)
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices. An unknown person has none."""
         return self._people.devices_of(id)
+
+    def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """
+        Return the keys of a person's former devices, which are no longer on the roster.
+        """
+        return self._people.former_devices_of(id)
+
+    @property
+    def is_local_device_removed(self) -> bool:
+        """Whether this node has been removed from its team."""
+        return self._people.is_local_device_removed
 
     def local_account(self, id: PersonId) -> AccountId | None:
         """Return a person's account on this node, or None if remote or removed."""
@@ -121,7 +135,10 @@ class PeopleService:
         return self._people.safety_number(id)
 
     def node_name(self, device: AuthorKey) -> NodeName:
-        """Return a device's member name, or the start of its key if it has none."""
+        """Return a device's last known member name, or else the start of its key."""
+        name = self._member_name(device) or self._people.device_name(device)
+        if name is not None:
+            return NodeName(name)
         return self._chat.presence.node_name(device)
 
     def presence(self, id: PersonId) -> Presence | None:
@@ -155,7 +172,7 @@ class PeopleService:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
-            RefusedError: This node has too many people.
+            RefusedError: This node has too many people, or may not host this kind.
         """
         account = AccountId(secrets.token_hex(ACCOUNT_ID_BYTES))
         person = self._people.create(account, kind, handle, name)

@@ -19,18 +19,22 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Reaction,
     Redaction,
+    Say,
     SendableBody,
     Written,
+    attachment_of,
 )
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
+    NotifyLevel,
     PrivateRoom,
     PublicRoom,
     Room,
     parse_conversation,
 )
 from gossipchat.chat.events import (
+    PersonTyping,
     PrivateRoomChanged,
     Receipt,
     ReceiptChanged,
@@ -43,15 +47,18 @@ from gossipchat.chat.search_query import parse_query
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.access import Access
-from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.conversations import ConversationList, ConversationState
+from gossipchat.node.file_service import FileService
 from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
+from gossipchat.node.person_files import PersonFiles
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
+from gossipchat.store.read_positions import newest_hlc
 from gossipchat.store.reader import Deletable, Reader
 from gossipchat.store.search import search
-from gossipchat.store.unread import is_mention
+from gossipchat.store.unread import is_mention, recent_mentions
 from gossipchat.types import EntryId, PageBound, Reference
 
 T = TypeVar("T")
@@ -78,6 +85,7 @@ class ChatServices(Protocol):
     people: PeopleService
     room_service: RoomService
     message_service: MessageService
+    file_service: FileService
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """Call a watcher with every chat event of one type."""
@@ -94,6 +102,7 @@ class PersonView:
     Attributes:
         id: The person's ID.
         conversation_list: The list that the node refreshes when messages arrive.
+        files: Sends and reads attachments.
     """
 
     def __init__(
@@ -105,9 +114,15 @@ class PersonView:
         self._preferences = preferences
         self._rooms = node.room_service
         self._messages = node.message_service
-        self._mute_watchers: Watchers[PersonId] = Watchers()
         self.conversation_list = ConversationList(
-            access, preferences, self._rooms, self._messages.read
+            access, preferences, self._rooms, self._messages
+        )
+        self.files = PersonFiles(
+            node.file_service,
+            self._messages,
+            access,
+            find_message=self._require_message,
+            send_say=self._send_with_attachment,
         )
 
     # --- Names and access -------------------------------------------------------------
@@ -181,6 +196,7 @@ class PersonView:
             raise UsageError(f"a '{body.kind}' message cannot be sent directly")
         if isinstance(body, Written) and body.reply_to is not None:
             raise UsageError("send() does not accept a reply; use reply() instead")
+        _reject_attachment(body)
         return await self._send(conversation, body, token, tags)
 
     @deferred
@@ -204,6 +220,28 @@ class PersonView:
             conversation: The conversation that the text was written for, if known. The
                 reply is refused if the target is in another one.
         """
+        _reject_attachment(body)
+        return await self._reply(target, body, token, tags, conversation)
+
+    async def _send_with_attachment(
+        self,
+        conversation: Conversation,
+        body: Say,
+        reply_to: EntryId | None,
+        token: str | None,
+    ) -> EntryId:
+        if reply_to is None:
+            return await self._send(conversation, body, token, tags="")
+        return await self._reply(reply_to, body, token, "", conversation)
+
+    async def _reply(
+        self,
+        target: EntryId,
+        body: Written,
+        token: str | None,
+        tags: str,
+        conversation: Conversation | None,
+    ) -> EntryId:
         parent = await self._require_message(target)
         if conversation not in (None, parent.conversation):
             raise RefusedError(f"message {target} is in another conversation")
@@ -301,16 +339,24 @@ class PersonView:
         # Every node enforces the same rules again when it reads the message.
         message = await self._require_message(target)
         if not message.redacted:
-            return await self._send(message.conversation, build(message), token, tags)
+            return await self._send_amendment(message, build(message), token, tags)
         if message.is_hidden and message.sender == self.id:
             # Hiding erases nothing, so the sender must still be able to.
             body = build(message)
             if isinstance(body, Redaction):
-                return await self._send(message.conversation, body, token, tags)
+                return await self._send_amendment(message, body, token, tags)
         # This may be a retry of the request that deleted the message.
         if token and (earlier := await self._messages.find_by_token(self.id, token)):
             return earlier
         raise RefusedError(f"message {target} has been deleted")
+
+    async def _send_amendment(
+        self, target: ChatMessage, body: Amendment, token: str | None, tags: str
+    ) -> EntryId:
+        lock = None
+        if isinstance(body, Edit | Redaction):
+            lock = await self._read(lambda reader: reader.lock_of(target.id))
+        return await self._send(target.conversation, body, token, tags, lock)
 
     def _send(
         self,
@@ -318,8 +364,14 @@ class PersonView:
         body: SendableBody,
         token: str | None,
         tags: str,
+        target_lock: bytes | None = None,
     ) -> Deferred[EntryId]:
         self._access.require(conversation)
+        if self._node.people.is_local_device_removed:
+            raise RefusedError(
+                "this device has been removed from the team, so nobody would receive"
+                " the message"
+            )
         request = SendRequest(
             request_id=object(),
             sender=self.id,
@@ -327,6 +379,7 @@ class PersonView:
             body=body,
             token=token,
             tags=tags,
+            target_lock=target_lock,
         )
         return self._rooms.send(request, self._messages.send_once)
 
@@ -465,6 +518,21 @@ class PersonView:
         return self._still_readable(page)
 
     @deferred
+    async def mentions(self, limit: int) -> list[ChatMessage]:
+        """
+        Return recent room messages that mention or reply to the person, oldest first.
+        """
+        readable = self._access.readable()
+        devices = self._access.devices
+        muted_people = self._preferences.muted_people
+        page = await self._read(
+            lambda reader: recent_mentions(
+                reader, readable, devices=devices, muted=muted_people, limit=limit
+            )
+        )
+        return self._still_readable(page)
+
+    @deferred
     async def receipt(self, target: EntryId) -> Receipt:
         """Find out which members have stored a message. This takes up to 2 seconds."""
         return await self._messages.receipt(await self._require_message(target))
@@ -476,6 +544,28 @@ class PersonView:
     def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
         """Call a watcher when more members have stored this node's latest messages."""
         return self._watch(ReceiptChanged, watcher, self._can_see_receipt)
+
+    def report_typing(self, conversation: Conversation) -> None:
+        """Tell the others in a conversation that the person is typing there."""
+        self._access.require(conversation)
+        self._messages.report_typing(self.id, conversation)
+
+    def watch_typing(self, watcher: Callable[[PersonTyping], None]) -> Unsubscribe:
+        """Call a watcher every few seconds for each other person who is typing."""
+        return self._watch(PersonTyping, watcher, self._can_see_typing)
+
+    def _can_see_typing(self, typing: PersonTyping) -> bool:
+        conversation = typing.conversation
+        if typing.person == self.id or self.is_person_muted(typing.person):
+            return False
+        if not self.can_read(conversation):
+            return False
+        if not isinstance(conversation, PrivateRoom):
+            return True
+        # Former members can still read a room's history, but see no members.
+        room = self._rooms.view(self.id, conversation)
+        members = room.members if room else ()
+        return any(member.person == typing.person for member in members)
 
     def _can_see_receipt(self, change: ReceiptChanged) -> bool:
         name = change.receipt.room
@@ -665,16 +755,28 @@ class PersonView:
         """Add a conversation to the ones that the person has joined."""
         self._access.require(conversation)
         bookmark = self._preferences.bookmark(conversation)
-        opened = replace(bookmark, is_open=True, closed_at=None)
+        opened = replace(bookmark, is_open=True, closed_at=None, closed_hlc=None)
         await self._set_bookmark(conversation, opened)
 
     @deferred
     async def close(self, conversation: Conversation) -> None:
         """Hide a conversation until its next mention or direct message."""
         newest, _ = await self._last_message(conversation)
+        hlc = await self._read(lambda reader: newest_hlc(reader, conversation))
         bookmark = self._preferences.bookmark(conversation)
-        closed = replace(bookmark, is_open=False, closed_at=newest)
+        closed = replace(bookmark, is_open=False, closed_at=newest, closed_hlc=hlc)
         await self._set_bookmark(conversation, closed)
+
+    @deferred
+    async def set_notifications(
+        self, conversation: Conversation, level: NotifyLevel
+    ) -> None:
+        """
+        Set which messages in a conversation trigger a notification for this person.
+        """
+        self._access.require(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        await self._set_bookmark(conversation, replace(bookmark, notify=level))
 
     @deferred
     async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:
@@ -696,7 +798,7 @@ class PersonView:
     def read_until_ms(self, conversation: Conversation) -> int | None:
         """Return the read marker as a time, or None if nothing has been read."""
         self._access.require(conversation)
-        return self._preferences.bookmark(conversation).read_until_ms
+        return self._preferences.read_until_ms(conversation)
 
     async def _last_message(
         self,
@@ -720,7 +822,7 @@ class PersonView:
             read_until_ms=max(times, default=None),
         )
         await self._set_bookmark(conversation, advanced)
-        return advanced.read_marker
+        return advanced.last_read
 
     async def _set_bookmark(
         self, conversation: Conversation, bookmark: Bookmark
@@ -758,14 +860,12 @@ class PersonView:
 
     async def _set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
         self._preferences.set_muted(target, is_muted=is_muted)
-        if not isinstance(target, Conversation):
-            self._mute_watchers.notify(target)
         await self._notify_watchers(None)
 
     def watch_muted_people(self, watcher: Callable[[PersonId], None]) -> Unsubscribe:
         """Call a watcher with each person who is muted or unmuted."""
         self._access.require_active()
-        return self._mute_watchers.add(watcher)
+        return self._preferences.mute_watchers.add(watcher)
 
     def muted(self) -> list[MuteTarget]:
         """Return the muted conversations, followed by the muted people."""
@@ -790,6 +890,12 @@ class PersonView:
     def is_mention(self, message: ChatMessage) -> bool:
         """Return whether a message alerts the person, as a mention or a reply does."""
         return is_mention(message, self.id) and not self.is_muted(message)
+
+
+def _reject_attachment(body: SendableBody) -> None:
+    # A copied attachment would share the file of the message that it came from.
+    if attachment_of(body) is not None:
+        raise UsageError("an attachment can be sent only with files.send()")
 
 
 def _reference_to(message: ChatMessage) -> Reference:

@@ -7,6 +7,7 @@ The messages that it exchanges with membership and chat are in ``gossipchat.effe
 from msgspec import Struct
 
 from gossipchat import effects as shared
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId
@@ -162,6 +163,7 @@ Event = (
     | MembershipEvent
     | RoutingEvent
     | DriverEvent
+    | RosterChanged
 )
 
 # --- Effects --------------------------------------------------------------------------
@@ -200,7 +202,12 @@ class Load(Struct, frozen=True):
 
 
 _ForNetwork = Dial | EndLink | SendFrames | SendDatagram
-_ForChat = shared.BatchesArrived | shared.RegisterChanged | shared.Rename
+_ForChat = (
+    shared.BatchesArrived
+    | shared.RegisterChanged
+    | shared.Rename
+    | shared.KeptEntriesChanged
+)
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver
 

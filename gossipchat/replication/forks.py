@@ -128,7 +128,8 @@ class ForkedFeed:
             branch.is_provisional and not branch.floor
             for branch in self._branches_at(Root(batch.last + 1, batch.tip))
         )
-        if self._provisional_count() >= MAX_PROVISIONAL_BRANCHES + will_merge:
+        limit = self._inventory.limit_for(self._signed.author, MAX_PROVISIONAL_BRANCHES)
+        if self._provisional_count() >= limit + will_merge:
             raise BranchLimitError
         self._check_room()
         return self._open_provisional(root)
@@ -172,8 +173,10 @@ class ForkedFeed:
         self._effects.append(change)
         moved = span(part.first, part.last)
         for neighbor in self._state.neighbors:
-            # What the neighbor has under the old ID may belong to a different branch.
-            neighbor.unlearn(source.id, moved)
+            # What the neighbor has under the old ID may belong to a different branch. A
+            # removed device's entries are always offered under the signed ID.
+            if not self._inventory.is_restricted(self._signed.author):
+                neighbor.unlearn(source.id, moved)
             queued = neighbor.outbox.queued(source.id).intersection(moved)
             neighbor.outbox.remove(source.id, moved)
             neighbor.outbox.push(target.id, queued)

@@ -10,6 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
+- ``removals`` replicates the kept history of a team's former devices.
 
 The design is explained in docs/explanation/replication.md.
 """
@@ -23,7 +24,11 @@ from random import Random
 from gossipchat import effects as shared
 from gossipchat.effects import BatchesArrived, Count, Gap, guarded
 from gossipchat.errors import DecodeError
-from gossipchat.log.batch import Batch
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, Budget, MemoryUsage
@@ -32,7 +37,9 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
+from gossipchat.replication.kept import KeptLogs
 from gossipchat.replication.overlay import Overlay, RedialDue
+from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import frames
@@ -83,6 +90,8 @@ class Replication:
         feeds: Mapping[FeedId, Feed],
         author: Author | None = None,
         has_log: bool = True,
+        *,
+        roster: TeamRoster | None = None,
     ) -> None:
         """
         Create the state machine.
@@ -96,9 +105,11 @@ class Replication:
                 another process turns out to be writing the same feed.
             has_log: Whether this node stores logs. If not, it maintains links only for
                 membership's frames.
+            roster: The team's roster, or None outside a team.
         """
         self.local_key = local_key
-        self._inventory = Inventory(local_key, config, feeds)
+        kept = None if roster is None else KeptLogs(DeviceLimits(roster, local_key))
+        self._inventory = Inventory(local_key, config, feeds, kept)
         link_state_bytes = max(
             MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
         )
@@ -111,7 +122,8 @@ class Replication:
             inventory=self._inventory,
             link_budget=Budget("link_state", link_state_bytes),
         )
-        self._overlay = Overlay(self.state)
+        self._overlay = Overlay(self.state, is_team=roster is not None)
+        self._removals = None if kept is None else Removals(self.state, kept)
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -121,6 +133,8 @@ class Replication:
         """
         self.state.comparison_work = 0
         effects = self._dispatch(event, now)
+        if self._removals is not None:
+            effects += self._removals.update()
         # Almost any event can produce output for any neighbor, so check all of them.
         sends: list[Effect] = []
         for neighbor in self.state.neighbors:
@@ -194,14 +208,25 @@ class Replication:
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """Return a feed and any branches of it. The caller must not modify them."""
-        feed = self._inventory.feeds.get(signed)
-        if feed is None:
-            return []
-        return self._inventory.branches(signed) or [feed]
+        return self._inventory.feeds_of(signed)
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
         """Return an author's feeds, ending with the one that changed most recently."""
         return self._inventory.feeds_by(author)
+
+    def kept_tips(self, device: AuthorKey) -> list[KeptTip]:
+        """
+        Return the last stored entries of a device's log, for use in its removal.
+
+        The removal lists these entries to mark where the device's valid history ends.
+
+        There is one for each segment, and the most recently changed feed comes first.
+        """
+        return [
+            KeptTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)
+            for feed in reversed(self.feeds_by(device))
+            for segment in reversed(feed.segments)
+        ]
 
     def registers_of(self, author: AuthorKey) -> list[Batch]:
         """Return the current value of each of an author's registers."""
@@ -272,7 +297,14 @@ class Replication:
             return self._overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
             return self._handle_store_event(event, now)
+        if isinstance(event, RosterChanged):
+            return self._handle_roster_changed(event, now)
         return self._handle_driver_event(event, now)
+
+    def _handle_roster_changed(self, change: RosterChanged, now: float) -> list[Effect]:
+        if self._removals is None:
+            return []
+        return self._removals.follow(DeviceLimits(change.roster, self.local_key))
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         links = self.state.links
@@ -409,11 +441,15 @@ class Replication:
     ) -> list[Effect]:
         """Accept batches in order, and close the link at the first invalid one."""
         effects: list[Effect] = []
+        removals = self._removals
         try:
             for encoded in frame.batches:
-                effects += intake.receive(
-                    self.state, encoded, sender.link, now, branch=frame.branch
-                )
+                if removals and self._inventory.is_restricted(claimed_author(encoded)):
+                    effects += removals.receive(sender, encoded, now)
+                else:
+                    effects += intake.receive(
+                        self.state, encoded, sender.link, now, branch=frame.branch
+                    )
         except DecodeError:
             effects += [Count("dropped.invalid_batch"), Count("links.faulty")]
             return effects + self._overlay.close(sender, INVALID_BATCH_REASON, now)
@@ -453,6 +489,8 @@ class Replication:
         match event:
             case events.Loaded(link) if link == FROM_DISK:
                 return self._coalesce(intake.finish_load(self.state, event, now))
+            case events.Loaded(link) if link == FOR_TRACING and self._removals:
+                return self._removals.finish_load(event)
             case events.Loaded(link, feed, first, last, batches) if link in links:
                 loaded = [EncodedBatch.of(batch) for batch in batches]
                 links[link].outbox.finish_load(feed, first, last, loaded)
@@ -547,6 +585,7 @@ class Replication:
             *self._overlay.close_stalled_links(now),
             *self._schedule(TimerKey.DIGEST),
             *self._overlay.close_spare_link(now),
+            *self._overlay.close_excess_link(now),
         ]
 
     def _compare_after_membership_change(self) -> None:

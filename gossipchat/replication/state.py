@@ -61,6 +61,8 @@ class TimerKey(Enum):
     """Dial more members, now that membership changes have had time to accumulate."""
     COMPARE = auto()
     """Continue to compare queued batches with stored entries."""
+    TRACE = auto()
+    """Resume checking which log entries of removed devices are valid."""
 
 
 class Parent(NamedTuple):

@@ -21,6 +21,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 
 from gossipchat.chat.bodies import Say
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import StoredBatch
 from gossipchat.chat.message import ChatMessage
 
@@ -95,13 +96,13 @@ CHARGES = {
         columns="author",
     ),
     "room_records": Charge(
-        author="{row}.payer",
+        author="{row}.author",
         account=(
             f"iif({{row}}.is_protected, '{UsageAccount.CHANGES}',"
             f" '{UsageAccount.STATE}')"
         ),
         cost=f"{3 * ROW_BYTES} + length({{row}}.body)",
-        columns="payer, is_protected, body",
+        columns="author, is_protected, body",
     ),
     "old_rules": Charge(
         author="{row}.author",
@@ -116,6 +117,8 @@ CHARGED_THROUGH = {
     "entries": "runs",
     "future": "runs",
     "edits": "runs",
+    "file_records": "runs",
+    "message_keys": "runs",
     "erasure_queue": "runs",
     "conversations": "runs",
     "words": "runs",
@@ -130,6 +133,9 @@ BOUNDED = {
     ),
     "marks": "There is a fixed set of marks.",
     "people": "There are at most twice as many rows as people that fit in memory.",
+    "shared_items": (
+        "Only the owner's own devices add items, up to a fixed number of each kind."
+    ),
     "shards": "There is one row for each shard of the search index.",
 }
 """The tables that are not charged to authors, and what limits their size instead."""
@@ -174,7 +180,9 @@ def batch_cost(stored: StoredBatch) -> int:
     extra_rows = sum(
         entry.target is not None or entry.is_erased for entry in batch.entries()
     )
-    rows_cost = ROW_BYTES * (1 + 2 * extra_rows)
+    # A file record has up to two more rows, each with two indexes.
+    extra_rows += 2 * sum(entry.kind == EntryKind.FILE for entry in batch.entries())
+    rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
     return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
 
 
@@ -202,8 +210,9 @@ def _message_cost(message: ChatMessage) -> int:
     if message.formatting is not None:
         # The mentions in the spans are repeated in a column and in its index.
         cost += 2 * len(msgpack.encode(message.formatting))
-    if not isinstance(message.body, Say) or message.body.mentions or message.reply_to:
-        cost += len(msgpack.encode(message.body))
+    body = message.body
+    if not isinstance(body, Say) or body.mentions or body.reply_to or body.attachment:
+        cost += len(msgpack.encode(body))
     if message.target is not None or message.reply_to is not None:
         cost += ROW_BYTES
     return cost

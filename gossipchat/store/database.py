@@ -23,7 +23,7 @@ from gossipchat.types import Reference
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 21
+SCHEMA_VERSION = 25
 """The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
 are no migrations: a node refuses to open a database with another version."""
 
@@ -69,6 +69,10 @@ IS_EXCERPT = f"substr(encoded, 1, 1) = x'{EXCERPT_MARKER:02x}'"
 IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
 
+MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
+"""An SQL condition on ``entries`` that matches bodies with the msgpack key
+``attachment``. It also matches a mention of someone named "attachment"."""
+
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
@@ -82,6 +86,7 @@ SCHEMA = f"""
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,
+        is_restricted INTEGER NOT NULL DEFAULT 0,  -- whether hiding has been applied
         UNIQUE (author, epoch)
     ) STRICT;
     CREATE INDEX branches ON feeds (author, signed);
@@ -114,10 +119,23 @@ SCHEMA = f"""
     ) STRICT;
     CREATE INDEX deletions_by_age ON deletions (author);  -- includes the rowid
 
-    -- The arrival number of every edit that still has its body, readable or not.
+    -- The arrival number of every edit and file record that still has its body.
     CREATE TABLE edits (n INTEGER PRIMARY KEY, author BLOB, lock TEXT) STRICT;
     CREATE INDEX edits_by_lock ON edits (author, lock);
     CREATE INDEX excerpts ON runs (feed) WHERE {IS_EXCERPT};
+
+    -- The attached files that are recorded in the stored batches. See file_records.
+    CREATE TABLE file_records (
+        id BLOB NOT NULL UNIQUE ON CONFLICT IGNORE,
+        n INTEGER NOT NULL,  -- the record's arrival number
+        lock BLOB NOT NULL,
+        was_evicted INTEGER NOT NULL,
+        replicas BLOB NOT NULL  -- the keys of the other members that keep the file
+    ) STRICT;
+    CREATE INDEX file_records_by_arrival ON file_records (n);
+    CREATE TRIGGER edit_deleted AFTER DELETE ON edits BEGIN
+        DELETE FROM file_records WHERE n = old.n;
+    END;
 
     -- The rows of runs that may still contain a deleted body.
     CREATE TABLE erasure_queue (position INTEGER PRIMARY KEY, n INTEGER NOT NULL UNIQUE)
@@ -165,6 +183,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_order ON entries (conversation, hlc);
     CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
     CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
+    CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
     CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)
@@ -183,10 +202,14 @@ SCHEMA = f"""
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
         WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
-    -- Messages that are dated too far in the future to be shown yet, as MessagePack.
-    CREATE TABLE future (feed INTEGER, seq INTEGER, due INTEGER, line BLOB) STRICT;
+    -- Messages that are not shown, as MessagePack. They are dated too far ahead, or are
+    -- hidden because their device has left a team's roster. See hiding.
+    CREATE TABLE future (
+        feed INTEGER, seq INTEGER, due INTEGER, is_hidden INTEGER NOT NULL, line BLOB
+    ) STRICT;
+    CREATE INDEX future_by_state ON future (feed, is_hidden, seq);
     CREATE INDEX future_by_id ON future (feed, seq);
-    CREATE INDEX future_by_due ON future (due);
+    CREATE INDEX future_by_due ON future (due) WHERE NOT is_hidden;
 
     -- Names, which outlive their batches, as MessagePack. See people.
     CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;
@@ -212,14 +235,36 @@ SCHEMA = f"""
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         room BLOB,
-        payer BLOB NOT NULL,  -- the author who is charged for it
         is_protected INTEGER NOT NULL DEFAULT 0,  -- see statements
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
     CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
         WHERE kind = 'room-key';
-    CREATE INDEX records_by_payer ON room_records (payer, is_protected);
+    CREATE INDEX records_by_author ON room_records (author, is_protected);
+
+    -- The keys of direct messages that the owner's devices have handed to each other.
+    CREATE TABLE message_keys (
+        name BLOB NOT NULL UNIQUE,  -- see shared_items.message_key_name
+        run INTEGER NOT NULL,  -- the latest batch that contained the key
+        is_due INTEGER NOT NULL,  -- whether it may open a stored message
+        key BLOB NOT NULL,
+        holders BLOB NOT NULL  -- the keys of the devices that were given it
+    ) STRICT;
+    CREATE INDEX message_keys_by_run ON message_keys (run);
+    CREATE INDEX due_message_keys ON message_keys (is_due) WHERE is_due;
+    CREATE TRIGGER handover_deleted AFTER DELETE ON runs BEGIN
+        DELETE FROM message_keys WHERE run = old.n;
+    END;
+
+    -- The other items that those devices share, which outlive their batches.
+    CREATE TABLE shared_items (
+        kind TEXT NOT NULL,
+        name BLOB NOT NULL,
+        item BLOB NOT NULL,  -- as MessagePack
+        holders BLOB NOT NULL,
+        UNIQUE (kind, name)
+    ) STRICT;
 
     -- Members, counters and the names of private rooms, as JSON.
     CREATE TABLE facts (kind TEXT, key ANY, fact TEXT, UNIQUE (kind, key)) STRICT;

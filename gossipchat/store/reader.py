@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
@@ -38,13 +39,14 @@ from gossipchat.chat.deletions import empty_body
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.effects import Gap
-from gossipchat.errors import UsageError
+from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.store.database import (
     FILE_SUFFIXES,
+    MAY_HAVE_ATTACHMENT,
     fetch_value,
     kind_in,
     pack_reference,
@@ -256,6 +258,34 @@ class Reader:
         where = f"{' AND '.join(conditions)} {order}"
         page = self._read_page(self.select(where, limit, **parameters))
         return page if from_oldest else page[::-1]
+
+    def attachments(
+        self, scope: Scope, before: int | None, limit: int
+    ) -> list[ChatMessage]:
+        """
+        Return the most recent messages that have attachments, in order of arrival.
+
+        If ``before`` is given, only messages with a lower arrival number are included.
+        """
+        in_scope, parameters = scope_filter(scope)
+        parameters["before"] = min(
+            _MAX_INTEGER if before is None else before, _MAX_INTEGER
+        )
+        where = f"""
+            n IN (
+                SELECT n FROM entries INDEXED BY attachments WHERE {MAY_HAVE_ATTACHMENT}
+            ) AND {in_scope} AND n < :before ORDER BY n DESC
+        """
+        candidates = self.select(where, MAX_SEQ, **parameters)
+        limiter = PageLimiter()
+        page: list[ChatMessage] = []
+        # An operator may have hidden some of the candidates.
+        while step := list(
+            islice(candidates, max(min(limit - len(page), MESSAGES_PER_STEP), 0))
+        ):
+            current = self.apply_amendments(step)
+            page += (limiter.fit(each) for each in current if each.attachment)
+        return page[::-1]
 
     def _read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
         limiter = PageLimiter()
@@ -489,6 +519,18 @@ class Reader:
                 break
             batches.append(Batch.parse(encoded).with_feed(feed))
         return batches
+
+    def lock_of(self, entry_id: EntryId) -> bytes | None:
+        """
+        Return an entry's *lock*, the hash of the secret key that can delete it.
+
+        The result is None if the entry has no lock, is not stored or is corrupt.
+        """
+        seq = entry_id.seq
+        with suppress(DecodeError):
+            for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
+                return batch.entries()[seq - batch.first].lock
+        return None
 
     def bytes_on_disk(self) -> int:
         """Return the total size of the database, its WAL and the WAL index."""

@@ -34,6 +34,8 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.handovers import read_shared_items
+from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
@@ -116,6 +118,7 @@ def read_state(
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
         people=read_people(database),
+        restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),
         rules=tuple(tables.read_rule_changes(database)),
         private_rooms=private_rooms,
@@ -123,6 +126,7 @@ def read_state(
         room_names=tuple(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),
+        shared=read_shared_items(database),
         needs_reread=bool(get_mark(database, "unsettled")),
     )
 

@@ -353,6 +353,16 @@ class Store:
         """Publish the future-dated messages that are now due."""
         self._queue_write(lambda: self._tables.reveal(request), done)
 
+    def apply_kept(
+        self, request: events.ApplyKept, done: Callback[events.KeptApplied]
+    ) -> None:
+        """
+        Hide or restore the next few messages of a device that was removed from a team.
+
+        The request says which of the device's entries are still valid (*kept*).
+        """
+        self._queue_write(lambda: self._tables.apply_kept(request), done)
+
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
         """
         Decode stored private-room messages again with the current room keys.
@@ -372,6 +382,22 @@ class Store:
     ) -> None:
         """Read keys of private rooms, after all earlier writes."""
         self._queue_write(lambda: load_keys(self._connection, request), done)
+
+    def find_unshared_keys(
+        self, request: events.FindUnsharedKeys, done: Callback[events.UnsharedKeysFound]
+    ) -> None:
+        """
+        Collect the next few direct-message keys that the owner's other devices lack.
+        """
+        self._queue_write(lambda: self._tables.find_unshared_keys(request), done)
+
+    def open_messages(
+        self, request: events.OpenMessages, done: Callback[events.MessagesOpened]
+    ) -> None:
+        """
+        Decrypt the next few direct messages with keys from the owner's other devices.
+        """
+        self._queue_write(lambda: self._tables.open_messages(request), done)
 
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""

@@ -33,13 +33,8 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import room_of
-from gossipchat.chat.room_members import (
-    HashChain,
-    HeldSpan,
-    chain_of,
-    change_id,
-    decode_change,
-)
+from gossipchat.chat.retained_messages import HashChain, HeldSpan, chain_of
+from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.chat.spans import plain_text
 from gossipchat.effects import Rename
@@ -53,6 +48,7 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
+from gossipchat.store import hiding
 from gossipchat.store.accounting import batch_cost, messages_cost
 from gossipchat.store.branches import (
     has_other_entry,
@@ -69,6 +65,13 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.erasure import Eraser, edit_rows
+from gossipchat.store.file_records import (
+    PersistEviction,
+    PersistReplicas,
+    file_record_rows,
+    write_file_fact,
+)
+from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
@@ -114,6 +117,8 @@ Fact = (
     | PersistCounter
     | PersistPeople
     | RememberRoom
+    | PersistReplicas
+    | PersistEviction
     | events.RereadsFinished
 )
 """A small piece of state that is persisted separately from the log."""
@@ -161,6 +166,7 @@ class LogTables:
         self.written_bytes = 0
         self.retention = Retention(database, local_author)
         self.eraser = Eraser(database)
+        self._shared = SharedItemTables(database)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -206,6 +212,7 @@ class LogTables:
         # Rows are inserted at the end, so duplicates within the request need tracking.
         added: dict[FeedId, Ranges] = defaultdict(Ranges)
         already_stored: list[int] = []
+        has_new_keys = False
         batches = self.eraser.before_write(request.batches)
 
         for position, stored in enumerate(batches):
@@ -219,6 +226,9 @@ class LogTables:
                 added[batch.feed] = added[batch.feed].union(batch_range)
                 cost = batch_cost(stored)
                 self._record_new_batch(feed, stored, request, cost)
+                has_new_keys |= self._shared.add(
+                    stored, self.next_n, is_local=request.is_local
+                )
                 for table, row in self._rows_for_batch(feed, stored, request, cost):
                     rows_by_table[table].append(row)
             self.next_n += batch.count
@@ -233,6 +243,7 @@ class LogTables:
             first_n=first_n,
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_n),
+            has_new_keys=has_new_keys,
         )
 
     def erase_queued(self) -> None:
@@ -310,6 +321,8 @@ class LogTables:
         yield "runs", batch_row
         for edit_row in edit_rows(batch, self.next_n):
             yield "edits", edit_row
+        for file_row in file_record_rows(batch, self.next_n):
+            yield "file_records", file_row
         for message in stored.messages:
             if message.due_ms is None:
                 n = self.next_n + message.id.seq - batch.first
@@ -326,7 +339,7 @@ class LogTables:
         """Publish the future-dated messages that are due, with new arrival numbers."""
         cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
-            " WHERE due <= ? ORDER BY due, future.rowid LIMIT ?",
+            " WHERE due <= ? AND NOT is_hidden ORDER BY due, future.rowid LIMIT ?",
             (request.now_ms, MAX_ENTRIES_PER_STEP),
         )
         rows = []
@@ -403,6 +416,38 @@ class LogTables:
             rules=tuple(rules.items()),
             next_due_ms=next_due_ms(self.database),
         )
+
+    def find_unshared_keys(
+        self, request: events.FindUnsharedKeys
+    ) -> events.UnsharedKeysFound:
+        """
+        Collect the next few direct-message keys that the owner's other devices lack.
+        """
+        return self._shared.find_unshared(request, last_n=self.next_n - 1)
+
+    def open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
+        """
+        Decrypt the next few direct messages with keys from the owner's other devices.
+        """
+        decrypted, has_more = self._shared.open_due(request)
+        shown = []
+        for feed_row, message in decrypted:
+            if self._postpone(feed_row, message):
+                continue
+            is_old = request.wall_ms - message.wall_ms > events.LATE_MS
+            marked = replace(message, late=is_old and self._has_newer(message))
+            shown.append(self._insert_late(feed_row, marked, request.wall_ms))
+            self._charge_again(feed_row, message)
+        return events.MessagesOpened(
+            messages=tuple(shown),
+            has_more=has_more,
+            next_due_ms=next_due_ms(self.database),
+        )
+
+    def _has_newer(self, message: ChatMessage) -> bool:
+        query = "SELECT 1 FROM entries WHERE conversation = ? AND hlc > ? LIMIT 1"
+        row = self._conversation_row(message.conversation)
+        return bool(fetch_value(self.database, query, row, to_signed(message.hlc)))
 
     def _next_reread(
         self, request: events.Reread, step_end: int
@@ -540,6 +585,56 @@ class LogTables:
         self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
         return message.with_arrival(n, wall_ms)
 
+    # --- Messages of devices that have left a team's roster ---------------------------
+
+    def apply_kept(self, request: events.ApplyKept) -> events.KeptApplied:
+        """
+        Hide or restore the next few messages of a device that was removed from a team.
+
+        The request says which of the device's entries are still valid (*kept*). The
+        last step also returns the room rules and names that chat has to reevaluate.
+        """
+        step = hiding.HidingStep(self.database, request)
+        resume_from = step.run()
+        if step.hidden:
+            self.written_bytes += step.written_bytes
+            self.written_bytes += WAL_BYTES_PER_ROW * len(step.hidden)
+            self.clear_caches()
+            # Save the highest arrival number, because the message that has it may just
+            # have been hidden.
+            set_mark(self.database, "n", self.next_n - 1)
+        applied = events.KeptApplied(
+            hidden=tuple(step.hidden),
+            resume_from=resume_from,
+            next_due_ms=next_due_ms(self.database),
+        )
+        if resume_from is not None:
+            return applied
+        return replace(
+            applied,
+            rules=self._rules_to_apply_again(request),
+            names=hiding.read_names(self.database, request.name_sources),
+            branch_records=hiding.read_branch_records(
+                self.database, request.device, request.kept
+            ),
+        )
+
+    def _rules_to_apply_again(
+        self, request: events.ApplyKept
+    ) -> tuple[ChatMessage, ...]:
+        # Hiding does not move the rule changes in ``old_rules``, whose entries
+        # retention has deleted. Chat ignores those of a removed device itself, so it
+        # must see them again in case they have become valid.
+        query = "SELECT 1 FROM old_rules WHERE author = ?"
+        if not request.rooms and not fetch_value(self.database, query, request.device):
+            return ()
+        return tuple(
+            change
+            for change in read_rule_changes(self.database)
+            if change.conversation.id in request.rooms
+            or change.id.author == request.device
+        )
+
     # --- Forks ------------------------------------------------------------------------
 
     def rename(self, change: Rename) -> None:
@@ -639,7 +734,7 @@ class LogTables:
 
 
 def _future_row(feed_row: int, message: ChatMessage) -> Row:
-    return feed_row, message.id.seq, message.due_ms, msgpack.encode(message)
+    return feed_row, message.id.seq, message.due_ms, False, msgpack.encode(message)
 
 
 def _search_text(message: ChatMessage) -> str | None:
@@ -652,7 +747,8 @@ def _search_text(message: ChatMessage) -> str | None:
 
 def next_due_ms(database: sqlite3.Connection) -> int | None:
     """Return when the next future-dated message is due, or None if there is none."""
-    due_ms: int | None = fetch_value(database, "SELECT min(due) FROM future")
+    query = "SELECT min(due) FROM future WHERE NOT is_hidden"
+    due_ms: int | None = fetch_value(database, query)
     return due_ms
 
 
@@ -716,6 +812,8 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             )
         case PersistPeople():
             write_people(database, fact)
+        case PersistReplicas() | PersistEviction():
+            write_file_fact(database, fact)
         case events.RereadsFinished():
             set_mark(database, "unsettled", 0)
         case RoomRecord():
@@ -724,41 +822,28 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
 
 def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
     author, epoch, seq = record.id
-    signer: bytes = author
-    if record.kind == EntryKind.ROOM_CHANGE:
-        # Members repeat membership changes in later entries. Store each only once.
-        digest = change_id(record.body)
-        change = decode_change(record.body, is_verified=True)
-        signer = change.author if change else author
-    else:
-        digest = sha256(f"{record.id} {record.kind} ".encode() + record.body).digest()
-
-    # The signer pays, or a removed member could republish their own removal and then
-    # flood to have it deleted. But signing keys are free to create, so the publisher
-    # pays for a signer who is not a known author.
-    is_known = fetch_value(database, "SELECT 1 FROM feeds WHERE author = ?", signer)
-    # New members must not depend on a copy in an outsider's feed. Chat filters such
-    # copies out for the rooms that it knows, but it cannot for other people's rooms.
+    is_change = record.kind == EntryKind.ROOM_CHANGE
+    change = try_decode(record.body, RoomChange) if is_change else None
+    # An author republishes a copy of a change whenever retention deletes it, so only
+    # the latest copy is stored. An original is stored under its entry ID, which decides
+    # whether it still counts after its author's removal from the team.
+    place = author.hex() if change and change.is_copy else record.id
+    digest = sha256(f"{place} {record.kind} ".encode() + record.body).digest()
     database.execute(
         """
-        INSERT INTO room_records (hash, author, epoch, seq, kind, room, payer, body)
-        VALUES (:hash, :author, :epoch, :seq, :kind, :room, :payer, :body)
-        ON CONFLICT DO UPDATE SET author = :author, epoch = :epoch, seq = :seq,
-            payer = iif(:payer = :signer AND NOT is_protected, :payer, payer)
-        WHERE :author = :signer
-            OR EXISTS (SELECT 1 FROM facts WHERE kind = 'room' AND key = :room)
+        INSERT INTO room_records (hash, author, epoch, seq, kind, room, body)
+        VALUES (?, ?, ?, ?, ?, ?, ?)
+        ON CONFLICT DO UPDATE SET epoch = excluded.epoch, seq = excluded.seq
         """,
-        {
-            "hash": digest,
-            "author": author,
-            "epoch": to_signed(epoch),
-            "seq": seq,
-            "kind": record.kind,
-            "room": room_of(record),
-            "payer": signer if is_known else author,
-            "signer": signer,
-            "body": record.body,
-        },
+        (
+            digest,
+            author,
+            to_signed(epoch),
+            seq,
+            record.kind,
+            room_of(record),
+            record.body,
+        ),
     )
 
 

@@ -22,7 +22,15 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
-from gossipchat.store.reader import PartialRoom, Reader, scope_filter
+from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE
+from gossipchat.store.reader import (
+    PageLimiter,
+    PartialRoom,
+    Readable,
+    Reader,
+    ScopeFilter,
+    scope_filter,
+)
 from gossipchat.store.rows import EVERYONE, reply_marker
 from gossipchat.types import AuthorKey
 
@@ -50,6 +58,8 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
     conversation: Conversation
     read_marker: int
     """The arrival number of the last message that the person has read."""
+    read_positions: str | None = None
+    """What the person's other devices have read, from ``positions_parameter``."""
     muted_people: frozenset[PersonId] = frozenset()
     devices: tuple[AuthorKey, ...] = ()
     """The person's devices, by which the replies to the person are found."""
@@ -99,6 +109,58 @@ def count_unread(
     return Unread(query=query, newest=newest, messages=messages, mentions=mentions)
 
 
+def recent_mentions(
+    reader: Reader,
+    readable: Readable,
+    *,
+    devices: tuple[AuthorKey, ...],
+    muted: frozenset[PersonId],
+    limit: int,
+) -> list[ChatMessage]:
+    """
+    Return the latest room messages that mention a person or reply to them.
+
+    Both read and unread messages are included.
+
+    Args:
+        reader: The reader to query.
+        readable: The person and their rooms.
+        devices: The person's devices, by which the replies to the person are found.
+        muted: The people whose messages are left out.
+        limit: The maximum number of messages. They are returned in order of arrival.
+    """
+    person = readable.person
+    is_readable, parameters = scope_filter(readable)
+    is_candidate, words = _mention_filter(person, devices)
+    # The subquery is answered from the index alone, without reading any messages.
+    candidates = reader.select(
+        f"""
+        {is_readable} AND {_FROM_OTHERS} AND n IN (
+            SELECT n FROM entries INDEXED BY entries_by_mention
+            WHERE mentions IS NOT NULL AND ({is_candidate})
+        ) ORDER BY n DESC
+        """,
+        MAX_CANDIDATES,
+        ignored=json.dumps([person, *muted]),
+        **words,
+        **parameters,
+    )
+    in_rooms = (
+        message
+        for message in candidates
+        if not isinstance(message.conversation, DirectConversation)
+    )
+    limiter = PageLimiter()
+    found: dict[int, ChatMessage] = {}
+    targets = _edits_as_targets(reader, None, in_rooms)
+    for message in _still_visible(reader, targets):
+        if message.n not in found and is_mention(message, person):
+            found[message.n] = limiter.fit(message)
+        if len(found) == limit:
+            break
+    return [found[n] for n in sorted(found)]
+
+
 def is_mention(message: ChatMessage, person: PersonId) -> bool:
     """Return whether another's message is direct, or mentions or answers a person."""
     if message.sender == person or message.redacted:
@@ -116,7 +178,10 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
 
 
 def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
-    has_only_read_more = replace(previous, read_marker=query.read_marker) == query
+    advanced = replace(
+        previous, read_marker=query.read_marker, read_positions=query.read_positions
+    )
+    has_only_read_more = advanced == query
     return has_only_read_more and previous.read_marker <= query.read_marker
 
 
@@ -126,26 +191,25 @@ def _find_unread(
     in_conversation, parameters = scope_filter(query.part or query.conversation)
     arrivals = reader.select(
         f"{in_conversation} AND n > :after AND n <= :newest AND {_UNREAD_KINDS}"
-        f" AND {_FROM_OTHERS} ORDER BY n DESC",
+        f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
         MAX_CANDIDATES,
         after=max(query.read_marker, previous.newest if previous else 0),
         newest=newest,
         ignored=_ignored_senders(query),
+        read_positions=query.read_positions,
         **parameters,
     )
     found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
     if previous is not None:
         still_unread = tuple(n for n in previous.messages if n > query.read_marker)
-        known = _select_by_arrival(reader, still_unread)
+        known = _select_by_arrival(reader, query, still_unread)
         found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
     return tuple(message.n for message in found)
 
 
 def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     in_conversation, parameters = scope_filter(query.part or query.conversation)
-    words = [query.person, EVERYONE, *map(reply_marker, query.devices)]
-    word_parameters = {f"word{index}": word for index, word in enumerate(words)}
-    has_word = " OR ".join(f"instr(mentions, :{name})" for name in word_parameters)
+    has_word, word_parameters = _mention_filter(query.person, query.devices)
     rows = reader.database.execute(
         f"""
         SELECT n FROM entries INDEXED BY entries_by_mention
@@ -161,24 +225,37 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
             **parameters,
         },
     )
-    candidates = _select_by_arrival(reader, tuple(n for (n,) in rows))
+    candidates = _select_by_arrival(reader, query, tuple(n for (n,) in rows))
     found: set[int] = set()
-    targets = _edits_as_targets(reader, query, candidates)
+    targets = _edits_as_targets(reader, query.part, candidates)
     for message in _still_visible(reader, targets):
         if message.n > query.read_marker and is_mention(message, query.person):
             found.add(message.n)
         if len(found) == MAX_COUNT:
             break
+    if found and query.read_positions is not None:
+        # The message behind an unread edit may have been read on another device.
+        found = {each.n for each in _select_by_arrival(reader, query, tuple(found))}
     return tuple(sorted(found, reverse=True))
 
 
+def _mention_filter(person: PersonId, devices: tuple[AuthorKey, ...]) -> ScopeFilter:
+    """Build an SQL condition for messages that may mention or reply to a person."""
+    words = [person, EVERYONE, *map(reply_marker, devices)]
+    parameters: dict[str, object] = {
+        f"word{index}": word for index, word in enumerate(words)
+    }
+    condition = " OR ".join(f"instr(mentions, :{name})" for name in parameters)
+    return ScopeFilter(condition=condition, parameters=parameters)
+
+
 def _edits_as_targets(
-    reader: Reader, query: UnreadQuery, messages: Iterator[ChatMessage]
+    reader: Reader, part: PartialRoom | None, messages: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
     """Replace each edit with the message that it edits, which is the one to count."""
     for message in messages:
         if isinstance(message.body, Edit):
-            scope = query.part or query.conversation
+            scope = part or message.conversation
             targets = reader.resolve(message.body.target, scope)
             yield from (
                 target
@@ -190,10 +267,16 @@ def _edits_as_targets(
 
 
 def _select_by_arrival(
-    reader: Reader, numbers: tuple[int, ...]
+    reader: Reader, query: UnreadQuery, numbers: tuple[int, ...]
 ) -> Iterator[ChatMessage]:
-    where = "n IN (SELECT value FROM json_each(:numbers)) ORDER BY n DESC"
-    return reader.select(where, len(numbers), numbers=json.dumps(numbers))
+    """Yield the messages with these arrival numbers, unless read on another device."""
+    return reader.select(
+        "n IN (SELECT value FROM json_each(:numbers))"
+        f" AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
+        len(numbers),
+        numbers=json.dumps(numbers),
+        read_positions=query.read_positions,
+    )
 
 
 def _still_visible(

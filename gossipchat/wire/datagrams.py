@@ -87,12 +87,32 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
     """Whether the sender is relayed and is in contact with a relay."""
 
 
+class TypingDatagram(ArrayMessage, frozen=True, tag=5):
+    """An encrypted typing indicator. See ``chat.typing_hints``."""
+
+    box: Annotated[bytes, Meta(max_length=512)]
+    """A nonce, followed by the hint, encrypted for the recipient."""
+
+
+class TransferCall(ArrayMessage, frozen=True, tag=6):
+    """
+    Ask a member to open a connection for file transfers.
+
+    A node sends this when it cannot connect to that member itself.
+    """
+
+    hop: Key
+    """The node to connect to: the sender, or the relay that it has chosen."""
+
+
 Datagram = (
     DigestDatagram
     | DialBack
     | ReceiptDatagram
     | ReceiptQueryDatagram
     | ReachabilityReply
+    | TypingDatagram
+    | TransferCall
     | HopMessage
     | UnknownFrame
 )

@@ -12,9 +12,12 @@ limits declared here.
 
 To add a frame, define a class with an unused tag and add it to ``Frame``. Membership
 handles the frames in ``MembershipFrame``, routing handles those in ``RoutingFrame``,
-and replication receives the rest.
+the team handles those in ``TeamFrame``, the node those in ``InviteFrame``, and
+replication receives the rest. ``TransferSegment`` and ``SegmentAck`` belong on
+transfer connections, and are dropped on links.
 """
 
+from enum import IntEnum
 from itertools import chain, count
 from typing import Annotated, Any, Self, get_args
 
@@ -33,6 +36,9 @@ MAX_FRAME_BYTES = 1024 * 1024
 
 MAX_FIRST_FRAME_BYTES = 4096
 """Maximum size of a frame from a peer that has not authenticated yet."""
+
+MAX_EVIDENCE_BYTES = 512 * 1024
+"""Maximum total size of the statements in an ``Evidence`` frame."""
 
 MAX_BATCHES_PER_FRAME = 64
 MAX_MULTI_BATCH_BYTES = 8192
@@ -61,6 +67,26 @@ MAX_ROUTED_PARTS = 32
 
 MAX_ROUTED_BYTES = 1400
 """Maximum total size of the messages in a ``Routed`` frame, which is one packet's."""
+
+MAX_QUERY_IDS = 512
+"""Maximum number of statement IDs in a ``RosterQuery`` frame."""
+
+MAX_STATEMENTS_PER_FRAME = 128
+MAX_STATEMENT_FRAME_BYTES = 262_144
+"""Maximum total size of the roster statements in a frame. It equals the maximum size of
+one statement."""
+
+SIGNED_KEY_BYTES = 160
+
+FINGERPRINT_BYTES = 16
+"""Length of the key prefix by which an invite code names the inviter's device."""
+
+MAX_INVITE_QUERY_BYTES = 1024
+MAX_INVITE_REPLY_BYTES = 1_000_000
+
+MAX_SEGMENT_PARTS = 8
+MAX_SEGMENT_BYTES = 262_144
+"""Maximum total size of the parts in a ``TransferSegment`` frame."""
 
 MAX_ITEMS = 4_096
 """Maximum length of an array, and maximum number of arrays and maps in a frame. One
@@ -98,6 +124,11 @@ class Hello(ArrayMessage, frozen=True, tag=0):
     name: _Name
     has_log: bool = True
     """Whether the sender stores logs. If not, the link is only for membership."""
+    is_team: bool = False
+    """Whether the sender is in a team. If so, the team's ID determines the MAC's key,
+    and the link is not used until both sides have sent a positive ``Verdict``."""
+    is_transfer: bool = False
+    """Whether this is a transfer connection, which carries files, instead of a link."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
@@ -118,6 +149,26 @@ class Clock(ArrayMessage, frozen=True, tag=24):
     wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
     """Milliseconds since the Unix epoch."""
     is_response: bool = False
+
+
+class Verdict(ArrayMessage, frozen=True, tag=52):
+    """Tell a new link's peer whether it is on the sender's roster."""
+
+    is_admitted: bool
+    is_removed: bool = False
+    """Whether the sender is not on its own roster, and therefore admits nobody."""
+
+
+class Evidence(ArrayMessage, frozen=True, tag=53):
+    """
+    Roster statements that prove whether one end of a new link belongs to the team.
+    """
+
+    statements: tuple[bytes, ...]
+
+    def is_valid(self) -> bool:
+        """Check the total size of the statements."""
+        return sum(map(len, self.statements)) <= MAX_EVIDENCE_BYTES
 
 
 # --- Replication ----------------------------------------------------------------------
@@ -345,6 +396,128 @@ class AddressQuery(ArrayMessage, frozen=True, tag=45):
     """The relay's response, or None in a request."""
 
 
+# --- Teams ----------------------------------------------------------------------------
+
+
+class RosterDigest(ArrayMessage, frozen=True, tag=48):
+    """A hash of the IDs of all roster statements that the sender stores."""
+
+    digest: Hash
+
+
+class RosterQuery(ArrayMessage, frozen=True, tag=49):
+    """
+    Request the roster statements that the sender lacks in a range of IDs.
+
+    The range excludes ``after`` and includes ``through``.
+    """
+
+    after: Hash
+    through: Hash
+    held: Annotated[bytes, Meta(max_length=32 * MAX_QUERY_IDS)]
+    """The concatenated statement IDs in the requested range that the sender already
+    has."""
+
+
+class RosterStatements(ArrayMessage, frozen=True, tag=50):
+    """Roster statements, exactly as their signers encoded them."""
+
+    statements: Annotated[
+        tuple[Annotated[bytes, Meta(min_length=96)], ...],
+        Meta(max_length=MAX_STATEMENTS_PER_FRAME),
+    ]
+    through: Hash | None = None
+    """In a response to ``RosterQuery``, the highest statement ID that the response
+    covers."""
+
+    def is_valid(self) -> bool:
+        """Check the total size of the statements."""
+        return sum(map(len, self.statements)) <= MAX_STATEMENT_FRAME_BYTES
+
+
+class SignedKey(ArrayMessage, frozen=True, tag=51):
+    """The cluster key that the sender has chosen."""
+
+    encoded: Annotated[
+        bytes, Meta(min_length=SIGNED_KEY_BYTES, max_length=SIGNED_KEY_BYTES)
+    ]
+
+    def __repr__(self) -> str:
+        return "SignedKey()"
+
+
+# --- Invites --------------------------------------------------------------------------
+
+
+class InviteQuery(ArrayMessage, frozen=True, tag=60):
+    """
+    Carries a joining device's encrypted request to the device that invited it.
+
+    The joining device sends it to any member, which forwards it over a link.
+    """
+
+    inviter: Annotated[
+        bytes, Meta(min_length=FINGERPRINT_BYTES, max_length=FINGERPRINT_BYTES)
+    ]
+    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_QUERY_BYTES)]
+    ticket: _U32 = 0
+    """On a link, a number chosen by the sender, which the reply repeats."""
+    is_forwarded: bool = False
+    """Whether a member has already forwarded the request. If so, it may be forwarded
+    again only over an existing link."""
+
+
+class InviteDelivery(IntEnum):
+    """
+    Whether a join request reached the inviter, and if not, why.
+
+    A member that forwards the request can lie about this.
+    """
+
+    DELIVERED = 0
+    OFFLINE = 1
+    UNKNOWN_INVITER = 2
+    BUSY = 3
+
+
+class InviteReply(ArrayMessage, frozen=True, tag=61):
+    """
+    Carries the inviter's response to a joining device, or reports a failed delivery.
+    """
+
+    delivery: InviteDelivery
+    payload: Annotated[bytes, Meta(max_length=MAX_INVITE_REPLY_BYTES)] = b""
+    """The inviter's encrypted response, if the request was delivered."""
+    ticket: _U32 = 0
+
+
+# --- Transfer connections -------------------------------------------------------------
+
+
+class TransferSegment(ArrayMessage, frozen=True, tag=70):
+    """
+    A frame on a file transfer connection, holding whole or partial messages.
+
+    The messages are defined in ``gossipchat.files.messages``.
+    """
+
+    token: _Nonce
+    """An unpredictable value, which the receiver repeats in a ``SegmentAck``."""
+    parts: Annotated[tuple[bytes, ...], Meta(max_length=MAX_SEGMENT_PARTS)]
+    is_partial: bool = False
+    """Whether the last part continues in the first part of the next segment."""
+
+    def is_valid(self) -> bool:
+        """Check the total size of the parts."""
+        return sum(map(len, self.parts)) <= MAX_SEGMENT_BYTES
+
+
+class SegmentAck(ArrayMessage, frozen=True, tag=71):
+    """Acknowledge every ``TransferSegment`` frame up to the one with this token."""
+
+    token: _Nonce
+
+
 class UnknownFrame(Struct, frozen=True):
     """A placeholder for a frame or datagram whose type this version does not know."""
 
@@ -356,8 +529,21 @@ _ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
 HopMessage = Routed | LinkQuery | LinkReport
 """The routing frames that can also be sent as datagrams."""
 RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
-_LinkFrame = Hello | Close | Clock
-Frame = _LinkFrame | _ReplicationFrame | MembershipFrame | RoutingFrame | UnknownFrame
+TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
+AdmissionFrame = Verdict | Evidence
+_LinkFrame = Hello | Close | Clock | AdmissionFrame
+InviteFrame = InviteQuery | InviteReply
+Frame = (
+    _LinkFrame
+    | _ReplicationFrame
+    | MembershipFrame
+    | RoutingFrame
+    | TeamFrame
+    | InviteFrame
+    | TransferSegment
+    | SegmentAck
+    | UnknownFrame
+)
 _CLASSES_BY_TAG = {cls.__struct_config__.tag: cls for cls in get_args(Frame)}
 
 

@@ -53,6 +53,11 @@ class KeyRing:
     A set of cluster keys. The *primary* key encrypts, and any key can decrypt.
 
     It is safe to decrypt in another thread while the keys are being changed.
+
+    Attributes:
+        retired: The installed keys that a removed device may have. Only probe messages
+            are accepted if they are encrypted with these keys. Replace the set instead
+            of modifying it.
     """
 
     def __init__(
@@ -71,6 +76,7 @@ class KeyRing:
         if not keys:
             raise ConfigError("keys", [], "must contain at least one key")
         self._nonces = nonces
+        self.retired: frozenset[bytes] = frozenset()
         # Other threads iterate over this dict, so replace it instead of modifying it.
         self._ciphers: dict[bytes, AESGCM] = {}
         for key in keys:
@@ -128,6 +134,10 @@ class KeyRing:
         remaining.pop(key, None)
         self._ciphers = remaining
 
+    def replace(self, keys: Sequence[bytes]) -> None:
+        """Replace all keys at once. The first one becomes the primary key."""
+        self._ciphers = KeyRing(keys)._ciphers
+
     def encrypt(self, plain: bytes, aad: bytes = b"") -> bytes:
         """Encrypt with the primary key, and authenticate the associated data too."""
         nonce = self._nonces()
@@ -141,6 +151,13 @@ class KeyRing:
         Raises:
             DecodeError: The message is malformed, or no key authenticates it.
         """
+        plain, _is_retired = self.decrypt_and_classify(encrypted, aad)
+        return plain
+
+    def decrypt_and_classify(self, encrypted: bytes, aad: bytes) -> tuple[bytes, bool]:
+        """
+        Decrypt a message, and also return whether a removed device may know its key.
+        """
         if len(encrypted) < OVERHEAD:
             raise DecodeError("encrypted", encrypted, f"at least {OVERHEAD} bytes")
         version = encrypted[0]
@@ -148,16 +165,19 @@ class KeyRing:
             raise DecodeError("encryption version", version, "0 or 1")
         nonce = encrypted[1 : 1 + NONCE_BYTES]
         ciphertext = encrypted[1 + NONCE_BYTES :]
-        for cipher in self._ciphers.values():
+        for key, cipher in self._ciphers.items():
             try:
                 plain = cipher.decrypt(nonce, ciphertext, aad)
             except InvalidTag:
                 continue
-            return _remove_padding(plain) if version == 0 else plain
+            if version == 0:
+                plain = _remove_padding(plain)
+            return plain, key in self.retired
         raise KeyMismatchError(
             "encryption",
             "the other node uses another cluster key, so one of the two hosts has an"
-            " outdated or wrong keyring.json",
+            " outdated or wrong keyring.json, or belongs to a team, which needs an"
+            " invite",
         )
 
 

@@ -18,8 +18,9 @@ LAYERS = (
     ("types", "errors", "memory"),
     ("wire", "log"),
     ("effects", "identity"),
-    ("membership", "replication", "chat"),
-    ("routing",),
+    ("files",),
+    ("membership", "replication", "chat", "team"),
+    ("routing", "admission"),
     ("peer",),
     ("store", "locks", "signals"),
     ("net",),
@@ -56,6 +57,7 @@ SCHEMA_VALUES = (
     "gossipchat.chat.replies",
     "gossipchat.chat.spans",
     "gossipchat.identity.person",
+    "gossipchat.team.admission_mode",
 )
 """The plain values of the chat model. Apart from ``SHARED``, they are all that the
 schema may import, so that clients can load it without Twisted or the node."""

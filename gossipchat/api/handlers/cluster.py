@@ -43,14 +43,14 @@ def _stop(caller: Caller, request: schema.StopRequest) -> schema.StreamStopped:
 
 
 async def _status(caller: Caller, request: schema.StatusRequest) -> schema.StatusInfo:
-    return _status_info(caller.node, await caller.node.status())
+    return _status_info(caller, await caller.node.status())
 
 
 def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStream:
     # All updates share one key, so a slow reader receives only the latest status.
     return Listing(
         no_items,
-        partial(_status_info, caller.node),
+        partial(_status_info, caller),
         watch=caller.node.watch_status,
         key=lambda _: None,
     )
@@ -90,19 +90,6 @@ def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
         watch=partial(log.watch, min_level) if request.follow else None,
         max_queued=MAX_QUEUED_EVENTS,
     )
-
-
-def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
-    invites = caller.node.invites
-    if request.open and not invites.is_open:
-        invites.open()
-        return schema.InviteCode(code=None, restarting=True)
-    return schema.InviteCode(code=invites.create(caller.node.name), restarting=False)
-
-
-def _accept(caller: Caller, request: schema.AcceptRequest) -> schema.InviteAccepted:
-    caller.node.invites.accept(request.code)
-    return schema.InviteAccepted(restarting=True)
 
 
 async def _leave(caller: Caller, request: schema.LeaveRequest) -> schema.Done:
@@ -205,8 +192,6 @@ HANDLERS: Handlers = {
     schema.MembersRequest: _members,
     schema.InfoRequest: _info,
     schema.MonitorRequest: _monitor,
-    schema.InviteRequest: _invite,
-    schema.AcceptRequest: _accept,
     schema.LeaveRequest: _leave,
     schema.JoinClusterRequest: _join_cluster,
     schema.ForgetRequest: _forget,
@@ -254,7 +239,8 @@ def _member_info(node: ChatNode, member: Member) -> schema.MemberInfo:
     )
 
 
-def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
+def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
+    node = caller.node
     memory = {
         usage.name: schema.MemoryStatus(
             bytes=usage.used,
@@ -266,8 +252,18 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
     }
     warnings = tuple(
         schema.WarningInfo(member=warning.member, text=warning.text)
-        for warning in status.warnings
+        for warning in status.warnings_for(
+            is_owner=caller.access >= schema.Access.OWNER
+        )
     )
+    team = None
+    if status.team is not None:
+        team = schema.TeamSyncInfo(
+            removed=status.team.is_removed,
+            key=status.team.key_fingerprint,
+            roster=status.team.roster_digest,
+            devices=status.team.device_count,
+        )
     return schema.StatusInfo(
         name=node.name,
         refused_name=status.refused_name,
@@ -286,11 +282,17 @@ def _status_info(node: ChatNode, status: NodeStatus) -> schema.StatusInfo:
         entries=status.entries,
         behind={key.hex(): missing for key, missing in status.behind.items()},
         store=schema.StoreStatus(ok=status.store_ok, bytes=status.store_bytes),
+        files=schema.FilesUsage(
+            count=status.files.files,
+            bytes=status.files.used_bytes,
+            limit=status.files.max_bytes,
+        ),
         memory=memory,
         warnings=warnings,
         frontends=dict(node.frontends),
         uptime_s=round(status.uptime_s, 3),
         counts=status.counts,
+        team=team,
     )
 
 

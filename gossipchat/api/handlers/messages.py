@@ -12,7 +12,7 @@ from gossipchat.api.caller import (
     refuse_ambiguous_room,
     resolve_conversation,
 )
-from gossipchat.api.rendering import MessageRenderer, sent
+from gossipchat.api.rendering import renderer_for, sent
 from gossipchat.api.streams import (
     ItemStream,
     Listing,
@@ -33,9 +33,11 @@ from gossipchat.node.api import (
     mark_matches,
     parse_query,
 )
-from gossipchat.types import BoundedDict, EntryId, PageBound, SortPosition
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, PageBound, SortPosition
 
 DEFAULT_TAIL_LENGTH = 20
+
+MAX_QUEUED_TYPISTS = 16
 
 MAX_TRACKED_RECEIPTS = 256
 """Maximum number of a person's latest messages for which a stream reports receipts."""
@@ -125,7 +127,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
     following_since_ms = caller.wall_ms() if request.follow else None
-    renderer = MessageRenderer(view, caller.node.people, following_since_ms)
+    renderer = renderer_for(caller, following_since_ms)
     return Tail(
         view,
         caller.totals,
@@ -157,7 +159,7 @@ def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
             kinds=None if request.all else HISTORY_KINDS,
         )
 
-    renderer = MessageRenderer(view, caller.node.people)
+    renderer = renderer_for(caller)
     return MessagePage(view, caller.totals, fetch, renderer.render)
 
 
@@ -175,8 +177,33 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
         view,
         caller.totals,
         lambda: view.search(request.words, conversation, request.limit),
-        MessageRenderer(view, caller.node.people).render,
+        renderer_for(caller).render,
         restore=lambda message: mark_matches(message, terms),
+    )
+
+
+def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
+    view = caller.view
+    renderer = renderer_for(caller)
+    return MessagePage(
+        view, caller.totals, lambda: view.mentions(request.limit), renderer.render
+    )
+
+
+async def _typing(caller: Caller, request: schema.TypingRequest) -> schema.Done:
+    caller.view.report_typing(caller.conversation(request.room))
+    return schema.Done()
+
+
+def _watch_typing(caller: Caller, request: schema.WatchTypingRequest) -> ItemStream:
+    return Listing(
+        no_items,
+        lambda typing: schema.TypingInfo(
+            conversation=typing.conversation.id, person=typing.person
+        ),
+        watch=caller.view.watch_typing,
+        key=lambda typing: typing.person,
+        max_queued=MAX_QUEUED_TYPISTS,
     )
 
 
@@ -191,7 +218,7 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
         lambda change: _receipt_info(change.id, change.receipt),
-        watch=_OwnReceipts(caller.view).watch,
+        watch=_OwnReceipts(caller.view, caller.node.key).watch,
         key=lambda change: change.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )
@@ -210,6 +237,9 @@ HANDLERS: Handlers = {
     schema.TailRequest: _tail,
     schema.HistoryRequest: _history,
     schema.SearchRequest: _search,
+    schema.MentionsRequest: _mentions,
+    schema.TypingRequest: _typing,
+    schema.WatchTypingRequest: _watch_typing,
     schema.ReceiptRequest: _receipt,
     schema.ReceiptsRequest: _receipts,
 }
@@ -224,8 +254,9 @@ class _OwnReceipts:
     the person's last message in the batch, and dropped if there is none.
     """
 
-    def __init__(self, view: PersonView) -> None:
+    def __init__(self, view: PersonView, device: AuthorKey) -> None:
         self._view = view
+        self._device = device
         self._unreported: deque[EntryId] = deque(maxlen=MAX_TRACKED_RECEIPTS)
         self._own_by_batch = BoundedDict[EntryId, EntryId](MAX_TRACKED_RECEIPTS)
 
@@ -241,7 +272,8 @@ class _OwnReceipts:
         )
 
     def _handle_message(self, message: ChatMessage) -> None:
-        if message.sender == self._view.id:
+        # The receipts for a message from a linked device go to that device.
+        if message.sender == self._view.id and message.id.author == self._device:
             self._unreported.append(message.id)
 
     def _own_message(self, batch_end: EntryId) -> EntryId | None:

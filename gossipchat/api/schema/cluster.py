@@ -82,6 +82,14 @@ class StoreStatus(Result, frozen=True, kw_only=True):
     bytes: int
 
 
+class FilesUsage(Result, frozen=True, kw_only=True):
+    """The attachments on the node, including thumbnails and partial downloads."""
+
+    count: int
+    bytes: int
+    limit: int
+
+
 class MemoryStatus(Result, frozen=True, kw_only=True):
     """The usage of one memory budget."""
 
@@ -96,6 +104,18 @@ class WarningInfo(Result, frozen=True, kw_only=True):
 
     member: str | None
     text: str
+
+
+class TeamSyncInfo(Result, frozen=True, kw_only=True):
+    """The state of the node's roster and cluster key."""
+
+    removed: bool
+    """Whether this device has been removed from the team."""
+    key: str
+    """A fingerprint of the cluster key in use. It does not reveal the key."""
+    roster: str
+    """A fingerprint of the roster's statements."""
+    devices: int
 
 
 class StatusInfo(Result, frozen=True, kw_only=True):
@@ -120,11 +140,13 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     behind: dict[str, int]
     """The number of entries that have not arrived yet, by the ID of their node."""
     store: StoreStatus
+    files: FilesUsage = FilesUsage(count=0, bytes=0, limit=0)
     memory: dict[str, MemoryStatus]
     warnings: tuple[WarningInfo, ...]
     frontends: dict[str, str]
     uptime_s: float
     counts: dict[str, int]
+    team: TeamSyncInfo | None = None
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
@@ -143,19 +165,6 @@ class LogRecord(Result, frozen=True, kw_only=True):
     time: str
     level: str
     message: str
-
-
-class InviteCode(Result, frozen=True, kw_only=True):
-    """An invite code, or None if the node has to restart before it can create one."""
-
-    code: str | None
-    restarting: bool
-
-
-class InviteAccepted(Result, frozen=True, kw_only=True):
-    """The result of ``accept``."""
-
-    restarting: bool
 
 
 class SeedsJoined(Result, frozen=True, kw_only=True):
@@ -263,22 +272,6 @@ class MonitorRequest(
 
     level: str = "info"
     follow: bool = False
-
-
-class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
-    """Create an invite code that lets another host join the cluster."""
-
-    open: bool = False
-    """Whether the node may restart to listen on the network. The client then has to
-    repeat the request."""
-
-
-class AcceptRequest(
-    SingleRequest[InviteAccepted], frozen=True, kw_only=True, tag="accept"
-):
-    """Accept an invite code, which restarts the node in the new cluster."""
-
-    code: str
 
 
 class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):

@@ -25,10 +25,21 @@ class ClientAction(StrEnum):
     """Let the user choose a conversation."""
     CLUSTER = "cluster"
     """Show the cluster's members."""
+    PEOPLE = "people"
+    """Show everyone, with their roles and devices."""
+    MENTIONS = "mentions"
+    """Show the recent messages that mention or answer the user."""
     BARE = "bare"
     """Show recent messages without decoration, for copying."""
     NOTIFY = "notify"
     """Turn notifications ``on`` or ``off``, as the argument says."""
+    UPLOAD = "upload"
+    """Send a file. The argument is its path on the client's host, and a caption."""
+    DOWNLOAD = "download"
+    FILES = "files"
+    """List the conversation's files."""
+    CANCEL = "cancel"
+    """Cancel the client's uploads and downloads."""
 
 
 class CommandInfo(Result, frozen=True, kw_only=True):

@@ -8,6 +8,7 @@ from msgspec import Meta
 
 from gossipchat.api.schema.base import (
     ConversationRef,
+    Done,
     IsoTime,
     MessageId,
     Number,
@@ -15,6 +16,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
+from gossipchat.api.schema.files import AttachmentInfo
 from gossipchat.chat.bodies import MessageKind
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.replies import ParentState
@@ -56,6 +58,9 @@ class QuoteInfo(Result, frozen=True, kw_only=True):
     text: str
     """One line of plain text for any state, such as "anna: lunch at noon?" or "a
     deleted message from anna"."""
+    sender: PersonId | None = None
+    excerpt: str = ""
+    """The start of the message without its sender, or empty if it cannot be shown."""
 
 
 class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
@@ -88,6 +93,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Comparing these strings gives the order that all nodes agree on."""
     spans: Spans = ()
     """The parsed text, which is what a client displays."""
+    attachment: AttachmentInfo | None = None
+    """The message's file. The text is then its caption, and may be empty."""
     name: str = ""
     """The sender's display name."""
     summary: str = ""
@@ -133,6 +140,13 @@ class ReceiptInfo(Result, frozen=True, kw_only=True):
     members: int
     room: str | None = None
     """The private room, if only the nodes of its members are counted."""
+
+
+class TypingInfo(Result, frozen=True, kw_only=True):
+    """A person who is typing."""
+
+    conversation: ConversationId
+    person: PersonId
 
 
 class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
@@ -237,6 +251,41 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
     """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
     room: ConversationRef | None = None
     limit: PageLimit = 50
+
+
+class MentionsRequest(
+    StreamRequest[Message], frozen=True, kw_only=True, tag="mentions"
+):
+    """Stream the last messages in rooms that mention or answer you, oldest first."""
+
+    limit: PageLimit = 50
+
+
+class FileRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="file"):
+    """Return a message that has a file, with the file's current status."""
+
+    target: MessageId
+
+
+class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files"):
+    """Stream the last messages that have a file, in order of arrival."""
+
+    room: ConversationRef | None = None
+    until: Number | None = None
+    """End before the message with this arrival number."""
+    limit: PageLimit = 50
+
+
+class TypingRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="typing"):
+    """Tell a conversation that you are typing. Repeat this every 3 seconds."""
+
+    room: ConversationRef
+
+
+class WatchTypingRequest(
+    StreamRequest[TypingInfo], frozen=True, kw_only=True, tag="watch_typing"
+):
+    """Follow who is typing. Show each item for 6 seconds, or until their message."""
 
 
 class ReceiptRequest(

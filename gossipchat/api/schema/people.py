@@ -9,7 +9,7 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.chat.conversation import ConversationId
-from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.identity.person import PersonId, PersonKind, Role
 
 
 class DeviceInfo(Result, frozen=True, kw_only=True):
@@ -17,7 +17,9 @@ class DeviceInfo(Result, frozen=True, kw_only=True):
 
     id: str
     name: str | None
-    """The node's member name, or None if it is not in the member list."""
+    """The node's last known member name, or else the start of its ID."""
+    is_primary: bool = False
+    """Whether the device signs its person's changes to the team's roster."""
 
 
 class PersonInfo(Result, frozen=True, kw_only=True):
@@ -30,6 +32,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     name: str = ""
     """The display name."""
     kind: PersonKind = PersonKind.OWNER
+    role: Role | None = None
+    """The person's role, or None if they are not on a team's roster."""
     conversation: ConversationId
     """The reader's direct conversation with the person."""
     devices: tuple[DeviceInfo, ...] = ()
@@ -49,6 +53,15 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     since: IsoTime | None = None
     reason: str | None = None
     """In a change, the reason that the person gave for leaving."""
+
+    def describe_devices(self) -> str:
+        """List the devices by name, and mark the primary one if there are several."""
+        has_several = len(self.devices) > 1
+        return ", ".join(
+            (device.name or device.id[:8])
+            + (" (primary)" if device.is_primary and has_several else "")
+            for device in self.devices
+        )
 
 
 class Verification(Result, frozen=True, kw_only=True):
@@ -88,6 +101,20 @@ class SignInLink(Result, frozen=True, kw_only=True):
     """A link that signs one browser in to the web UI."""
 
     url: str
+    qr: tuple[str, ...] = ()
+    """The URL as the rows of a QR code, in which ``1`` is a dark module."""
+    fingerprint: str = ""
+    """The SHA-256 hash of the certificate, if the node itself serves HTTPS."""
+
+
+class WebAccessInfo(Result, frozen=True, kw_only=True):
+    """Whether other devices, such as phones, can reach the web UI."""
+
+    is_open: bool
+    is_fixed: bool
+    """Whether the node's options keep the web UI open."""
+    url: str
+    """The address that sign-in links use."""
 
 
 class IrcSettingsInfo(Result, frozen=True, kw_only=True):
@@ -213,6 +240,14 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
     """Create a one-time sign-in link for yourself, or as the owner, for an account."""
 
     account: PersonRef | None = None
+
+
+class WebAccessRequest(
+    SingleRequest[WebAccessInfo], frozen=True, kw_only=True, tag="web_access"
+):
+    """Report whether other devices can reach the web UI, after an optional change."""
+
+    open: bool | None = None
 
 
 class IrcSettingsRequest(

@@ -5,7 +5,15 @@ from typing import Any, get_args
 
 from msgspec import Struct
 
-from gossipchat.api.schema import cluster, commands, conversations, messages, people
+from gossipchat.api.schema import (
+    cluster,
+    commands,
+    conversations,
+    files,
+    messages,
+    people,
+    team,
+)
 from gossipchat.api.schema.base import Request, StreamRequest
 
 
@@ -71,14 +79,26 @@ _ROWS = [
         messages.TailRequest,
         messages.HistoryRequest,
         messages.SearchRequest,
+        messages.MentionsRequest,
+        messages.TypingRequest,
+        messages.WatchTypingRequest,
         messages.ReceiptRequest,
         messages.ReceiptsRequest,
+        messages.FileRequest,
+        messages.FilesRequest,
+        files.UploadRequest,
+        files.SendFileRequest,
+        files.CancelUploadRequest,
+        files.FetchFileRequest,
+        files.CancelFetchRequest,
+        files.WatchFilesRequest,
         commands.CommandsRequest,
         commands.InputRequest,
         conversations.ConversationsRequest,
         conversations.JoinRequest,
         conversations.PartRequest,
         conversations.ReadRequest,
+        conversations.SetNotificationsRequest,
         conversations.MuteRequest,
         conversations.UnmuteRequest,
         conversations.RoomsRequest,
@@ -103,6 +123,7 @@ _ROWS = [
         people.RevokeSessionRequest,
         people.LinkRequest,
         people.IrcSettingsRequest,
+        team.TeamRequest,
         needs_chat=True,
     ),
     *_rows(
@@ -110,7 +131,18 @@ _ROWS = [
         people.AccountsRequest,
         people.AddAccountRequest,
         people.RemoveAccountRequest,
+        team.RemoveRequest,
+        team.RoleRequest,
+        team.PrimaryDeviceRequest,
+        team.OwnerRequest,
+        team.RepeatChangeRequest,
+        team.DismissChangeRequest,
+        people.WebAccessRequest,
         needs_chat=True,
+    ),
+    # These carry raw bytes, for which browsers use HTTP.
+    *_rows(
+        Access.LOCAL, files.UploadDataRequest, files.DownloadRequest, needs_chat=True
     ),
     *_rows(
         Access.SIGNED_IN,
@@ -121,9 +153,15 @@ _ROWS = [
         cluster.MembersRequest,
         needs_chat=False,
     ),
-    # An invite code contains the cluster key.
     *_rows(
-        Access.OWNER, cluster.InviteRequest, cluster.AcceptRequest, needs_chat=False
+        Access.OWNER,
+        team.CreateTeamRequest,
+        team.InviteRequest,
+        team.InvitesRequest,
+        team.RevokeInviteRequest,
+        team.AcceptRequest,
+        team.LeaveTeamRequest,
+        needs_chat=False,
     ),
     *_rows(
         Access.LOCAL,

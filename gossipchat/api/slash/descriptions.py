@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.api import schema
+from gossipchat.chat.conversation import Conversation, DirectConversation, NotifyLevel
 
 MAX_LISTED = 200
 """Maximum number of rooms or people that a command lists."""
@@ -62,6 +63,16 @@ def describe_modes(modes: schema.RoomModes) -> list[str]:
     return [f"{modes.room} {modes.modes}", *lines]
 
 
+def describe_notifications(conversation: Conversation, level: NotifyLevel) -> str:
+    """Say which of a conversation's messages cause a notification."""
+    if level is NotifyLevel.NONE:
+        return "You won't be notified about this conversation."
+    # Every direct message counts as a mention.
+    if level is NotifyLevel.ALL or isinstance(conversation, DirectConversation):
+        return "You'll be notified about all messages in this conversation."
+    return "You'll be notified about mentions and replies in this conversation."
+
+
 def describe_presence(
     room: str, present: Sequence[str], offline: Sequence[str]
 ) -> list[str]:
@@ -83,7 +94,9 @@ def _list_nicks(nicks: Sequence[str]) -> str:
 def describe_person(person: schema.PersonInfo) -> list[str]:
     """Describe a person and their presence."""
     label = f"{person.nick} ({person.name})" if person.name else person.nick
-    if not person.online:
+    if person.is_removed:
+        lines = [f"{label} has been removed."]
+    elif not person.online:
         lines = [f"{label} is offline."]
     elif not person.reachable:
         lines = [f"{label} is on {person.node}, which is unreachable."]
@@ -91,6 +104,9 @@ def describe_person(person: schema.PersonInfo) -> list[str]:
         lines = [f"{label} is online on {person.node}."]
     if person.kind in (schema.PersonKind.BOT, schema.PersonKind.GUEST):
         lines.append(f"  This is a {person.kind}.")
+    if person.role is not None:
+        lines.append(f"  Role: {person.role}")
+        lines.append(f"  Devices: {person.describe_devices() or 'none'}")
     if person.away is not None:
         lines.append(f"  Away: {person.away}")
     if person.rooms:

@@ -324,9 +324,30 @@ COMMANDS = (
         "Show cluster members and delivery status",
         aliases=("/receipt",),
     ),
-    _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     _client_command(
-        "/notify", ClientAction.NOTIFY, "Turn notifications on or off", usage="[on|off]"
+        "/upload", ClientAction.UPLOAD, "Send a file", usage="FILE [CAPTION]"
+    ),
+    _client_command(
+        "/download",
+        ClientAction.DOWNLOAD,
+        "Save a file, by default the latest one here",
+        usage="[NUMBER [PATH]]",
+    ),
+    _client_command("/files", ClientAction.FILES, "List the files here"),
+    _client_command("/cancel", ClientAction.CANCEL, "Cancel uploads and downloads"),
+    _client_command(
+        "/people",
+        ClientAction.PEOPLE,
+        "Show everyone, with their roles and devices",
+        aliases=("/team", "/users"),
+    ),
+    _client_command("/mentions", ClientAction.MENTIONS, "Show mentions and replies"),
+    _client_command("/bare", ClientAction.BARE, "Show text for copying"),
+    SlashCommand(
+        name="/notify",
+        usage="[LEVEL]",
+        description="Set notifications: all, mentions or none",
+        run=commands.notify,
     ),
     SlashCommand(name="/help", description="Show this help", run=_show_help),
     _client_command(

@@ -74,6 +74,9 @@ class UserDirectory:
         self.clients: set[IrcClient] = set()
         """All connected clients, including those that have not registered yet."""
 
+        self._charged: dict[PersonId, AuthorKey] = {}
+        """For each remote user, the device that ``budget`` charges for the user's
+        memory."""
         self._subscribers: dict[Room, dict[LocalUser, None]] = {}
         self._monitors: dict[str, dict[IrcClient, None]] = {}
         self._topic_positions: dict[Conversation, tuple[int, EntryId]] = {}
@@ -113,12 +116,19 @@ class UserDirectory:
 
     def charge(self, user: User) -> list[User]:
         """Account for a user's update, and return the users who no longer fit."""
-        if not user.is_online:
-            self.budget.release(user.device, user.id)
-        elif user.device != self.node.key:
+        # Release the charge from the device that it was made to. A user's device
+        # changes when the person replaces it.
+        charged = self._charged.pop(user.id, None)
+        if charged is not None and (charged != user.device or not user.is_online):
+            self.budget.release(charged, user.id)
+        if user.is_online and self.people.local_account(user.id) is None:
+            self._charged[user.id] = user.device
             size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
             self.budget.charge(user.device, user.id, size)
-        return [self.users[evicted] for _, evicted in self.budget.evict()]
+        evicted = [id for _, id in self.budget.evict()]
+        for id in evicted:
+            del self._charged[id]
+        return [self.users[id] for id in evicted]
 
     # --- Room members -----------------------------------------------------------------
 
@@ -173,6 +183,17 @@ class UserDirectory:
         if room in self._subscribers:
             self._topic_positions[room] = position
         return True
+
+    def forget_topic(self, message: ChatMessage) -> None:
+        """
+        Forget when a room's topic was set, if the given message set that topic.
+
+        This is called for a message that is no longer shown because its sender's device
+        was removed from the team. An older topic can then take its place.
+        """
+        room = message.conversation
+        if self._topic_positions.get(room) == (message.hlc, message.id):
+            del self._topic_positions[room]
 
     # --- Local clients and their subscriptions ----------------------------------------
 

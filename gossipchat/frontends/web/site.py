@@ -10,6 +10,7 @@ of the same host. The site defends against both:
   ``Host``. An attacker's domain could otherwise point at 127.0.0.1 (DNS rebinding).
 - The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The static files contain no secrets, and fetching them has no side effects.
+- Uploads and attachments have unguessable URLs (see ``attachments``).
 """
 
 from __future__ import annotations
@@ -18,24 +19,30 @@ import gzip
 import hashlib
 import re
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from msgspec import msgpack
 from twisted.internet.protocol import Protocol, connectionDone
 from twisted.python.failure import Failure
 from twisted.web.http import CACHED
 
 from gossipchat.frontends.admission import Slot, uses_tls
 from gossipchat.frontends.http import (
-    SingleRequestChannel,
+    StreamingPutChannel,
     accept_websocket,
     host_headers,
     is_local_host,
     is_websocket_handshake,
     send_response,
     send_text,
+)
+from gossipchat.frontends.web.attachments import (
+    FILE_PREFIX,
+    UPLOAD_PREFIX,
+    AttachmentRoutes,
 )
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import (
@@ -54,12 +61,21 @@ CONTENT_TYPES = {
 }
 """The content type for each file extension. Other files are not served."""
 
+STATIC_MARKER = b"{static}/"
+"""The text in ``index.html`` that is replaced with the path of the other files."""
+
+PRELOAD_MARKER = b"<!-- modulepreload -->"
+"""The text in ``index.html`` that is replaced with a preload hint for each module."""
+
+LAZY_MODULES = ("vendor/emoji.js",)
+"""The modules that the web UI imports only when it needs them."""
+
 CONTENT_SECURITY_POLICY = "; ".join(
     (
         "default-src 'none'",
         "script-src 'self'",
         "style-src 'self'",
-        "img-src 'self'",
+        "img-src 'self' blob:",
         "connect-src 'self'",
         "form-action 'none'",
         "base-uri 'none'",
@@ -75,7 +91,7 @@ COMMON_HEADERS = {
     b"referrer-policy": b"no-referrer",
     b"cross-origin-opener-policy": b"same-origin",
     b"cross-origin-resource-policy": b"same-origin",
-    # Browsers revalidate each file with its ETag, so they see an upgrade immediately.
+    # Browsers revalidate the page with its ETag, so they see an upgrade immediately.
     b"cache-control": b"no-cache",
 }
 """The headers that are sent with every response."""
@@ -115,13 +131,8 @@ class WebSite:
     ) -> None:
         self._public_host = urlsplit(public_url).netloc if public_url else None
         self._context = WebSocketContext(node, reactor, wall_ms)
-        self._files = {
-            f"/{path.name}".encode(): _StaticFile(path)
-            for path in sorted(static_dir.glob("*"))
-            if path.suffix in CONTENT_TYPES
-        }
-        if b"/index.html" in self._files:
-            self._files[b"/"] = self._files[b"/index.html"]
+        self._files = load_static_files(static_dir)
+        self._attachments = AttachmentRoutes(node, self._context.uploads, reactor)
 
     def create_protocol(self, slot: Slot) -> Protocol:
         """Create the protocol for one connection from a browser."""
@@ -143,11 +154,15 @@ class WebSite:
         elif not is_local and not is_encrypted:
             request.setHeader(b"location", f"https://{host}/".encode())
             send_text(request, 307, HTTPS_REQUIRED)
+        elif request.method == b"PUT" and request.path.startswith(UPLOAD_PREFIX):
+            self._attachments.receive(request, connection.slot)
         elif request.method not in (b"GET", b"HEAD"):
             request.setHeader(b"allow", b"GET, HEAD")
             send_text(request, 405, METHOD_NOT_ALLOWED)
         elif request.path == b"/socket":
             self._upgrade(connection, request)
+        elif request.path.startswith(FILE_PREFIX):
+            self._attachments.serve(request, connection.slot)
         elif request.path in self._files:
             self._files[request.path].serve(request)
         else:
@@ -173,13 +188,21 @@ class WebSite:
 class _StaticFile:
     """A file that is held in memory, both plain and compressed."""
 
-    def __init__(self, path: Path) -> None:
-        self._content_type = CONTENT_TYPES[path.suffix]
-        self._body = path.read_bytes()
-        self._gzipped = gzip.compress(self._body, mtime=0)
+    def __init__(self, name: str, body: bytes, *, is_immutable: bool) -> None:
+        self._content_type = CONTENT_TYPES[Path(name).suffix]
+        self._body = body
         self._etag = f'"{hashlib.sha256(self._body).hexdigest()[:16]}"'.encode()
+        self._is_immutable = is_immutable
+
+    @cached_property
+    def _gzipped(self) -> bytes:
+        # Compressing every file at startup would take tens of milliseconds.
+        return gzip.compress(self._body, compresslevel=4, mtime=0)
 
     def serve(self, request: Any) -> None:
+        if self._is_immutable:
+            request.setHeader(b"cache-control", b"max-age=31536000, immutable")
+            request.setHeader(b"vary", b"accept-encoding")
         if request.setETag(self._etag) is CACHED:
             request.finish()
         elif b"gzip" in (request.getHeader(b"accept-encoding") or b""):
@@ -187,6 +210,39 @@ class _StaticFile:
             send_response(request, self._content_type, self._gzipped)
         else:
             send_response(request, self._content_type, self._body)
+
+
+def load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
+    """
+    Read the files in a directory tree, and return them by the path in their URL.
+
+    The web UI has dozens of modules, and revalidating them would take most of the time
+    of a page load. All files except ``index.html`` are therefore served under a hash of
+    their contents, where browsers can cache them until an upgrade changes the hash.
+    """
+    bodies = {
+        path.relative_to(directory).as_posix(): path.read_bytes()
+        for path in sorted(directory.rglob("*"))
+        if path.suffix in CONTENT_TYPES
+    }
+    index = bodies.pop("index.html", None)
+    prefix = f"static/{hashlib.sha256(msgpack.encode(bodies)).hexdigest()[:16]}/"
+    files = {
+        f"/{prefix}{name}".encode(): _StaticFile(name, body, is_immutable=True)
+        for name, body in bodies.items()
+    }
+    if index is not None:
+        # Without these hints, a browser needs a round trip for each level of imports.
+        preloads = "\n".join(
+            f'<link rel="modulepreload" href="{prefix}{name}">'
+            for name in bodies
+            if name.endswith(".js") and name not in LAZY_MODULES
+        )
+        index = index.replace(STATIC_MARKER, prefix.encode())
+        index = index.replace(PRELOAD_MARKER, preloads.encode())
+        files[b"/"] = _StaticFile("index.html", index, is_immutable=False)
+        files[b"/index.html"] = files[b"/"]
+    return files
 
 
 class _HttpConnection(Protocol):
@@ -202,15 +258,15 @@ class _HttpConnection(Protocol):
     def __init__(
         self, handle: Callable[[_HttpConnection, Any], None], slot: Slot
     ) -> None:
-        self._channel: Any = SingleRequestChannel(partial(handle, self))
-        self._slot = slot
+        self._channel: Any = StreamingPutChannel(partial(handle, self))
+        self.slot = slot
         self._socket: ApiSocket | None = None
 
     def upgrade(self, request: Any, context: WebSocketContext) -> None:
         self._socket = ApiSocket(
             context,
             self.transport,
-            self._slot,
+            self.slot,
             label=describe_browser(request.getHeader(b"user-agent") or b""),
             # Look the method up late, because the upgrade replaces it.
             parse=lambda data: self._channel.dataReceived(data),

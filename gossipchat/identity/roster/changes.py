@@ -82,6 +82,9 @@ def sign_grant(
     keep: Collection[StatementId],
     devices: Sequence[DeviceProof] = (),
     tips: TipsByDevice | None = None,
+    handle: str = "",
+    team_name: str = "",
+    terms: bytes = b"",
 ) -> RosterStatement:
     """
     Admit a person, replace their grant, or remove them.
@@ -100,14 +103,20 @@ def sign_grant(
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
         tips: The entries to keep of any device that leaves the roster as a result.
+        handle: The handle of a new person. Anyone else keeps the one that they have.
+        team_name: The name of a new team. Later grants by the root repeat it.
+        terms: In a room, the encoded ``RoomTerms``.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
     """
     rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
     is_stepping_down = signer == person and rank is TeamRank.OWNER
-    approved = roster if is_stepping_down else _approved(roster, person, rank, keep)
+    approved = roster
+    if not is_stepping_down:
+        approved = approved_roster(roster, person, rank, keep)
     admission, number = _next_version(roster, person, rank, role)
+    current = roster.people.get(person)
     body = RosterGrant(
         authority=None if signer is None else roster.people[signer].grant,
         rank=rank,
@@ -118,6 +127,9 @@ def sign_grant(
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
         kept=() if is_stepping_down else _choose_kept(approved, person, rank),
+        handle=handle if current is None else current.handle,
+        team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
+        terms=terms,
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices of people
@@ -153,6 +165,7 @@ def sign_device_list(
     person: PersonId,
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
+    leaving: Sequence[KeptTip] | None = None,
 ) -> RosterStatement:
     """
     Link or remove other devices, as a person's primary device.
@@ -163,6 +176,8 @@ def sign_device_list(
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
         tips: The entries to keep of the devices that are removed.
+        leaving: If not None, the statement also asks for the person's removal. See
+            ``DeviceList``.
 
     Raises:
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
@@ -182,12 +197,30 @@ def sign_device_list(
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
         former=_truncate(former),
+        leaving=None if leaving is None else tuple(leaving),
     )
     statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
     outcome = evaluate(roster.team, [*roster.retained.values(), statement])
     _require_effect(outcome, statement)
     return statement
+
+
+def approved_roster(
+    roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
+) -> TeamRoster:
+    """
+    Return the roster as it would be without the earlier changes that a user rejected.
+
+    Before a person's role or primary device changes, the user reviews the statements
+    that the change affects. Those that are not in ``keep`` are left out.
+    """
+    while True:
+        review = statements_to_review(roster, person, rank)
+        discard = {statement.id for statement in review}.difference(keep)
+        if not discard:
+            return roster
+        roster = _without(roster, discard)
 
 
 def _role_of(roster: TeamRoster, person: PersonId) -> TeamRank:
@@ -261,18 +294,6 @@ def _competes(roster: TeamRoster, grant: RosterGrant, person: PersonId) -> bool:
 def _without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster:
     remaining = roster.retained.keys() - set(discard)
     return evaluate(roster.team, [roster.retained[key] for key in remaining])
-
-
-def _approved(
-    roster: TeamRoster, person: PersonId, rank: TeamRank, keep: Collection[StatementId]
-) -> TeamRoster:
-    """Return the roster as it would be without the statements that were not kept."""
-    while True:
-        review = statements_to_review(roster, person, rank)
-        discard = {statement.id for statement in review}.difference(keep)
-        if not discard:
-            return roster
-        roster = _without(roster, discard)
 
 
 def _choose_kept(

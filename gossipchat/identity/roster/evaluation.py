@@ -6,7 +6,7 @@ earlier pass decided, so there is no recursion and no fixed point to search for.
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from hashlib import sha256
 from typing import NamedTuple
@@ -50,6 +50,8 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
 
     role: TeamRank
     grant: StatementId
+    handle: str
+    """The handle with which the person joined the team. It has not been validated."""
     primary: AuthorKey | None
     """The device that signs for the person. It is None in a room, and if the device
     was removed by a concurrent change."""
@@ -82,6 +84,8 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     """
 
     team: Team
+    name: str
+    """The team's name, as signed with the recovery key. It has not been validated."""
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
@@ -107,6 +111,18 @@ def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
     Compute the roster. The order of the statements and any duplicates do not matter.
 
     This verifies no signatures, and takes O(n log n) time in the size of the input.
+    """
+    steps = evaluate_in_steps(team, statements)
+    return next(roster for roster in steps if roster is not None)
+
+
+def evaluate_in_steps(
+    team: Team, statements: Iterable[RosterStatement]
+) -> Iterator[TeamRoster | None]:
+    """
+    Compute a roster incrementally, so that the caller can do other work in between.
+
+    The iterator yields None after each step, and finally the roster.
     """
     return _Evaluation(team, statements).run()
 
@@ -148,13 +164,16 @@ class _Evaluation:
         self.in_force: dict[PersonId, list[RosterStatement]] = defaultdict(list)
         self.grants: dict[PersonId, _Grant] = {}
         self.owner_grant: StatementId | None = None
+        self.name = ""
         self.kept: set[StatementId] = set()
         self.removed_at: dict[AuthorKey, int] = {}
 
-    def run(self) -> TeamRoster:
+    def run(self) -> Iterator[TeamRoster | None]:
         self._apply_root_grants()
-        self._apply_grants(TeamRank.OWNER)
-        self._apply_grants(TeamRank.ADMIN)
+        for rank in (TeamRank.OWNER, TeamRank.ADMIN):
+            yield None
+            self._apply_grants(rank)
+        yield None
 
         people = {}
         devices: dict[AuthorKey, PersonId] = {}
@@ -163,9 +182,12 @@ class _Evaluation:
             people[person] = self._apply_device_lists(person, taken=devices)
             devices.update((proof.device, person) for proof in people[person].devices)
 
+        yield None
         retained = self._retained()
-        return TeamRoster(
+        yield None
+        yield TeamRoster(
             team=self.team,
+            name=self.name,
             people=people,
             devices=devices,
             former_devices=self._former_devices(devices),
@@ -193,6 +215,7 @@ class _Evaluation:
             self.in_force[grant.body.person] = [self.statements[grant.id]]
         winner = min(grants, key=_precedence)
         self.owner_grant = winner.id
+        self.name = winner.body.team_name
         self.grants[winner.body.person] = winner
         self.kept.update(winner.body.kept)
 
@@ -283,6 +306,7 @@ class _Evaluation:
         return RosterPerson(
             role=TeamRank(self._role_of(person)),
             grant=grant.id,
+            handle=grant.body.handle,
             primary=primary if self._can_sign(grant) else None,
             devices=devices,
         )
@@ -304,6 +328,8 @@ class _Evaluation:
 
     def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
         """Return the statements that a grant's holder has made with it."""
+        if grant.id not in self.by_authority:
+            return []
         # Filter first, or anyone could use up the limits by naming the grant.
         return select_within_limits(
             statement

@@ -27,6 +27,7 @@ MAX_FORMER_DEVICES = 48
 MAX_FEED_TIPS = 1024
 MAX_KEPT = 2048
 MAX_NUMBER = 2**53
+MAX_NAME_CHARACTERS = 64
 
 StatementId = NewType("StatementId", bytes)
 """The hash of a statement, including its signature."""
@@ -167,10 +168,23 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
     """Grants signed at lower ranks that count while this one is in force and its signer
     has authority."""
+    handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
+    """The handle that the person was given at admission. It is empty in a room."""
+    team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
+    """The team's name. It is ignored unless this statement appoints the team's
+    owner."""
+    terms: bytes = b""
+    """In a private room's roster, the encoded ``RoomTerms``. Evaluation ignores
+    them."""
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
     """A primary device's update to the list of its person's other devices."""
+
+    leaving: Annotated[tuple[KeptTip, ...], Meta(max_length=MAX_DEVICES)] | None = None
+    """If not None, the person asks a higher rank to remove them. The value lists their
+    latest log entries. The remover waits to receive those entries, so that the removal
+    hides no messages."""
 
 
 class RosterStatement(Struct, frozen=True, kw_only=True):
@@ -196,7 +210,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             expected = f"at most {MAX_STATEMENT_BYTES} bytes"
             raise DecodeError("statement", len(encoded), expected)
         body_start = _KEY_BYTES + SIGNATURE_BYTES
-        signer = AuthorKey(encoded[:_KEY_BYTES])
+        signer = statement_signer(encoded)
         signature = encoded[_KEY_BYTES:body_start]
         payload = encoded[body_start:]
         message = _STATEMENT_DOMAIN + team.id + signer + payload
@@ -214,11 +228,12 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
             _check_admission(team, body)
         _check_devices(team, body)
         _check_proofs(team, body)
-        # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
-        # future removal as replaced, and so undo it in advance.
-        statement_id = StatementId(sha256(message + signature).digest())
         return cls(
-            id=statement_id, team_id=team.id, signer=signer, body=body, encoded=encoded
+            id=statement_id(team, encoded),
+            team_id=team.id,
+            signer=signer,
+            body=body,
+            encoded=encoded,
         )
 
     @classmethod
@@ -243,6 +258,20 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
 _DECODER: msgpack.Decoder[RosterGrant | DeviceList] = msgpack.Decoder(
     RosterGrant | DeviceList
 )
+
+
+def statement_signer(encoded: bytes) -> AuthorKey:
+    """Return the key that claims to have signed a statement, without verifying it."""
+    return AuthorKey(encoded[:_KEY_BYTES])
+
+
+def statement_id(team: Team, encoded: bytes) -> StatementId:
+    """Return the ID of an encoded statement, without verifying it."""
+    body_start = _KEY_BYTES + SIGNATURE_BYTES
+    signed = _STATEMENT_DOMAIN + team.id + encoded[:_KEY_BYTES] + encoded[body_start:]
+    # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
+    # future removal as replaced, and so undo it in advance.
+    return StatementId(sha256(signed + encoded[_KEY_BYTES:body_start]).digest())
 
 
 def public_key_of(key: Ed25519PrivateKey) -> AuthorKey:
@@ -298,6 +327,8 @@ def _check_admission(team: Team, grant: RosterGrant) -> None:
     # could whoever holds one of its removed keys.
     if grant.admission and team.signers is None:
         raise DecodeError("grant.admission", grant.admission, "0 outside a room")
+    if grant.terms and team.signers is None:
+        raise DecodeError("grant.terms", grant.terms, "no terms outside a room")
 
 
 def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:

@@ -53,6 +53,18 @@ def broadcast_prune(state: MembershipState, name: NodeName) -> list[Effect]:
     return _broadcast(state, intent)
 
 
+def force_leave(
+    state: MembershipState, name: NodeName, now: float, *, prune: bool
+) -> list[Effect]:
+    """
+    Announce that a member has left, like ``serf force-leave``.
+
+    If the member is still alive, it refutes the announcement.
+    """
+    intent = LeaveIntent(ltime=state.serf.clock.value, node=name, prune=prune)
+    return handle_intent(state, intent, encode_serf(intent), now)
+
+
 def handle_intent(
     state: MembershipState, intent: Intent, body: bytes | None, now: float
 ) -> list[Effect]:

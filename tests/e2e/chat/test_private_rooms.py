@@ -7,13 +7,15 @@ from collections.abc import Sequence
 from contextlib import closing
 
 import pytest
-from selenium.webdriver.common.keys import Keys
 
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
+from tests.e2e.harness.controls import click, close_dialogs
 from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from tests.e2e.harness.teams import remove
 from tests.e2e.harness.terminal import Tmux
+from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 
@@ -244,7 +246,9 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     )
     assert bert.run_in_process("say", ROOM, "but").returncode != 0
 
-    bert.run_json("invite-to", ROOM, "cleo")
+    assert "only operators" in bert.run_in_process("invite-to", ROOM, "cleo").stderr
+    anna.run_json("invite-to", ROOM, "cleo")
+    lab.wait_for(lambda: "cleo" in member_ranks(bert), "bert knows of the invitation")
     lab.wait_for(lambda: member_ranks(cleo), "cleo has the original room")
     (new_room,) = bert.run_json("room", ROOM, "--recreate", "cleo")
     assert (new_room["room"][:8], new_room["topic"]) == ("&family~", "Sunday")
@@ -254,6 +258,32 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     )
     assert new_room["room"] not in repr(anna.run_json("rooms"))
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
+
+
+def test_private_room_access_follows_devices_joining_and_leaving_the_team(
+    lab: Lab,
+) -> None:
+    """Bert links a phone after the room was created, and Cleo is then removed."""
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    anna, bert, cleo = lab.start_team(team)
+    create_room(bert, anna, cleo)
+    bert.say("before the phone", ROOM)
+    lab.wait_for(lambda: member_ranks(cleo), "cleo is invited")
+    cleo.say("from cleo", ROOM)
+    wait_for_room_texts(lab, [anna, bert], "before the phone", "from cleo")
+
+    team.link("phone", to="bert")
+    team.install("phone", lab.home / "phone")
+    phone = lab.start("phone", seeds=[anna])
+    wait_for_room_texts(lab, [phone], "before the phone", "from cleo")
+    remove(anna, team, "cleo")
+    lab.wait_for(lambda: "cleo" not in member_ranks(phone), "cleo is out of the room")
+    phone.run_json("mode", ROOM, "+o", "anna")
+    phone.say("from the phone", ROOM)
+
+    texts = ("before the phone", "from cleo", "from the phone")
+    wait_for_room_texts(lab, [anna, bert, phone], *texts)
+    assert member_ranks(anna) == {"anna": "operator", "bert": "founder"}
 
 
 def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> None:
@@ -347,7 +377,8 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     # Parting keeps Dora's membership, but being kicked ends it.
     dora.send("PART &family")
     assert " JOIN " in dora.send("JOIN &family")[0]
-    dora.send("INVITE emil &family")
+    dora.wait_for(" 482 ", "INVITE emil &family")
+    anna.wait_for(" 341 ", "INVITE emil &family")
     emil.wait_for("353 emil @ &family", "JOIN &family")
     anna.send("MODE &family +m")
     dora.wait_for("MODE &family +m")
@@ -368,17 +399,14 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
 def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
     anna, bert, _ = start_people(lab, 3, *WEB_UI_OPTIONS)
     with open_browsers(anna) as (page,), closing(Tmux(lab, bert, (100, 30))) as screen:
-        page.click("button.private")
-        page.type("input[name=room]", "family" + Keys.ENTER)
-        page.type("input[name=who]", "bert" + Keys.ENTER)
+        page.say("/private family")
+        click(page, "1 member. Show members and settings", "Invite bert")
         screen.wait_for("anna invited you to a private room. Accept with /join &family")
-        page.press(Keys.ESCAPE)
-        page.wait_for(
-            lambda: page.texts(".lock") == ["🔒 2 members"], "the member count is shown"
-        )
+        close_dialogs(page)
+        page.wait_for_text("2", ".room-members")
         page.say("cake")
         page.wait_for(
-            lambda: page.texts(".say [title='Delivered to 2 of 2 members']"),
+            lambda: page.texts(".delivery[title='Delivered to 2 of 2 devices']"),
             "the message is delivered",
         )
         screen.type("/msg &family psst")
@@ -406,24 +434,17 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.wait_for("&family <anna> apple pie")
         screen.press("Enter")
         page.open()
-        page.wait_for(
-            lambda: "apple pie" in page.messages and page.texts(".lock"),
-            "the history is loaded",
-        )
-        page.click("header .find")
-        page.type("input[type=search]", "apple")
-        page.wait_for(
-            lambda: "apple pie" in page.texts("#choices")[0],
-            "the search result is shown",
-        )
-        page.press(Keys.ENTER)
-        page.wait_for(lambda: not page.texts("dialog"), "the search dialog is closed")
+        page.wait_for(lambda: "apple pie" in page.messages, "the history is loaded")
+        page.click(".search-button")
+        page.type("dialog input", "apple")
+        page.wait_for_text("apple pie", ".search-results")
+        close_dialogs(page)
 
-        page.click(".lock")
-        page.type(".remove", Keys.ENTER)
+        page.click(".room-members")
+        click(page, "Options for bert", "Remove from room")
         screen.press("End")
         screen.wait_for("You were removed from &family")
-        page.click("dialog form[method] button")
+        close_dialogs(page)
 
         # Swap roles: Bert creates a room in the terminal and invites Anna.
         screen.type("/private club")
@@ -431,21 +452,15 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         screen.type("before anna")
         screen.wait_for("<bert> before anna")
         screen.type("/invite anna history")
-        page.wait_for(
-            lambda: "invited" in page.texts(".rooms")[0], "the invitation is shown"
-        )
-        page.say("/go &club")
-        page.wait_for(
-            lambda: "bert has invited you" in page.texts(".standing")[0],
-            "the inviter is shown",
-        )
+        click(page, "club")
+        page.wait_for_text("bert invited you", ".invitation")
         page.wait_for(
             lambda: "before anna" in page.messages, "earlier messages are shown"
         )
-        page.click(".standing .send")
-        page.wait_for(lambda: not page.texts(".standing"), "anna has joined")
+        click(page, "Join")
+        page.wait_for(lambda: not page.texts(".invitation"), "anna has joined")
         screen.type("/leave-private &club")
-        page.wait_for(lambda: page.texts(".lock") == ["🔒 1 member"], "bert has left")
+        page.wait_for_text("1", ".room-members")
         assert not page.console_errors()
 
 
@@ -461,10 +476,10 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
         lab, 4, *WEB_UI_OPTIONS, "--irc", "tcp:0"
     )
     create_room(anna, bert, cleo)
+    anna.run_json("mode", ROOM, "+oo", "bert", "cleo")
+    ranks = {"anna": "founder", "bert": "operator", "cleo": "operator"}
     lab.wait_for_each(
-        [bert, cleo],
-        lambda node: len(member_ranks(node)) == 3,
-        "the invitations arrive",
+        [bert, cleo], lambda node: member_ranks(node) == ranks, "the promotions arrive"
     )
     for node in nodes[1:]:
         node.kill()
@@ -496,18 +511,12 @@ def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
             cleo.run_in_process("room", ROOM)
         )
         page.wait_for(lambda: "too late" not in page.messages, "the message is hidden")
-        page.wait_for(
-            lambda: "1 change undone" in page.texts(".lock")[0],
-            "the voided change is shown",
-        )
-        page.click(".lock")
-        page.type("dialog li .link", Keys.ENTER)
+        page.wait_for_text("1 change to this room", ".banner")
+        click(page, "Review", "Repeat")
         lab.wait_for(lambda: "dan" in member_ranks(anna), "dan is invited again")
 
-        page.click("dialog summary")
-        ids = {person["nick"]: person["id"] for person in cleo.run_json("people")}
-        page.click(f"input[value='{ids['dan']}']")
-        page.click("dialog details .act")
+        page.wait_for_text("dan", ".room-member-list")
+        click(page, "Move to a new room", "dan", "Leave and create room")
         lab.wait_for(
             lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"
         )

@@ -5,7 +5,10 @@ By default the web UI accepts only local connections, so the browser for a node 
 network namespace runs in that namespace too.
 """
 
+import os
+import shlex
 import shutil
+import warnings
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
@@ -27,6 +30,11 @@ from tests.e2e.harness.node import NodeProcess
 DRIVER = shutil.which("chromedriver")
 CHROMIUM = shutil.which("chromium")
 
+AXE_CORE = Path(__file__).parents[3] / "node_modules" / "axe-core" / "axe.min.js"
+
+DESKTOP = (1280, 800)
+PHONE = (390, 844)
+
 WEB_UI_OPTIONS = ("--web", "tcp:0")
 """Node options that serve the web UI on a free port."""
 
@@ -37,7 +45,24 @@ CHROMIUM_ARGUMENTS = (
     "--disable-dev-shm-usage",
     "--remote-debugging-pipe",  # A TCP port could be in another network namespace.
     "--window-size=1280,800",
+    "--ignore-certificate-errors",  # The web UI's certificate is self-signed.
+    "--force-prefers-reduced-motion",  # Contrast cannot be measured during a fade.
 )
+
+SKIP_WELCOME = """
+    document.querySelector(".skip-welcome")?.click();
+    return document.querySelector(".app") !== null;
+"""
+
+RUN_AXE = """
+    const done = arguments[0];
+    const describe = ({ id, nodes }) =>
+        nodes.map((node) => `${id} at ${node.target}: ${node.failureSummary}`);
+    axe.run({ resultTypes: ["violations"] }).then(
+        ({ violations }) => done(violations.flatMap(describe)),
+        (error) => done([String(error)]),
+    );
+"""
 
 
 class Browser:
@@ -56,7 +81,7 @@ class Browser:
 
         # The wrapper script starts Chromium in the node's network namespace.
         wrapper = self.home / "chromium"
-        prefix = " ".join(node.lab.command_prefix(node.name))
+        prefix = shlex.join(node.lab.command_prefix(node.name))
         wrapper.write_text(f'#!/bin/sh\nexec {prefix} {CHROMIUM} "$@"\n', "ascii")
         wrapper.chmod(0o700)
 
@@ -67,19 +92,41 @@ class Browser:
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         self.driver = webdriver.Chrome(options, Service(DRIVER))
+        # A page that is loaded again does not get the focus until it is clicked.
+        focus = {"enabled": True}
+        self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
 
     def open(self) -> None:
         """Open the web UI's bare URL with an existing session, and wait for it."""
         self.driver.get(self.url)
         self.wait_until_loaded()
 
-    def sign_in(self) -> None:
-        """Open a sign-in link for the node's owner, as ``gossipchat web`` does."""
-        self.driver.get(f"{self.url}#{urlsplit(sign_in_link(self.node)).fragment}")
-        self.wait_until_loaded()
+    def sign_in(
+        self,
+        node: NodeProcess | None = None,
+        account: str | None = None,
+        *,
+        wait: bool = True,
+    ) -> None:
+        """
+        Open a sign-in link, as ``gossipchat web`` does.
+
+        Args:
+            node: The node to use from now on. Starting Chromium is slow, so tests share
+                a browser. The node must be in the browser's network namespace.
+            account: The account to sign in to, instead of the node's owner.
+            wait: Whether to wait for the chat.
+        """
+        self.node = node or self.node
+        secret = urlsplit(sign_in_link(self.node, account)).fragment
+        self.driver.get("about:blank")
+        self.driver.get(f"{self.url}#{secret}")
+        if wait:
+            self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        self.wait_for(lambda: self.texts(".cluster tr"), "the web UI has loaded")
+        """Wait for the chat. On a node that is alone, skip the welcome page."""
+        self.wait_for(lambda: self.driver.execute_script(SKIP_WELCOME), "the chat")
 
     @property
     def url(self) -> str:
@@ -115,12 +162,7 @@ class Browser:
     @property
     def messages(self) -> list[str]:
         """The text of each message in the open conversation, from top to bottom."""
-        return self.texts(".line .text")
-
-    @property
-    def status_text(self) -> str:
-        """The cluster status in the header, such as "3 online"."""
-        return self.texts("header p")[0]
+        return self.texts(".message .message-text")
 
     def click(self, selector: str) -> None:
         """Click the first element that matches a CSS selector."""
@@ -155,6 +197,65 @@ class Browser:
     def press(self, *keys: str) -> None:
         """Send key presses to the focused element."""
         self.driver.switch_to.active_element.send_keys(*keys)
+
+    def compose(self, text: str) -> None:
+        """
+        Type into the focused field with an input method, and confirm with Enter.
+
+        That Enter only ends the composition, so it must not submit anything.
+        """
+        devtools = self.driver.execute_cdp_cmd
+        caret = {"selectionStart": len(text), "selectionEnd": len(text)}
+        devtools("Input.imeSetComposition", {"text": text, **caret})
+        enter = {"key": "Enter", "code": "Enter", "windowsVirtualKeyCode": 229}
+        devtools("Input.dispatchKeyEvent", {"type": "rawKeyDown", **enter})
+        devtools("Input.insertText", {"text": text})
+
+    def set_theme(self, theme: str) -> None:
+        """Make the system prefer the ``light`` or the ``dark`` color scheme."""
+        color_scheme = {"name": "prefers-color-scheme", "value": theme}
+        self.driver.execute_cdp_cmd(
+            "Emulation.setEmulatedMedia", {"features": [color_scheme]}
+        )
+
+    def emulate_phone(self) -> None:
+        """Use a phone's screen size and touch input."""
+        self.resize(*PHONE)
+        self.driver.execute_cdp_cmd(
+            "Emulation.setTouchEmulationEnabled", {"enabled": True}
+        )
+
+    def emulate_desktop(self) -> None:
+        """Restore the desktop screen size and input after emulating a phone."""
+        self.resize(*DESKTOP)
+        self.driver.execute_cdp_cmd(
+            "Emulation.setTouchEmulationEnabled", {"enabled": False}
+        )
+
+    def assert_accessible(self) -> None:
+        """Assert that axe-core finds no violations on the page as it is now."""
+        if not AXE_CORE.exists() and not os.environ.get("CI"):
+            warnings.warn("accessibility not checked: run `npm ci`", stacklevel=1)
+            return
+        if not self.driver.execute_script("return 'axe' in window"):
+            self.driver.execute_script(AXE_CORE.read_text("utf-8"))
+        violations = self.driver.execute_async_script(RUN_AXE)
+        assert not violations, "\n".join(violations)
+
+    def assert_accessible_in_all_layouts(self) -> None:
+        """
+        Run axe-core in the dark, phone and light layouts, and stay in the light one.
+        """
+        self.set_theme("dark")
+        self.assert_accessible()
+        self.set_theme("light")
+        self.emulate_phone()
+        self.assert_accessible()
+        assert (
+            self.driver.execute_script("return document.body.scrollWidth") <= PHONE[0]
+        )
+        self.emulate_desktop()
+        self.assert_accessible()
 
     def resize(self, width: int, height: int) -> None:
         """Set the size of the viewport, in pixels."""

@@ -8,6 +8,7 @@ to try new ones. See docs/explanation/simulator.md.
 
 import pytest
 
+from simulator.file_scenarios import FileScenario
 from simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
 from simulator.scenarios import (
     FIRST_SCRIPT,
@@ -17,6 +18,7 @@ from simulator.scenarios import (
     Action,
     FaultScenario,
 )
+from simulator.team_scenarios import TeamScenario
 from tests.simulation.builders import seeds
 
 # These seeds once exposed a bug. A seed only reproduces its scenario with the script
@@ -108,6 +110,16 @@ def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
 @seeds(10)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
+
+
+@seeds(2)
+def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(FileScenario(seed))
+
+
+@seeds(8)
+def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(TeamScenario(seed))
 
 
 @seeds(3)

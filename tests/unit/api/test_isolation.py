@@ -105,6 +105,20 @@ PROBES: dict[str, list[JsonObject]] = {
     ],
     "receipt": [{"target": MESSAGE}],
     "receipts": NO_FIELDS,
+    "upload": [{"room": ROOM, "name": "a.txt", "size": 1}],
+    "upload_data": [{"upload": "0"}],
+    "send_file": [{"upload": "0", "reply_to": MESSAGE}],
+    "cancel_upload": [{"upload": "0"}],
+    "download": [{"target": MESSAGE}],
+    "file": [{"target": MESSAGE}],
+    "files": [{}, {"room": ROOM}, {"room": "@bob"}, {"room": "@vera"}],
+    "fetch_file": [{"target": MESSAGE}],
+    "cancel_fetch": [{"target": MESSAGE}],
+    "watch_files": NO_FIELDS,
+    "mentions": NO_FIELDS,
+    "typing": [{"room": ROOM}],
+    "watch_typing": NO_FIELDS,
+    "set_notifications": [{"room": ROOM, "level": "all"}],
     "commands": NO_FIELDS,
     "input": TYPED_INPUT,
     "conversations": FOLLOW,
@@ -138,7 +152,15 @@ PROBES: dict[str, list[JsonObject]] = {
     "sessions": [{}, {"account": "vera"}],
     "revoke_session": [{"session": "0"}],
     "link": [{"account": "vera"}],
+    "web_access": [{"open": True}],
     "irc_settings": NO_FIELDS,
+    "team": FOLLOW,
+    "remove": [{"user": "vera"}],
+    "role": [{"user": "vera", "role": "admin"}],
+    "primary_device": [{"user": "vera", "device": "alice"}],
+    "owner": [{"user": "vera", "recovery_key": ""}],
+    "repeat_change": [{"change": "abcd"}],
+    "dismiss_change": [{"change": "abcd"}],
     "accounts": NO_FIELDS,
     "add_account": [{"account": "vera"}],
     "remove_account": [{"account": "nobody"}],
@@ -147,7 +169,11 @@ PROBES: dict[str, list[JsonObject]] = {
     "status": NO_FIELDS,
     "watch_status": NO_FIELDS,
     "members": FOLLOW,
+    "create_team": NO_FIELDS,
     "invite": NO_FIELDS,
+    "invites": NO_FIELDS,
+    "revoke_invite": [{"invite": "0"}],
+    "leave_team": NO_FIELDS,
     "accept": [{"code": "x"}],
     "info": NO_FIELDS,
     "monitor": FOLLOW,
@@ -244,7 +270,7 @@ class Scene:
         """Send a request on a new connection, and collect what it returns."""
         client = InMemoryClient(self.node, person=person)
         responses = client.request(1, name, **fields)
-        if fields.get("follow") or name in ("receipts", "watch_status"):
+        if fields.get("follow") or name in ("receipts", "watch_status", "watch_typing"):
             self.share_secrets()
         elif not responses:
             self.node.clock.advance(5)

@@ -6,9 +6,12 @@ import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
+from hashlib import sha256
 from pathlib import Path
+from ssl import SSLSocket
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 import pytest_twisted
@@ -21,7 +24,7 @@ from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.web.server import WEB_LIMITS, IrcHandoff, WebFrontend
-from gossipchat.frontends.web.site import INVALID_ORIGIN
+from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
 from gossipchat.identity.person import PersonId
@@ -250,6 +253,52 @@ async def test_one_port_serves_http_locally_and_https_to_other_devices(
         assert greeting["nick"] == "alice"
 
 
+async def test_port_for_phones_stays_open_across_restarts_until_it_is_closed(
+    web: WebServer,
+) -> None:
+    address = source_address_for("192.0.2.1")
+    if address is None:
+        pytest.skip("this host has only loopback addresses")
+    assert not web.frontend.is_open
+
+    web.frontend.open()
+    url = web.node.web_url
+    await web.frontend.stopService()
+    web.frontend = web.make_frontend("tcp:0")
+    web.frontend.startService()
+
+    port = urlsplit(url or "").port or 0
+    assert web.node.web_url == f"https://{address}:{port}/"
+    response, _ = await fetch(port, address=address)
+    assert response.status == 307
+    phone = await deferToThread(
+        WebSocketClient, port, address=address, tls=True, token=web.token
+    )
+    with closing(phone):
+        assert (await deferToThread(phone.receive))["nick"] == "alice"
+        assert isinstance(phone.socket, SSLSocket)
+        certificate = phone.socket.getpeercert(binary_form=True) or b""
+        assert web.frontend.fingerprint == sha256(certificate).digest().hex(":").upper()
+
+        web.frontend.close()
+
+        with suppress(ConnectionError):
+            assert await deferToThread(phone.receive) is None
+    await web.frontend.stopService()
+    web.frontend = web.make_frontend("tcp:0")
+    web.frontend.startService()
+    assert not web.frontend.is_open
+    assert web.node.web_url == web.node.frontends["web"]
+
+
+async def test_port_opened_by_a_node_option_cannot_be_closed(
+    web: WebServer, lan_address: str
+) -> None:
+    assert web.node.web_access is not None
+    with pytest.raises(RefusedError, match="because of --web"):
+        web.node.web_access.close()
+
+
 async def test_invalid_certificate_is_reported_at_startup(web: WebServer) -> None:
     (web.data_dir / "web.pem").write_text("not a certificate")
     frontend = web.make_frontend("tcp:0:interface=0.0.0.0")
@@ -347,6 +396,19 @@ async def test_file_is_sent_again_only_if_the_etag_differs(web: WebServer) -> No
 
     changed, _ = await fetch(web.port, if_none_match='"old"')
     assert changed.status == 200
+
+
+def test_address_of_the_cached_files_changes_with_their_contents(
+    tmp_path: Path,
+) -> None:
+    (tmp_path / "index.html").write_text('<script src="{static}/main.js">')
+    (tmp_path / "main.js").write_text("first")
+    before = load_static_files(tmp_path)
+    (tmp_path / "main.js").write_text("second")
+    after = load_static_files(tmp_path)
+
+    assert len(before) == len(after) == 3
+    assert before.keys() & after.keys() == {b"/", b"/index.html"}
 
 
 async def test_files_outside_the_web_ui_are_not_served(web: WebServer) -> None:

@@ -1,0 +1,251 @@
+"""The requests about the team, its invites and its roster, and their results."""
+
+from enum import StrEnum
+from typing import Annotated
+
+from msgspec import Meta
+
+from gossipchat.api.schema.base import (
+    Done,
+    IsoTime,
+    PersonRef,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.identity.person import PersonId, Role
+from gossipchat.team.admission_mode import AdmissionMode
+
+DEFAULT_INVITE_SECONDS = 24 * 60 * 60
+MAX_INVITE_SECONDS = 30 * 24 * 60 * 60
+
+DeviceRef = str
+"""A device's name, or a prefix of its ID."""
+
+
+class RosterChangeInfo(Result, frozen=True, kw_only=True):
+    """A signed change to the roster."""
+
+    id: str
+    text: str
+    """The change as a sentence, with its signer and the devices that it affects."""
+    person: PersonId
+    """The person whom the change is about."""
+    signing_key: str
+    """The ID of the device that signed the change."""
+
+
+class TeamInfo(Result, frozen=True, kw_only=True):
+    """This node's team. Outside a team, only ``mode`` is meaningful."""
+
+    mode: AdmissionMode
+    id: str = ""
+    """The start of the team's ID."""
+    name: str = ""
+    role: Role | None = None
+    """The reader's role, or None if they are not on the roster."""
+    is_primary_device: bool = False
+    """Whether this device can sign changes for the reader."""
+    is_removed: bool = False
+    """Whether this device has been removed from the team."""
+    recovery_key_path: str | None = None
+    """The recovery key's file, for as long as it has not been moved off this device."""
+    void_changes: tuple[RosterChangeInfo, ...] = ()
+    """Changes that were undone because their signer was removed at the same time."""
+    leaving: tuple[PersonId, ...] = ()
+    """The people who have asked to be removed, and are still on the roster."""
+
+
+class RosterReview(Result, frozen=True, kw_only=True):
+    """The outcome of a request to change the roster."""
+
+    is_done: bool
+    """False if nothing was signed, because the user has to review ``changes`` first."""
+    changes: tuple[RosterChangeInfo, ...] = ()
+    """The earlier changes that depend on the affected person's authority."""
+    warning: str = ""
+    """A consequence that the user should confirm before the request is repeated."""
+
+
+class InviteInfo(Result, frozen=True, kw_only=True):
+    """An invite that has not been used, been revoked or expired."""
+
+    id: str
+    is_for_device: bool
+    created: IsoTime
+    expires: IsoTime
+
+
+class InviteCode(Result, frozen=True, kw_only=True):
+    """A new invite. Its code is secret, and cannot be requested again."""
+
+    id: str
+    code: str
+    expires: IsoTime
+    qr: tuple[str, ...]
+    """The code as a QR code without a margin: one string per row, with ``1`` for a dark
+    module and ``0`` for a light one."""
+    addresses: tuple[str, ...]
+    """The addresses in the code. The joiner must be able to connect to one of them."""
+    is_local: bool
+    """Whether all of those addresses are private, so that the code works only on this
+    network."""
+
+
+class TeamCreated(Result, frozen=True, kw_only=True):
+    """The result of ``create_team``. The node restarts right afterward."""
+
+    name: str
+    recovery_key_path: str
+    """The file that the owner should move to a safe place, once the node is back."""
+
+
+class JoinStage(StrEnum):
+    """How far an ``accept`` request has come."""
+
+    CONNECTING = "connecting"
+    WAITING = "waiting"
+    """No member responds, or the inviter is offline. The node keeps trying."""
+    JOINED = "joined"
+    """This is the last item. The node restarts right afterward."""
+
+
+class JoinProgress(Result, frozen=True, kw_only=True):
+    """An update on an ``accept`` request."""
+
+    stage: JoinStage
+    text: str
+
+
+class TeamLeft(Result, frozen=True, kw_only=True):
+    """The result of ``leave_team``. The node restarts right afterward."""
+
+    needs_removal: bool
+    """Whether no other node has the request for removal, so that the user has to ask
+    an admin."""
+    former_data: str
+    """The directory to which the team's data is moved."""
+
+
+class CreateTeamRequest(
+    SingleRequest[TeamCreated], frozen=True, kw_only=True, tag="create_team"
+):
+    """Create a team with this node's person as its owner, and restart the node."""
+
+    name: str = ""
+    """The team's name. The default is derived from the owner's nick."""
+
+
+class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
+    """Create a single-use invite. A node that is alone responds with ``no_team``."""
+
+    expires: Annotated[int, Meta(ge=1, le=MAX_INVITE_SECONDS)] = DEFAULT_INVITE_SECONDS
+    """Seconds for which the invite is valid."""
+    device: bool = False
+    """Whether the invite links another device of yours instead of adding a person."""
+
+
+class AcceptRequest(
+    StreamRequest[JoinProgress], frozen=True, kw_only=True, tag="accept"
+):
+    """
+    Join a team with an invite code, and restart the node. Stop the stream to cancel.
+
+    A node that is the only member of its team, or has been removed from it, responds
+    with ``confirmation_needed`` unless ``leave_team`` is set.
+    """
+
+    code: str
+    nick: str | None = None
+    """The nick to have in the team. The default is your current one."""
+    leave_team: bool = False
+
+
+class LeaveTeamRequest(
+    SingleRequest[TeamLeft], frozen=True, kw_only=True, tag="leave_team"
+):
+    """Ask to be removed, move the team's data aside, and restart the node alone."""
+
+
+class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
+    """Describe the team, and optionally follow changes."""
+
+    follow: bool = False
+
+
+class InvitesRequest(
+    StreamRequest[InviteInfo], frozen=True, kw_only=True, tag="invites"
+):
+    """List this device's open invites."""
+
+
+class RevokeInviteRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_invite"
+):
+    """Revoke one of this device's open invites."""
+
+    invite: str
+
+
+class RemoveRequest(
+    SingleRequest[RosterReview], frozen=True, kw_only=True, tag="remove"
+):
+    """
+    Remove a person, or one of their devices, from the team.
+
+    If earlier changes depend on the person's authority, the first attempt only lists
+    them. Repeat the request with the IDs of those to ``keep``.
+    """
+
+    user: PersonRef
+    device: DeviceRef | None = None
+    recovery_key: str | None = None
+    """The contents of the recovery key's file, to remove the owner's primary device."""
+    keep: tuple[str, ...] | None = None
+
+
+class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):
+    """Make a person an admin or a member. See ``RemoveRequest`` for ``keep``."""
+
+    user: PersonRef
+    role: Role
+    keep: tuple[str, ...] | None = None
+
+
+class PrimaryDeviceRequest(
+    SingleRequest[RosterReview], frozen=True, kw_only=True, tag="primary_device"
+):
+    """Choose a person's primary device. See ``RemoveRequest`` for ``keep``."""
+
+    device: DeviceRef
+    user: PersonRef | None = None
+    """The person. The default is yourself."""
+    recovery_key: str | None = None
+    """The contents of the recovery key's file. Changes to the owner require it."""
+    keep: tuple[str, ...] | None = None
+
+
+class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="owner"):
+    """Hand over or recover the ownership. See ``RemoveRequest`` for ``keep``."""
+
+    user: PersonRef
+    recovery_key: str
+    """The contents of the recovery key's file."""
+    keep: tuple[str, ...] | None = None
+
+
+class RepeatChangeRequest(
+    SingleRequest[RosterReview], frozen=True, kw_only=True, tag="repeat_change"
+):
+    """Sign one of ``TeamInfo.void_changes`` again, on your own authority."""
+
+    change: str
+    keep: tuple[str, ...] | None = None
+
+
+class DismissChangeRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="dismiss_change"
+):
+    """Stop reporting one of ``TeamInfo.void_changes`` on this device."""
+
+    change: str

@@ -1,0 +1,534 @@
+"""
+Compute the members of a private room from its signed statements.
+
+A room's statements are *grants*, which give a person a role or remove them. From these,
+``identity.roster`` decides who is in the room and in which role. The creator is the
+owner, and IRC's operators are the admins. This module adds what only a room needs, in
+the ``RoomTerms`` of each grant: how much history a member may read, which messages
+survive a removal, and whether the member left voluntarily.
+
+A *leave* is a removal that a person signs for themselves. It gives nobody any authority
+and takes none away, so it is not passed to ``evaluate``. The person stops being a
+member, but stays on the roster, where a higher rank can still remove them.
+
+A statement *lapses* if its device is removed from the team and the removal does not
+keep it. Whoever signs that removal chooses what to keep, and need not have any rights
+in the room. A lapsed statement therefore grants nothing, but a membership that it ended
+stays ended.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
+from typing import Annotated, NamedTuple
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.encryption import RoomId
+from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
+from gossipchat.chat.retained_messages import HeldSpan, SpansByDevice
+from gossipchat.errors import DecodeError
+from gossipchat.identity.people import People
+from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
+from gossipchat.identity.roster.evaluation import TeamRoster, evaluate_in_steps
+from gossipchat.identity.roster.statements import (
+    RosterGrant,
+    RosterStatement,
+    Team,
+    TeamRank,
+)
+from gossipchat.types import AuthorKey
+
+MAX_MEMBERS = 100
+
+MAX_READERS = 256
+"""Maximum number of devices in a room. A key that is wrapped for all of them must fit
+in one entry."""
+
+MAX_CHANGE_BYTES = 32_000
+"""Maximum size of an encoded membership statement. It is below the entry size limit, so
+that any member can republish the statement in an entry of their own."""
+
+MAX_RETAINED_SPANS = 500
+"""Maximum number of ranges of a departing member's log entries that one removal or
+leave can list as still valid."""
+
+_SHARED_KEY_CLUSTER = Team(
+    id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
+)
+"""Takes the place of the team when a room's ID is derived outside a team."""
+
+_UNPROVABLE_TIP = b"\0"
+
+MembershipId = tuple[PersonId, bytes]
+"""A person and the ID of one of their invitations. The ID alone is not enough, because
+an admin can sign a grant that names someone else's invitation."""
+
+
+class RoomChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The body of a log entry that publishes a private room's membership statement."""
+
+    room: RoomId
+    statement: bytes
+    """An encoded ``RosterStatement``."""
+    is_copy: bool = False
+    """Whether the statement has been published before. The store keeps only an author's
+    latest copy."""
+
+
+class AccountHost(Struct, frozen=True, array_like=True):
+    """
+    The node and account of a room member who is not on a team's roster.
+
+    The member's person ID is derived from these two values, so any node can verify
+    them.
+    """
+
+    device: Bytes32
+    account: CheckedAccountId
+
+
+class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    The details of a private room's membership statement that only rooms need.
+
+    Rooms reuse the statement format of team rosters, which carries these details as
+    opaque bytes. They include how much history a member may read, and which messages
+    remain valid after a removal.
+    """
+
+    hlc: Unsigned = 0
+    """The signer's hybrid timestamp. The signer can forge it, so it proves nothing."""
+    host: AccountHost | None = None
+    """The node of a person who is not on a team's roster. With this, a room does not
+    depend on name statements, which can arrive late or be evicted."""
+    nonce: Annotated[bytes, Meta(max_length=16)] = b""
+    """The nonce that the room's ID is derived from. Only the owner's grant has one."""
+    invitation: Annotated[bytes, Meta(max_length=32)] = b""
+    """The ID of the invitation whose membership this grant changes or ends. It is empty
+    in the invitation itself."""
+    history_start: Unsigned = 0
+    """The hybrid timestamp of the earliest message that the person may read."""
+    welcomes: tuple[Bytes32, ...] = ()
+    """In an invitation, the SHA-256 of each encrypted welcome, so that no welcome can
+    be added later."""
+    spans: dict[Bytes32, tuple[HeldSpan, ...]] = {}
+    """In a removal or a leave, the messages that remain valid, by device."""
+    is_leave: bool = False
+
+    @property
+    def span_count(self) -> int:
+        """
+        The number of entry ranges in ``spans``. A device with no ranges counts as one.
+        """
+        return sum(len(spans) or 1 for spans in self.spans.values())
+
+
+class RoomStatement(Struct, frozen=True, kw_only=True):
+    """
+    A signed statement that invites, removes or changes the role of a room member.
+
+    Leaving a private room is also a statement. The signature has been verified, but not
+    the signer's authority.
+    """
+
+    signed: RosterStatement
+    grant: RosterGrant
+    terms: RoomTerms
+
+    @classmethod
+    def parse(cls, change: RoomChange) -> RoomStatement | None:
+        """Decode a statement and verify its signature. Return None if it is invalid."""
+        if len(change.statement) > MAX_CHANGE_BYTES:
+            return None
+        try:
+            signed = RosterStatement.parse(
+                Team(id=change.room, root_keys=frozenset(), signers={}),
+                change.statement,
+            )
+        except DecodeError:
+            return None
+        grant = signed.body
+        if not isinstance(grant, RosterGrant):
+            return None
+        terms = try_decode(grant.terms, RoomTerms)
+        if terms is None or terms.span_count > MAX_RETAINED_SPANS:
+            return None
+        if terms.is_leave:
+            terms = replace(terms, spans=_require_proof(terms.spans))
+        return cls(signed=signed, grant=grant, terms=terms)
+
+    @property
+    def id(self) -> bytes:
+        """The statement's hash."""
+        return self.signed.id
+
+    @property
+    def person(self) -> PersonId:
+        """The person whom the statement is about."""
+        return self.grant.person
+
+    @property
+    def invitation(self) -> bytes:
+        """The ID of the invitation that began the membership this statement affects."""
+        return self.terms.invitation or self.id
+
+    @property
+    def membership(self) -> MembershipId:
+        """
+        The person and invitation that identify the membership this statement affects.
+
+        A person who is removed and invited again has a different membership.
+        """
+        return self.person, self.invitation
+
+    def devices(self, people: People) -> tuple[AuthorKey, ...]:
+        """Return the current devices of the person whom this statement is about."""
+        if self._is_on_team_roster(people):
+            return people.devices_of(self.person)
+        return tuple(filter(people.is_admitted, self._host()))
+
+    def all_devices(self, people: People) -> tuple[AuthorKey, ...]:
+        """
+        Return the current and former devices of the person whom the statement is about.
+        """
+        if self._is_on_team_roster(people):
+            former = people.former_devices_of(self.person)
+            return (*people.devices_of(self.person), *former)
+        return self._host()
+
+    def creates(self, room_id: bytes, people: People) -> bool:
+        """
+        Return whether this statement is about the creator of the given room.
+
+        A room's ID is derived from its creator and a nonce, so this can be verified.
+        """
+        nonce = self.terms.nonce
+        # Someone who creates a team keeps the rooms that they had before.
+        candidates = (
+            new_room(people, self.person, nonce),
+            _SHARED_KEY_CLUSTER.room(self.person, nonce, signers={}),
+        )
+        return any(room.id == room_id for room in candidates)
+
+    def _is_on_team_roster(self, people: People) -> bool:
+        host = self.terms.host
+        return people.roster is not None and (host is None or host.account == OWNER)
+
+    def _host(self) -> tuple[AuthorKey, ...]:
+        if self.terms.host is None:
+            return ()
+        device = AuthorKey(self.terms.host.device)
+        is_genuine = person_id(device, self.terms.host.account) == self.person
+        return (device,) if is_genuine else ()
+
+
+class Standing(NamedTuple):
+    """
+    A private room member's status, which decides which of their messages are valid.
+    """
+
+    person: PersonId
+    was_admin: bool
+    spans: SpansByDevice | None
+    """The entry ranges that remain valid after the membership ended, or None if it has
+    not ended."""
+
+
+def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
+    """Derive a room's identity from its creator and a nonce, with no signers yet."""
+    team = _SHARED_KEY_CLUSTER if people.roster is None else people.roster.team
+    return team.room(creator, nonce, signers={})
+
+
+def evaluate_room(
+    room_id: bytes, statements: Mapping[bytes, RoomStatement], people: People
+) -> Iterator[TeamRoster | None]:
+    """
+    Compute who has which role in a private room, in steps that can be paused.
+
+    The iterator yields None after each step, and finally the resulting roster.
+    """
+    grants = [item for item in statements.values() if not item.terms.is_leave]
+    signers: dict[PersonId, set[AuthorKey]] = {}
+    root_keys: set[AuthorKey] = set()
+    for item in grants:
+        devices = signers.setdefault(item.person, set())
+        devices.update(item.all_devices(people))
+        if item.grant.rank is TeamRank.ROOT:
+            root_keys = devices
+    room = Team(id=room_id, root_keys=frozenset(root_keys), signers=signers)
+    return evaluate_in_steps(room, (item.signed for item in grants))
+
+
+class RoomRoster:
+    """
+    The members of a private room, as computed from its membership statements.
+
+    The result depends only on the set of statements and on ``people``, not on the order
+    of arrival. A *grant* is a statement that gives a person a role or removes them, and
+    a *leave* is one with which a person leaves voluntarily.
+
+    Args:
+        roster: The last value that ``evaluate_room`` yields for the statements.
+        statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
+        people: Supplies the devices.
+        local_key: The key of this node.
+        with_lapsed: The members as computed with the statements of devices since
+            removed from the team, or None if there are no such statements.
+
+    Attributes:
+        roster: The roster, which includes the people who have left.
+        decisions: For each current or removed person, the statement that is in force.
+        leaves: For each membership that ended voluntarily, the statement that ended it.
+        lapsed_endings: For each membership that was ended only by a device since
+            removed from the team, the statement that ended it.
+        members: The grant of each person who has not left and still has a device.
+        readers: The devices of the members.
+        admin_devices: The devices of the owner and of the admins, unless they left.
+        local_grants: The latest grant of each local person who was ever invited.
+    """
+
+    def __init__(
+        self,
+        roster: TeamRoster,
+        statements: Mapping[bytes, RoomStatement],
+        people: People,
+        local_key: AuthorKey,
+        with_lapsed: RoomRoster | None = None,
+    ) -> None:
+        self.statements = statements
+        self._people = people
+        grants = [item for item in statements.values() if not item.terms.is_leave]
+        self.leaves = {
+            item.membership: item for item in statements.values() if item.terms.is_leave
+        }
+        self.roster = roster
+        signers = roster.team.signers or {}
+        self.decisions = {
+            person: statements[in_force[-1].id]
+            for person, in_force in self.roster.in_force.items()
+        }
+        self.lapsed_endings: dict[MembershipId, RoomStatement] = {}
+        if with_lapsed is not None:
+            self._keep_ended(with_lapsed)
+        self.members: dict[PersonId, RoomStatement] = {}
+        self.readers: set[AuthorKey] = set()
+        self.admin_devices: set[AuthorKey] = set()
+        for person, grant in self.decisions.items():
+            devices = () if self._ending_of(grant) else grant.devices(people)
+            if devices:
+                self.members[person] = grant
+                self.readers.update(devices)
+            if grant.grant.role is not TeamRank.MEMBER:
+                self.admin_devices.update(devices)
+        self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
+        self._past_admins = {
+            item.person
+            for item in grants
+            if (item.grant.role or TeamRank.MEMBER) >= TeamRank.ADMIN
+        }
+
+        local = [
+            item
+            for item in grants
+            if item.grant.role is not None and local_key in signers.get(item.person, ())
+        ]
+        local.sort(key=lambda item: (item.terms.hlc, item.id))
+        self.local_grants = {
+            item.person: self.members.get(item.person, item) for item in local
+        }
+        self._earliest_starts = _earliest_starts(local)
+
+    def role_of(self, person: PersonId) -> TeamRank | None:
+        """
+        Return a person's role in the room, or None if never invited or since removed.
+
+        A person who left voluntarily still has a role until someone removes them.
+        """
+        on_roster = self.roster.people.get(person)
+        return None if on_roster is None else on_roster.role
+
+    def outranks(self, person: PersonId, other: PersonId) -> bool:
+        """Return whether a person may invite, remove or change the role of another."""
+        return (self.role_of(person) or 0) > (self.role_of(other) or TeamRank.MEMBER)
+
+    def inviter_of(self, grant: RoomStatement) -> PersonId:
+        """
+        Return the person who invited the member whom a statement is about.
+
+        For the room's creator, this is the creator.
+        """
+        invitation = self.statements.get(grant.invitation, grant)
+        return self._authority_of(invitation).person
+
+    def granted_start(self, grant: RoomStatement) -> int:
+        """
+        Return the hybrid timestamp of the earliest message that a member may read.
+
+        ``grant`` is the statement that gave the member their role.
+        """
+        # An inviter cannot share more history than it has, even by backdating.
+        limit = self._authority_of(grant).terms.history_start
+        return max(grant.terms.history_start, limit)
+
+    def may_read(self, person: PersonId) -> bool:
+        """
+        Return whether a local person may read the room.
+
+        Every member may read the room. The node's owner also keeps the history after
+        leaving or being removed, unless someone else on this node has been in the room.
+        The node may then have decrypted messages that were not meant for the owner.
+        """
+        if person in self.members:
+            return True
+        return person == self._people.owner and self.local_grants.keys() == {person}
+
+    def history_start(self, person: PersonId) -> int:
+        """
+        Return the hybrid timestamp from which a local member may read the history.
+
+        Encryption keeps a node from reading what was sent before its invitation. That
+        does not separate the people on one node, because they share its keys and its
+        database. The result is 0 unless the node may have decrypted earlier messages
+        for someone else.
+        """
+        if person not in self.members:
+            return 0
+        start = self.granted_start(self.members[person])
+        for other, earliest in self._earliest_starts.items():
+            if other != person and earliest < start:
+                return start
+        return 0
+
+    def standing_of(self, grant: RoomStatement) -> Standing:
+        """
+        Return the status that decides which of a member's messages are valid.
+
+        ``grant`` is the membership statement that the messages' key refers to. The
+        status says whether the person was ever an admin and, if that membership has
+        ended, which of their entries remain valid.
+        """
+        person = grant.person
+        decision = self.decisions.get(person)
+        if decision is None:
+            return Standing(person=person, was_admin=False, spans={})
+        ending = self._ending_of(decision)
+        if grant.invitation != decision.invitation:
+            # Being invited back does not reveal what was sent after the removal.
+            ending = self._past_ending_of(grant) or ending
+        return Standing(
+            person=person,
+            was_admin=person in self._past_admins,
+            spans=None if ending is None else ending.terms.spans,
+        )
+
+    def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
+        """
+        Return a person's removal, if the device that signed it has since left the team.
+
+        Such a statement is otherwise invalid, but the person stays out of the room.
+        Returns None if the person was not removed in this way.
+        """
+        decision = self.decisions.get(person)
+        ending = decision and self.lapsed_endings.get(decision.membership)
+        return None if ending is None or ending.terms.is_leave else ending
+
+    def required_statements(self) -> Iterator[RoomStatement]:
+        """Yield the statements that another node needs to compute the same members."""
+        yield from (self.statements[id] for id in self.roster.counting)
+        yield from self.leaves.values()
+
+    def _authority_of(self, statement: RoomStatement) -> RoomStatement:
+        return self.statements.get(statement.grant.authority or b"", statement)
+
+    def _ending_of(self, decision: RoomStatement) -> RoomStatement | None:
+        if decision.grant.role is None:
+            return decision
+        membership = decision.membership
+        return self.leaves.get(membership) or self.lapsed_endings.get(membership)
+
+    def _keep_ended(self, with_lapsed: RoomRoster) -> None:
+        """
+        Keep out the people who were removed by a device that has since left the team.
+
+        The same applies to people who left the room from such a device. ``with_lapsed``
+        is the member list computed as if those devices' statements were still valid.
+        """
+        for person, grant in self.decisions.items():
+            if self._ending_of(grant) or person in with_lapsed.members:
+                continue
+            ending = with_lapsed._past_ending_of(grant)
+            if ending is None and grant.grant.rank is TeamRank.ADMIN:
+                # Without the lapsed removal, the admin is back on the roster and could
+                # invite an accomplice.
+                ending = with_lapsed._past_ending_of(self._authority_of(grant))
+            if ending is not None:
+                self.lapsed_endings[grant.membership] = ending
+
+    def _past_ending_of(self, grant: RoomStatement) -> RoomStatement | None:
+        """
+        Return the statement that ended a given membership, or None if there is none.
+
+        The statement is either a removal or the member's own notice of leaving.
+        """
+        if grant.person not in self.decisions:
+            return None
+        removal = self._replaced_removals(grant.person).get(grant.membership)
+        return removal or self.leaves.get(grant.membership)
+
+    def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
+        """
+        Return the removals of a person, by the membership that each one ended.
+
+        The search starts at the person's current statement, and follows each statement
+        to the earlier statements that it replaced.
+
+        Only these removals are trusted. Any other may have been signed by someone who
+        did not outrank the person.
+        """
+        if person in self._removals:
+            return self._removals[person]
+        removals = self._removals[person] = {}
+        pending = [self.decisions[person]]
+        seen = set()
+        while pending:
+            statement = pending.pop()
+            if statement.grant.role is None:
+                removals.setdefault(statement.membership, statement)
+            for id in statement.grant.replaces:
+                is_relevant = id in self.roster.counting and id not in seen
+                if is_relevant and self.statements[id].person == person:
+                    seen.add(id)
+                    pending.append(self.statements[id])
+        return removals
+
+
+def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
+    """
+    Return, per person, the timestamp of the oldest message their keys may decrypt.
+    """
+    starts: dict[PersonId, int] = {}
+    for grant in grants:
+        terms = grant.terms
+        # Shared keys can be older than the membership of whoever shared them.
+        has_shared_keys = not terms.invitation and terms.history_start != terms.hlc
+        start = 0 if has_shared_keys else terms.history_start
+        starts[grant.person] = min(start, starts.get(grant.person, start))
+    return starts
+
+
+def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
+    """
+    Give an unmatchable hash to each range of entries that lacks its final hash.
+
+    A member who leaves a room lists the ranges of their entries that remain valid. A
+    range without a hash would let them keep writing. With the placeholder, messages
+    that are already shown remain, and no others are accepted.
+    """
+    return {
+        device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)
+        for device, held in spans.items()
+    }

@@ -1,0 +1,95 @@
+/** The layout of the whole page. */
+
+import { connectionState, greeting, refusal } from "../api/client.js";
+import { ConversationView } from "../conversation/view.js";
+import { DropTarget } from "../files/sending.js";
+import { FirstRunGate, NetworkPanel, openPeople, SignInPage } from "../slots.js";
+import {
+  currentConversation,
+  currentScreen,
+  isNetworkPanelOpen,
+  openNetworkPanel,
+  showConversationList,
+  showMentions,
+} from "../state/navigation.js";
+import { DialogHost } from "../ui/dialog.js";
+import { safeName } from "../ui/format.js";
+import { Icon, Logo } from "../ui/icons.js";
+import { ToastHost } from "../ui/toast.js";
+import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
+import { MentionsView } from "./mentions.js";
+import { unreadConversations } from "./sections.js";
+import { handleShortcut } from "./shortcuts.js";
+import { MentionBadge, Sidebar } from "./sidebar.js";
+
+/** @import { IconName } from "../ui/icons.js" */
+
+export function App() {
+  if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
+  if (!greeting.value && connectionState.value === "lost") return html`<${CannotConnect} />`;
+  return html`<${FirstRunGate}>${currentConversation.value && html`<${Chat} />`}<//>
+    <${DialogHost} /><${ToastHost} />`;
+}
+
+function CannotConnect() {
+  return html`<main class="empty-state">
+    <${Logo} />
+    <h1>Can’t connect to gossipchat</h1>
+    <p class="dim" role="status">Check that it is running. This page will keep trying.</p>
+  </main>`;
+}
+
+function Chat() {
+  const conversation = currentConversation.value;
+  const screen = isNetworkPanelOpen.value ? "network" : currentScreen.value;
+
+  useSignalEffect(updateTitle);
+  useLayoutEffect(() => {
+    const listening = new AbortController();
+    addEventListener("keydown", handleShortcut, { signal: listening.signal });
+    return () => {
+      listening.abort();
+      document.title = "gossipchat";
+    };
+  }, []);
+
+  return html`<div class="app" data-screen=${screen}>
+    <${Sidebar} />
+    <main class="sheet grow">
+      ${
+        currentScreen.value === "mentions"
+          ? html`<${MentionsView} />`
+          : html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`
+      }
+    </main>
+    ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
+    <${TabBar} screen=${screen} />
+    <${DropTarget} />
+  </div>`;
+}
+
+/** @param {{screen: string}} props */
+function TabBar({ screen }) {
+  /** @type {(name: string, icon: IconName, label: string, onSelect: () => void) => unknown} */
+  const tab = (
+    name,
+    icon,
+    label,
+    onSelect,
+  ) => html`<button type="button" aria-current=${name === screen} onClick=${() => onSelect()}>
+    <span class="tab-icon"><${Icon} name=${icon} />${name === "list" && html`<${MentionBadge} />`}</span>${label}
+  </button>`;
+  return html`<nav class="tab-bar phone-only" aria-label="Sections">
+    ${tab("list", "chat", "Chats", showConversationList)}${tab("mentions", "at", "Mentions", showMentions)}
+    ${tab("people", "people", "People", openPeople)}${tab("network", "network", "Network", openNetworkPanel)}
+  </nav>`;
+}
+
+function updateTitle() {
+  const mentions = unreadConversations.value.reduce(
+    (sum, conversation) => sum + conversation.mentions,
+    0,
+  );
+  const name = safeName(currentConversation.value?.name ?? "");
+  document.title = `${mentions > 0 ? `(${mentions}) ` : ""}${name} · gossipchat`;
+}

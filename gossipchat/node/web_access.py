@@ -1,0 +1,39 @@
+"""The part of the web frontend that API requests can inspect and control."""
+
+from typing import Protocol
+
+
+class WebAccess(Protocol):
+    """Determines whether other devices, such as phones, can reach the web UI."""
+
+    @property
+    def is_open(self) -> bool:
+        """Whether other devices, such as phones, can connect to the web UI."""
+
+    @property
+    def is_fixed(self) -> bool:
+        """
+        Whether ``--web`` or ``--web-url`` keeps the web UI open to other devices.
+
+        If so, ``close`` is refused.
+        """
+
+    @property
+    def fingerprint(self) -> str:
+        """The SHA-256 hash of the web UI's self-signed TLS certificate, if in use."""
+
+    def open(self) -> None:
+        """
+        Accept connections from other devices, now and after a restart.
+
+        Raises:
+            GossipChatError: The port cannot be opened, or the choice cannot be saved.
+        """
+
+    def close(self) -> None:
+        """
+        Stop serving the web UI to other devices, and disconnect them.
+
+        Raises:
+            GossipChatError: The web UI is fixed open, or the choice cannot be saved.
+        """

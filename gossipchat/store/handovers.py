@@ -1,0 +1,347 @@
+"""
+Store the keys and preferences that one person's devices send to each other.
+
+The devices of this node's owner share these items in encrypted log entries, called
+*handovers*, so that each device can read the person's direct messages. This module also
+finds the messages for which another device still needs the key.
+
+``gossipchat.chat.handovers`` decides what to share and when. The functions that write
+must be called inside a transaction.
+"""
+
+import json
+import sqlite3
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+
+from msgspec import msgpack
+
+from gossipchat.chat.encryption import Envelope
+from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.chat.events import (
+    FindUnsharedKeys,
+    OpenMessages,
+    StoredBatch,
+    UnsharedKeysFound,
+)
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.shared_items import (
+    MAX_ITEMS,
+    MAX_ITEMS_PER_ENTRY,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+    message_id_in,
+    message_key_item,
+    message_key_name,
+)
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.store.database import (
+    fetch_value,
+    get_mark,
+    set_mark,
+    to_signed,
+    to_unsigned,
+)
+from gossipchat.types import AuthorKey, EntryId, FeedId
+
+MAX_SCANNED_ROWS = 50_000
+"""Maximum range of arrival numbers that is scanned in one step of the search for direct
+messages that another of the owner's devices cannot decrypt."""
+
+MAX_OPENED_MESSAGES = 64
+"""Maximum number of direct messages that are decrypted in one step. The messages of a
+step are all delivered in one reactor turn."""
+
+MAX_STEP_BYTES = 256 * 1024
+"""Total size of the processed messages at which a step ends."""
+
+_DEVICE_BYTES = 32
+
+_CONTAINS_ENTRY = (
+    f"first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq"
+)
+
+
+class SharedItemTables:
+    """
+    Store the keys and preferences that are shared among the owner's devices.
+
+    Keys of direct messages are in the ``message_keys`` table, and everything else is in
+    ``shared_items``.
+
+    Args:
+        database: The writer's connection.
+    """
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+        # Most nodes never store a message key. This flag saves them a query for each
+        # batch.
+        self._may_have_keys = bool(
+            fetch_value(database, "SELECT 1 FROM message_keys LIMIT 1")
+        )
+
+    def add(self, stored: StoredBatch, n: int, *, is_local: bool) -> bool:
+        """
+        Store the keys and preferences that a batch shares among the owner's devices.
+
+        ``n`` is the arrival number of the batch's first entry.
+
+        Returns:
+            Whether a stored direct message may have become decryptable.
+        """
+        has_new_keys = False
+        for held in stored.shared:
+            if held.item.kind is ItemKind.MESSAGE_KEY:
+                self._add_message_key(held, n, is_due=not is_local)
+                has_new_keys = not is_local
+            else:
+                self._add_item(held)
+        for kind in {held.item.kind for held in stored.shared} & MAX_ITEMS.keys():
+            self._database.execute(
+                "DELETE FROM shared_items WHERE rowid IN ("
+                "SELECT rowid FROM shared_items"
+                " WHERE kind = ? ORDER BY rowid DESC LIMIT -1 OFFSET ?)",
+                (kind.value, MAX_ITEMS[kind]),
+            )
+        if self._may_have_keys and not is_local:
+            has_new_keys |= self._mark_keys_due(stored.batch)
+        return has_new_keys
+
+    def _add_item(self, arrived: HeldItem) -> None:
+        key = (arrived.item.kind.value, arrived.item.name)
+        row = self._database.execute(
+            "SELECT item, holders FROM shared_items WHERE kind = ? AND name = ?", key
+        ).fetchone()
+        known = _held_item(*row) if row else None
+        merged = arrived.merge(known)
+        if merged != known:
+            self._database.execute(
+                "REPLACE INTO shared_items VALUES (?, ?, ?, ?)",
+                (*key, msgpack.encode(merged.item), _pack(merged.holders)),
+            )
+
+    def _add_message_key(self, arrived: HeldItem, n: int, *, is_due: bool) -> None:
+        self._may_have_keys = True
+        item = arrived.item
+        _, holders = self._message_key(item.name)
+        self._database.execute(
+            "INSERT INTO message_keys VALUES (:name, :n, :is_due, :key, :holders)"
+            " ON CONFLICT DO UPDATE SET run = :n, holders = :holders",
+            {
+                "name": item.name,
+                "n": n,
+                "is_due": int(is_due),
+                "key": item.value,
+                "holders": _pack(holders | arrived.holders),
+            },
+        )
+
+    def _message_key(self, name: bytes) -> tuple[bytes, frozenset[AuthorKey]]:
+        """Return a stored message key and the devices that have it, or empty values."""
+        row = self._database.execute(
+            "SELECT key, holders FROM message_keys WHERE name = ?", (name,)
+        ).fetchone()
+        return (row[0], _unpack(row[1])) if row else (b"", frozenset())
+
+    def _mark_keys_due(self, batch: Batch) -> bool:
+        """
+        Queue a batch's direct messages for decryption if their keys are stored already.
+
+        Another of the owner's devices can send a message's key before the message
+        itself arrives. The result is whether any such key was found.
+        """
+        if all(entry.kind != EntryKind.DIRECT_MESSAGE for entry in batch.entries()):
+            return False
+        lowest = message_key_name(batch.signed.entry(batch.first), b"")
+        highest = message_key_name(batch.signed.entry(batch.last), b"\xff" * 32)
+        updated = self._database.execute(
+            "UPDATE message_keys SET is_due = 1 WHERE name BETWEEN ? AND ?",
+            (lowest, highest),
+        )
+        return updated.rowcount > 0
+
+    # --- Sending keys -----------------------------------------------------------------
+
+    def find_unshared(
+        self, request: FindUnsharedKeys, last_n: int
+    ) -> UnsharedKeysFound:
+        """
+        Collect the next few direct-message keys that the owner's other devices lack.
+
+        The search ends at arrival number ``last_n``.
+        """
+        after = self._scan_start(request)
+        end = min(after + MAX_SCANNED_ROWS, last_n)
+        rows = self._database.execute(
+            """
+            SELECT n, feed, seq FROM entries
+            WHERE n > :after AND n <= :end AND NOT erased AND +conversation IN (
+                SELECT id FROM conversations
+                WHERE :person IN (first_person, second_person)
+            ) ORDER BY n LIMIT :limit
+            """,
+            {
+                "after": after,
+                "end": end,
+                "person": request.person,
+                "limit": MAX_ITEMS_PER_ENTRY,
+            },
+        ).fetchall()
+        if len(rows) == MAX_ITEMS_PER_ENTRY:
+            end = rows[-1][0]
+        load = lru_cache(maxsize=1)(self._load_batch)
+        items: list[SharedItem] = []
+        for _, feed_row, seq in rows:
+            run = fetch_value(
+                self._database,
+                "SELECT n FROM runs WHERE feed = ? AND first <= ?"
+                " ORDER BY first DESC LIMIT 1",
+                feed_row,
+                seq,
+            )
+            batch = load(run)
+            if batch is not None and batch.first <= seq <= batch.last:
+                items += self._unshared_key(request, batch, seq)
+        return UnsharedKeysFound(
+            devices=request.devices,
+            items=tuple(items),
+            resume_after=end,
+            is_finished=end >= last_n,
+        )
+
+    def _scan_start(self, request: FindUnsharedKeys) -> int:
+        """
+        Return the arrival number after which to look for message keys to share.
+
+        If the request has a position, that position is saved and returned. Otherwise
+        the search resumes at the saved position, or starts over if the owner's devices
+        have changed.
+        """
+        devices = sha256(_pack(request.devices)).digest()
+        if request.after is not None:
+            set_mark(self._database, "shared_with", devices)
+            set_mark(self._database, "shared_up_to", request.after)
+            return request.after
+        if get_mark(self._database, "shared_with") != devices:
+            return 0
+        position: int = get_mark(self._database, "shared_up_to")
+        return position
+
+    def _unshared_key(
+        self, request: FindUnsharedKeys, batch: Batch, seq: int
+    ) -> Iterator[SharedItem]:
+        envelope = try_decode(batch.entries()[seq - batch.first].body, Envelope)
+        if envelope is None or request.devices <= envelope.keys.keys():
+            return
+        signed_id = batch.signed.entry(seq)
+        key, holders = self._message_key(message_key_name(signed_id, envelope.sum))
+        if request.devices.difference(envelope.keys, holders):
+            key = key or request.key_of(signed_id.author, envelope)
+            if key:
+                yield message_key_item(signed_id, key)
+
+    # --- Applying keys ----------------------------------------------------------------
+
+    def open_due(
+        self, request: OpenMessages
+    ) -> tuple[list[tuple[int, ChatMessage]], bool]:
+        """
+        Decrypt the next few direct messages for which a linked device sent the key.
+
+        The caller stores the messages. If a key's message has not arrived yet, the key
+        is tried again when it does. The result is a list of the messages, each with the
+        row ID of its feed, and whether more keys are waiting.
+        """
+        due = self._database.execute(
+            "SELECT rowid, name, key FROM message_keys INDEXED BY due_message_keys"
+            " WHERE is_due ORDER BY is_due, rowid LIMIT ?",
+            (MAX_OPENED_MESSAGES,),
+        ).fetchall()
+        load = lru_cache(maxsize=1)(self._load_batch)
+        opened = []
+        finished = []
+        size = 0
+        for rowid, name, key in due:
+            if size >= MAX_STEP_BYTES:
+                break
+            finished.append(rowid)
+            id = message_id_in(name)
+            for run, feed_row in self._batches_without_row(id):
+                batch = load(run)
+                message = batch and request.read(batch, id.seq, key)
+                if message:
+                    opened.append((feed_row, message))
+                    size += message.content_size
+        self._database.execute(
+            "UPDATE message_keys SET is_due = 0"
+            " WHERE rowid IN (SELECT value FROM json_each(?))",
+            (json.dumps(finished),),
+        )
+        has_more = len(finished) < len(due) or len(due) == MAX_OPENED_MESSAGES
+        return opened, has_more
+
+    def _batches_without_row(self, signed_id: EntryId) -> Sequence[tuple[int, int]]:
+        """
+        Find the stored batches that contain an entry but have no message row for it.
+
+        There can be several if the entry's feed has forked. Each result is the arrival
+        number of a batch and the row ID of its feed.
+        """
+        return self._database.execute(
+            f"""
+            SELECT n, feed FROM feeds CROSS JOIN runs ON feed = feeds.id
+            WHERE author = :author AND signed = :epoch AND {_CONTAINS_ENTRY}
+            AND NOT EXISTS (SELECT 1 FROM entries WHERE feed = feeds.id AND seq = :seq)
+            """,
+            {
+                "author": signed_id.author,
+                "epoch": to_signed(signed_id.epoch),
+                "seq": signed_id.seq,
+            },
+        ).fetchall()
+
+    def _load_batch(self, run: int | None) -> Batch | None:
+        """Read a batch by its arrival number. A corrupt one counts as missing."""
+        row = self._database.execute(
+            "SELECT author, epoch, encoded FROM runs JOIN feeds ON id = feed"
+            " WHERE n = ?",
+            (run,),
+        ).fetchone()
+        if row is None:
+            return None
+        author, epoch, encoded = row
+        with suppress(DecodeError):
+            batch = Batch.parse(encoded).with_feed(FeedId(author, to_unsigned(epoch)))
+            batch.entries()
+            return batch
+        return None
+
+
+def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
+    """
+    Return the keys and preferences shared among the owner's devices, oldest first.
+
+    Keys of individual direct messages are not included, and corrupt rows are skipped.
+    """
+    rows = database.execute("SELECT item, holders FROM shared_items ORDER BY rowid")
+    decoded = (_held_item(item, holders) for item, holders in rows)
+    return tuple(held for held in decoded if held is not None)
+
+
+def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:
+    item = try_decode(encoded, SharedItem)
+    return None if item is None else HeldItem(item, _unpack(holders))
+
+
+def _pack(devices: Iterable[AuthorKey]) -> bytes:
+    return b"".join(sorted(devices))
+
+
+def _unpack(packed: bytes) -> frozenset[AuthorKey]:
+    starts = range(0, len(packed), _DEVICE_BYTES)
+    return frozenset(AuthorKey(packed[at : at + _DEVICE_BYTES]) for at in starts)

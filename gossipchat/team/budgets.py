@@ -1,0 +1,177 @@
+"""
+Limit the total size of the roster statements that a node stores.
+
+The roster's rules limit the statements under each grant, but not the number of grants.
+Each rank therefore has a budget of its own, so a flood at one rank displaces nothing at
+another. Within a budget, the grants that use the most space lose statements first.
+
+Unlike a ``gossipchat.memory.Budget``, the choice depends only on the statements and not
+on the order in which they arrived. Otherwise nodes would disagree about the roster.
+"""
+
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+from gossipchat.identity.roster.evaluation import RosterPerson, TeamRoster, evaluate
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    RosterStatement,
+    StatementId,
+    Team,
+    TeamRank,
+)
+from gossipchat.memory import MIB
+
+
+class StatementClass(Enum):
+    """A category of roster statements that share one memory budget."""
+
+    ROOT = "root"
+    OWNER = "owner"
+    ADMIN = "admin"
+    DEVICE_LIST = "device_list"
+    VOID = "void"
+    """Statements that have no effect, such as anything that a removed device signs."""
+
+
+StatementLimits = Mapping[StatementClass, int]
+
+DEFAULT_LIMITS: StatementLimits = {
+    StatementClass.ROOT: 2 * MIB,
+    StatementClass.OWNER: 8 * MIB,
+    StatementClass.ADMIN: 8 * MIB,
+    StatementClass.DEVICE_LIST: 4 * MIB,
+    StatementClass.VOID: 2 * MIB,
+}
+"""The memory for each class, as estimated by ``size_of``. 8 MiB hold about 3,000
+invitations. The statements take at most a quarter as much space on disk."""
+
+MAX_AUTOMATIC_REMOVAL_BYTES = MIB // 2
+"""Once the removals that an admin has signed reach this size (about 200 removals),
+their node stops acting on requests to leave automatically. A malicious admin can invent
+people who ask to leave, and must not use up the space that the owner needs to remove
+that admin."""
+
+_GRANT_CLASSES = {
+    TeamRank.ROOT: StatementClass.ROOT,
+    TeamRank.OWNER: StatementClass.OWNER,
+    TeamRank.ADMIN: StatementClass.ADMIN,
+}
+
+
+class LimitedRoster(NamedTuple):
+    """
+    A roster that was computed from only the statements that fit the memory budgets.
+    """
+
+    roster: TeamRoster
+    dropped: int
+    """The number of statements for which there was no space."""
+
+
+def evaluate_within(
+    team: Team, statements: Iterable[RosterStatement], limits: StatementLimits
+) -> LimitedRoster:
+    """Compute the roster, dropping the statements that exceed the memory budgets."""
+    roster = evaluate(team, statements)
+    dropped = 0
+    # Dropping a statement can change which of the lower ranks' statements count, so
+    # the classes are settled from the top down.
+    while excess := _first_excess(roster, limits):
+        dropped += len(excess)
+        remaining = [item for item in roster.retained.values() if item.id not in excess]
+        roster = evaluate(team, remaining)
+    return LimitedRoster(roster=roster, dropped=dropped)
+
+
+def fits(
+    signed: Sequence[RosterStatement], before: TeamRoster, after: TeamRoster
+) -> bool:
+    """
+    Return whether a signer's new statements fit without evicting their earlier ones.
+
+    Removals are dropped last, so one that does not fit would otherwise take the place
+    of an invitation, and put that person out of the team. The recovery key is exempt,
+    because it has to work whatever the budgets hold.
+    """
+    if any(statement.id not in after.retained for statement in signed):
+        return False
+    authority = signed[-1].body.authority
+    return authority is None or all(
+        statement.id in after.retained
+        for statement in before.counting.values()
+        if statement.body.authority == authority
+    )
+
+
+def has_room_for_automatic_removal(roster: TeamRoster, signer: RosterPerson) -> bool:
+    """
+    Return whether an admin's node may still remove people who ask to leave.
+
+    The node does so automatically, until the removals that the admin has signed reach
+    ``MAX_AUTOMATIC_REMOVAL_BYTES``.
+    """
+    used = sum(
+        size_of(statement)
+        for statement in roster.counting.values()
+        if statement.body.authority == signer.grant and not statement.body.devices
+    )
+    return used < MAX_AUTOMATIC_REMOVAL_BYTES
+
+
+def size_of(statement: RosterStatement) -> int:
+    """Estimate the memory that a statement takes, with its decoded body and indexes."""
+    return 1536 + 4 * len(statement.encoded)
+
+
+def _first_excess(roster: TeamRoster, limits: StatementLimits) -> set[StatementId]:
+    """
+    Return the statements to drop from the highest-ranked category that is over budget.
+    """
+    by_class = defaultdict(list)
+    for statement in roster.retained.values():
+        by_class[_class_of(roster, statement)].append(statement)
+    for statement_class in StatementClass:
+        statements = by_class[statement_class]
+        if sum(map(size_of, statements)) > limits[statement_class]:
+            return _excess(statements, limits[statement_class])
+    return set()
+
+
+def _class_of(roster: TeamRoster, statement: RosterStatement) -> StatementClass:
+    if statement.id not in roster.counting:
+        return StatementClass.VOID
+    if isinstance(statement.body, DeviceList):
+        return StatementClass.DEVICE_LIST
+    return _GRANT_CLASSES[statement.body.rank]
+
+
+def _excess(statements: Iterable[RosterStatement], limit: int) -> set[StatementId]:
+    """Share a memory budget fairly among signers, and return the statements to drop."""
+    used_by: dict[StatementId | None, int] = defaultdict(int)
+    positions = []
+    for statement in sorted(statements, key=_importance):
+        authority = statement.body.authority
+        used_by[authority] += size_of(statement)
+        positions.append((used_by[authority], statement.id, size_of(statement)))
+
+    excess = set()
+    total = 0
+    for _, statement_id, size in sorted(positions):
+        total += size
+        if total > limit:
+            excess.add(statement_id)
+    return excess
+
+
+def _importance(statement: RosterStatement) -> tuple[int, bytes]:
+    """Return a sort key that puts a signer's most important statements first."""
+    body = statement.body
+    if body.authority is None:
+        # Of the statements signed with the recovery key, the highest-numbered one names
+        # the owner.
+        return -body.number, statement.id
+    is_removal = not body.devices or any(former.is_removed for former in body.former)
+    return (0 if is_removal else 1), statement.id

@@ -1,0 +1,177 @@
+"""A roster together with the indexes that a node needs to exchange its statements."""
+
+from collections import defaultdict
+from collections.abc import Iterable
+from hashlib import sha256
+from itertools import chain
+
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import (
+    RosterGrant,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+    statement_id,
+    statement_signer,
+)
+from gossipchat.team.budgets import size_of
+from gossipchat.types import AuthorKey
+from gossipchat.wire.frames import MAX_EVIDENCE_BYTES
+
+MAX_EVIDENCE_STATEMENTS = 64
+"""Maximum number of roster statements sent as proof of a device's membership or
+removal."""
+
+MAX_DEPARTURES = 8
+"""Maximum number of statements that remove a device, or that added it and were
+invalidated, to include in the proof of its status."""
+
+_DIGEST_DOMAIN = b"gossipchat roster digest 1\0"
+
+
+class RosterSnapshot:
+    """
+    An immutable copy of a node's roster, indexed for exchanging statements with peers.
+
+    Building one takes time in proportion to the roster, so it is done outside the
+    reactor thread. Its methods are fast.
+
+    Attributes:
+        ids: The IDs of the stored statements, in ascending order.
+        encoded: The stored statements.
+        digest: A hash of ``ids``.
+        size: The estimated memory that the statements take.
+    """
+
+    def __init__(self, roster: TeamRoster) -> None:
+        self.roster = roster
+        self.ids = sorted(roster.retained)
+        self.encoded = tuple(roster.retained[key].encoded for key in self.ids)
+        self.digest = sha256(_DIGEST_DOMAIN + b"".join(self.ids)).digest()
+        self.size = sum(map(size_of, roster.retained.values()))
+
+        # For each key that can sign, the people whom it signs or used to sign for.
+        self._signers: dict[AuthorKey, dict[PersonId, None]] = {
+            key: {} for key in roster.team.root_keys
+        }
+        for statement in roster.counting.values():
+            body = statement.body
+            if isinstance(body, RosterGrant) and body.devices:
+                self._signers.setdefault(body.devices[0].device, {})[body.person] = None
+
+        self._owner_grants = _owner_grants(roster)
+        self._keepers = _find_keepers(roster)
+        self._departures = _find_departures(roster)
+
+    def wants(self, encoded: bytes) -> bool:
+        """
+        Return whether an unverified statement is new and could be stored.
+
+        This checks no signature, so it is cheap enough for untrusted input.
+        """
+        key = statement_id(self.roster.team, encoded)
+        if key in self.roster.retained:
+            return False
+        return statement_signer(encoded) in self._signers or key in self.roster.missing
+
+    def evidence_for(
+        self, device: AuthorKey, disputed: Iterable[AuthorKey] = ()
+    ) -> tuple[bytes, ...]:
+        """
+        Return the roster statements that prove a device's membership or its removal.
+
+        They convince a node that knows only the team's ID, and also one whose roster is
+        out of date. The result is empty for a device that the team has never had.
+
+        Args:
+            device: The device.
+            disputed: The signers of the statements by which the device thinks that it
+                was removed. This node may have had no room for those statements.
+        """
+        roster = self.roster
+        pending: list[RosterStatement] = []
+        if device in roster.devices:
+            pending += roster.in_force[roster.devices[device]]
+        for signer in disputed:
+            for person in self._signers.get(signer, ()):
+                pending += self._grants_in_force(person)
+        # An invalidated removal is included so that the statements that revoke its
+        # signer's authority are included too. Without them, the other node may consider
+        # the removal valid.
+        pending += self._departures.get(device, [])[:MAX_DEPARTURES]
+        if pending:
+            pending += self._owner_grants
+
+        found: dict[StatementId, bytes] = {}
+        size = 0
+        while pending and len(found) < MAX_EVIDENCE_STATEMENTS:
+            # Depth first, so that the device's own chain is complete before any limit.
+            statement = pending.pop(0)
+            fits = size + len(statement.encoded) <= MAX_EVIDENCE_BYTES
+            if statement.id not in found and fits:
+                found[statement.id] = statement.encoded
+                size += len(statement.encoded)
+                pending[:0] = self._support_for(statement)
+        return tuple(found.values())
+
+    def _support_for(self, statement: RosterStatement) -> list[RosterStatement]:
+        """Return the other statements that are needed to judge whether one is valid."""
+        support = []
+        if statement.id in self._keepers:
+            support.append(self._keepers[statement.id])
+        authority = statement.body.authority
+        grant = None if authority is None else self.roster.retained.get(authority)
+        if grant is not None:
+            support += self._grants_in_force(grant.body.person)
+        return support
+
+    def _grants_in_force(self, person: PersonId) -> list[RosterStatement]:
+        winners = self.roster.in_force.get(person, ())
+        return [item for item in winners if isinstance(item.body, RosterGrant)]
+
+
+def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
+    """Return the owner's grant, unless the roster is empty."""
+    return [
+        roster.retained[person.grant]
+        for person in roster.people.values()
+        if person.role is TeamRank.OWNER
+    ]
+
+
+def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
+    """
+    Map each statement that a higher rank has approved to the approving statement.
+
+    Such approval lets a statement stay valid after its signer loses their role.
+    """
+    owner_grants = {statement.id for statement in _owner_grants(roster)}
+    keepers: dict[StatementId, RosterStatement] = {}
+    for winner in chain.from_iterable(roster.in_force.values()):
+        body = winner.body
+        can_keep = winner.id in owner_grants or body.authority in owner_grants
+        if can_keep and isinstance(body, RosterGrant):
+            keepers.update(dict.fromkeys(body.kept, winner))
+    return keepers
+
+
+def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:
+    """
+    Map each device to the statements that explain why it may be off the roster.
+
+    These are its removals, and any invalidated statements that had added it.
+    """
+    departures = defaultdict(list)
+    # Valid statements come first, so that a removed device cannot crowd them out.
+    for key in sorted(
+        roster.retained, key=lambda key: (key not in roster.counting, key)
+    ):
+        statement = roster.retained[key]
+        for former in statement.body.former:
+            departures[former.proof.device].append(statement)
+        if key not in roster.counting:
+            for proof in statement.body.devices:
+                if proof.device not in roster.devices:
+                    departures[proof.device].append(statement)
+    return departures
