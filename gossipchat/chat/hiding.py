@@ -207,9 +207,9 @@ class Hiding:
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
-        Return the people whose current name comes from an invalid entry of a device.
+        Return the people whose current name was set by a device and no longer applies.
 
-        This happens when the device's removal hides or disqualifies the name statement.
+        For example, a thief may have renamed someone after the device was removed.
         """
         records = self._state.people.records_signed_by(device)
         return [record.id for record in records if self._is_invalid(record)]

@@ -202,7 +202,8 @@ def _is_valid(item: SharedItem, now_ms: int) -> bool:
     """
     Return whether a key or preference from another device is well formed.
 
-    A key's name must contain its hash, so that no other value can overwrite the key.
+    An item that holds a key must have that key's hash in its ``name``. Items are stored
+    by name, so this prevents another value from overwriting the key.
     """
     name = item.name
     if item.kind is ItemKind.PREFERENCE:

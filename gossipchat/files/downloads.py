@@ -316,5 +316,5 @@ class DownloadQueue:
 
 
 def _slots_of(download: PendingDownload) -> list[tuple[bool, AuthorKey | None]]:
-    """Return the keys of a download's concurrency limits: total and per uploader."""
+    """Identify the two counters that limit downloads: in total, and per uploader."""
     return [(download.is_wanted, None), (download.is_wanted, download.file.uploader)]

@@ -56,7 +56,8 @@ class ImageProcess:
 
     Args:
         media_type: One of ``IMAGE_TYPES``.
-        is_original: Whether only a thumbnail is needed.
+        is_original: Whether the user sends the image unchanged, in which case the
+            process only makes the thumbnail.
     """
 
     def __init__(self, media_type: str, *, is_original: bool) -> None:

@@ -94,8 +94,9 @@ def find_records(
 
     Args:
         database: The connection to read from.
-        locks: The lock of each file's record, or empty bytes if it is not known. An
-            erased record no longer names its file, so only the lock shows a deletion.
+        locks: For each file, its entry's ``Entry.lock`` (a hash that survives erasure),
+            or empty bytes if that is not known. An erased entry no longer names its
+            file, so only this hash can show that the file was deleted.
     """
     files = {file.id: file for file in locks}
     rows = database.execute(

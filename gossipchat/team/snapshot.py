@@ -132,7 +132,7 @@ class RosterSnapshot:
 
 
 def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
-    """Return the owner's grant, unless the roster is empty."""
+    """Return the statement that appointed the owner, as a list that may be empty."""
     return [
         roster.retained[person.grant]
         for person in roster.people.values()

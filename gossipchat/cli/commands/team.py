@@ -213,9 +213,9 @@ def owner(
     To hand it over, run this on one of the owner's devices. The former owner becomes an
     admin. Give the recovery key to the new owner and delete every other copy.
 
-    If the owner's laptop was stolen, run this with their own NICK on another of their
-    devices, which becomes the primary device, and then remove the laptop. If they have
-    no other device, name someone else, who can invite them again.
+    If you are the owner and your laptop was stolen, run this with your own NICK on
+    another of your devices, and then remove the laptop from there. If you have no other
+    device, make a colleague the owner, who can then invite you again.
     """
     request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
     outcome = (
