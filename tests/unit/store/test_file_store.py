@@ -161,7 +161,7 @@ def test_download_of_a_huge_file_cannot_evict_all_replicas_and_uploads(
         disk.store.set_has_copies(disk.upload(), has_copies=True)
 
     huge = FileRef(MALLORY, (SLOTS - 1) * MIN_CHARGE, bytes(32))
-    with pytest.raises(RefusedError, match="cannot give up"):
+    with pytest.raises(RefusedError, match="cannot evict"):
         disk.store.open_download(huge, LOCK, SpacePurpose.DOWNLOAD)
     assert not disk.evicted
 
