@@ -156,6 +156,8 @@ def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
     assert "node" not in follower.names("dead")
     assert "no UDP packets" in str(node.status()["warnings"])
 
+    # The node could otherwise dial the witness, and stay alive by using it as a relay.
+    lab.block(witness, "tcp")
     lab.block(node, "tcp")
     lab.wait_for(lambda: "node" in follower.names("suspect"))
 
