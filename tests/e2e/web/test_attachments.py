@@ -57,6 +57,7 @@ CANCEL_NEXT_DOWNLOAD = """
     const observer = new MutationObserver(() => {
         const cancel = document.querySelector("[aria-label^='Cancel download']");
         cancel?.click();
+        window.hasCanceled = cancel !== null;
         if (cancel) observer.disconnect();
     });
     observer.observe(document.body, { subtree: true, childList: true });
@@ -262,11 +263,21 @@ def receive_hostile_and_unavailable_files(ui: Browser, ben: NodeProcess) -> None
     click(ui, "Download large.bin")
     ui.wait_for_text("expired", ".file-problem")
     ui.assert_accessible_in_all_layouts()
+    control(ui, "Retry large.bin")
+    # The node retries by itself once Ben is back, which would race with the clicks
+    # below: a single button downloads, cancels and retries.
+    ui.node.request("cancel_fetch", target=ui.node.stream("files")[-1]["id"])
+    control(ui, "Download large.bin")
+
     ben.restart()
     ui.wait_for_text("2 of 2", ".status-pill")
     ben.freeze()
     ui.driver.execute_script(CANCEL_NEXT_DOWNLOAD)
-    click(ui, "Retry large.bin")
+    click(ui, "Download large.bin")
+    ui.wait_for(
+        lambda: ui.driver.execute_script("return window.hasCanceled"),
+        "the download is canceled",
+    )
     control(ui, "Download large.bin")
     ben.thaw()
     click(ui, "Download large.bin")
