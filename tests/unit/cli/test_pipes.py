@@ -63,10 +63,13 @@ async def test_say_without_json_prints_how_many_input_lines_it_sent(
 
 
 async def test_say_retries_rate_limited_lines_without_reordering_or_duplicates(
-    served: ServedNode,
+    served: ServedNode, request: pytest.FixtureRequest
 ) -> None:
     config = replace(CHAT_CONFIG, say_rate=100, say_burst=3)
-    await served.replace_node(FakeNode(reactor=reactor, config=config))
+    node = FakeNode(reactor=reactor, config=config)
+    # The node's periodic timers would otherwise keep running during later tests.
+    request.addfinalizer(node.driver.stop)
+    await served.replace_node(node)
     texts = numbered_texts(40)
 
     stdin = "".join(f"{text}\n" for text in texts)
