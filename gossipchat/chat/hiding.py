@@ -122,7 +122,7 @@ class Hiding:
 
     def handle_rename(self, device: AuthorKey) -> None:
         """
-        Stop hiding a removed device's messages for now, because its log has forked.
+        Pause the work of hiding a removed device's messages after its log forks.
 
         A fork changes the IDs of entries, so replication's report of which entries
         remain valid is out of date. The work resumes with the next report.
