@@ -84,7 +84,10 @@ class Tmux:
         socket_path = lab.home / f"tmux-{next(_server_numbers)}"
         self._tmux = ("tmux", "-u", "-S", str(socket_path), "-f", "/dev/null")
         columns, rows = map(str, size)
-        chat = f"{command} --data {node.data_dir}; echo left with $?; read wait"
+        # Ctrl-C also signals the shell. Without the trap it would exit and close the
+        # window before the test has read the program's last words.
+        program = f"{command} --data {node.data_dir}"
+        chat = f"trap : INT; {program}; echo left with $?; read wait"
         new_session = ("new-session", "-d", "-x", columns, "-y", rows)
         environment = {**lab.environment(), "TERM": "xterm-256color"}
         self._run(*new_session, "sh", "-c", chat, environment=environment)
