@@ -22,6 +22,7 @@ LAYERS = (
     ("membership", "replication", "chat", "team"),
     ("routing", "admission"),
     ("peer",),
+    ("platforms",),
     ("store", "locks", "signals"),
     ("net",),
     ("node",),
@@ -90,7 +91,8 @@ RESTRICTED_IMPORTS = {
         "gossipchat.node.user_files.Accounts",
     ),
 }
-"""Components that may import only the listed names instead of every lower layer."""
+"""Components that may import only the listed names and ``platforms``, instead of every
+lower layer."""
 
 SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["peer"]}
 SANS_IO.add("simulator")
@@ -211,7 +213,7 @@ def _may_import(source: Source, name: str) -> bool:
     if any(is_within(name, module) for module in (own_package, *SHARED)):
         return True
     if source.component in RESTRICTED_IMPORTS:
-        allowed = RESTRICTED_IMPORTS[source.component]
+        allowed = (*RESTRICTED_IMPORTS[source.component], "gossipchat.platforms")
         return any(is_within(name, module) for module in allowed)
     imported = component_of(name)
     return imported in LAYER_OF and LAYER_OF[imported] < LAYER_OF[source.component]
