@@ -85,6 +85,7 @@ bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
 	$(BENCH)/packet_rate.py --seconds 0.3
 	$(BENCH)/reactor_stalls.py --seconds 2
+	$(BENCH)/message_path.py
 	$(BENCH)/partition_recovery.py --seeds 2
 	$(BENCH)/crash_detection.py --sizes 16
 	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
@@ -109,6 +110,7 @@ bench-full: .venv/benched
 	$(BENCH)/packet_rate.py
 	$(BENCH)/reactor_stalls.py
 	$(BENCH)/startup.py
+	$(BENCH)/message_path.py --messages 300 --history 200000
 	$(BENCH)/irc_load.py
 	$(REAL)/idle.py --real $(SERF) --with kinship --separate
 	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship

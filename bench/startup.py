@@ -28,6 +28,7 @@ from statistics import median
 
 from bench.harness import options
 from bench.harness.connections import node_status, request_from_node
+from bench.harness.history import write_history
 from bench.harness.hosts import cpu_seconds, resident_bytes
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import GOSSIPCHAT, System
@@ -51,16 +52,6 @@ MIN_REPORTED_MEGABYTES = 0.2
 """Packages that use less memory than this are omitted from the import table."""
 
 IMPORT_PROFILER = Path(__file__).parent / "harness" / "import_profiler.py"
-
-WRITE_HISTORY_SCRIPT = """
-import pathlib, sys
-try:
-    from tests.e2e.harness.history import write_history
-except ModuleNotFoundError:  # Commit e9a3bb0 and earlier.
-    from tests.processes.lab.past import write_past as write_history
-write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
-"""
-"""Runs in each version's checkout, so that each writes a database in its own format."""
 
 Sample = Sequence[float]
 """The measurements from one run, in the order of the table's columns."""
@@ -145,7 +136,7 @@ def _benchmark_history(versions: Sequence[System], messages: int, runs: int) -> 
         cases = {}
         for version in versions:
             data_dir = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-            _write_history(version, data_dir, messages)
+            write_history(version, data_dir, messages)
             label = f"{version.name}: {messages:,} messages"
             cases[label] = partial(_start_with_history, version, data_dir)
         samples = _run_interleaved(cases, runs)
@@ -207,12 +198,6 @@ def _start_with_history(version: System, data_dir: Path) -> Sample:
         responses = request_from_node(data_dir, do="history", room="lobby")
         assert any("item" in response for response in responses), "history is empty"
         return 1000 * (time.monotonic() - started_at), node.megabytes()
-
-
-def _write_history(version: System, data_dir: Path, messages: int) -> None:
-    command = [version.executable("python"), "-c", WRITE_HISTORY_SCRIPT]
-    command += [str(data_dir), str(messages)]
-    subprocess.run(command, cwd=version.checkout, check=True)
 
 
 def _profile_imports(runs: int) -> dict[str, list[Sample]]:
