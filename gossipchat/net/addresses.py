@@ -1,18 +1,15 @@
-"""
-Resolve host names, inspect the local interfaces and choose an address to advertise.
+"""Resolve host names, list the local interfaces and choose an address to advertise."""
 
-The list of network interfaces uses netlink, so it works only on Linux.
-"""
-
-import fcntl
 import ipaddress
 import os
 import socket
 import struct
+import sys
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from threading import Thread
 
+import ifaddr
 from msgspec import Struct
 from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.interfaces import IReactorFromThreads
@@ -24,21 +21,17 @@ DOCUMENTATION_ADDRESSES = {4: "192.0.2.1", 6: "2001:db8::1"}
 """An address reserved for documentation in each IP version (RFC 5737, RFC 3849). No
 real network uses these, so looking up the route to one finds the default route."""
 
-VIRTUAL_INTERFACE_PREFIXES = ("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr")
+VIRTUAL_INTERFACE_PREFIXES = (
+    *("docker", "br-", "podman", "virbr", "lxcbr", "lxdbr"),  # Linux
+    *("bridge1", "vmnet"),  # macOS
+    *("vEthernet (WSL", "vEthernet (Default Switch)"),  # Windows
+)
 """Name prefixes of the bridges that lead only to this host's containers and VMs."""
 
 DISCARD_PORT = 9
 """Placeholder port for route lookups, which never send a packet."""
 
 # Constants from the Linux headers that the socket module does not provide.
-NLM_F_REQUEST = 0x1
-NLM_F_DUMP = 0x300
-NLMSG_HEADER_SIZE = 16
-RTM_NEWADDR = 20
-RTM_GETADDR = 22
-IFA_ADDRESS = 1
-IFA_LOCAL = 2
-IFA_F_TENTATIVE = 0x40
 SIOCGIFFLAGS = 0x8913
 IFF_RUNNING = 0x40
 
@@ -76,6 +69,15 @@ def canonical_address(host: str, port: int) -> Address:
     if ":" in host:
         host = canonical_ip(host) or host
     return Address(host, port)
+
+
+def is_on_lan(host: str) -> bool:
+    """Return whether a host is a private IP address other than loopback."""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return address.is_private and not address.is_loopback
 
 
 def udp_socket(host: str) -> socket.socket:
@@ -199,12 +201,12 @@ def interfaces_for(bound: str) -> list[NetworkInterface]:
     Returns:
         For a specific address, the interface that has it. For a wildcard address, the
         first address of each interface in each IP version that the socket accepts,
-        excluding loopback and link-local IPv6 addresses. The list is always empty on
-        systems other than Linux.
+        excluding loopback and link-local IPv6 addresses.
     """
     bound_ip = ipaddress.ip_address(bound)
     interfaces: dict[tuple[int, int], NetworkInterface] = {}
-    with suppress(OSError):
+    # ifaddr raises ValueError for a netmask that is not a prefix.
+    with suppress(OSError, ValueError):
         for interface in _running_interfaces():
             ip = ipaddress.ip_address(interface.host)
             if ip == bound_ip or (ip.is_loopback and bound_ip.is_loopback):
@@ -223,61 +225,42 @@ def interfaces_for(bound: str) -> list[NetworkInterface]:
 
 def _running_interfaces() -> Iterator[NetworkInterface]:
     """
-    Yield every address of every running interface, using rtnetlink(7).
+    Yield every address that is ready for use on a running interface.
 
     Raises:
-        OSError: The kernel rejected a request.
+        OSError: The operating system cannot list the interfaces.
     """
-    if not hasattr(socket, "AF_NETLINK"):
-        return
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as netlink:
-        empty_ifaddrmsg = bytes(8)
-        flags = NLM_F_REQUEST | NLM_F_DUMP
-        netlink.send(_netlink_request(RTM_GETADDR, flags, empty_ifaddrmsg))
-        while True:
-            for kind, message in _netlink_records(netlink.recv(32768), "=IH10x"):
-                if kind != RTM_NEWADDR:
-                    return  # This is the end of the dump, or an error.
-                interface = _parse_address_message(message)
-                if interface is not None and _is_running(netlink, interface.name):
-                    yield interface
+    for adapter in ifaddr.get_adapters():
+        if adapter.index is None or not _has_carrier(adapter.name):
+            continue
+        for address in adapter.ips:
+            host = address.ip if isinstance(address.ip, str) else address.ip[0]
+            # An address cannot be bound while it is being checked for duplicates.
+            # Windows leaves the addresses of a disconnected adapter in that state.
+            if is_local_address(host):
+                yield NetworkInterface(
+                    index=adapter.index, name=address.nice_name, host=host
+                )
 
 
-def _parse_address_message(message: bytes) -> NetworkInterface | None:
-    """Parse an RTM_NEWADDR message. Return None if its address cannot be used yet."""
-    flags, index = struct.unpack_from("=2xBxI", message)
-    attributes = dict(_netlink_records(message[8:], "=HH"))
-    # On a point-to-point interface, IFA_ADDRESS is the address of the remote end.
-    packed = attributes.get(IFA_LOCAL) or attributes.get(IFA_ADDRESS, b"")
-    if len(packed) not in (4, 16) or flags & IFA_F_TENTATIVE:
-        return None
-    return NetworkInterface(
-        index=index,
-        name=socket.if_indextoname(index),
-        host=str(ipaddress.ip_address(packed)),
-    )
+def _has_carrier(name: str) -> bool:
+    """
+    Return whether an interface is up and connected. See netdevice(7).
 
+    Only Linux is asked, where it is common for such an interface to keep its address.
+    """
+    if sys.platform == "linux":
+        import fcntl
 
-def _netlink_request(kind: int, flags: int, body: bytes) -> bytes:
-    return struct.pack("=IHH8x", NLMSG_HEADER_SIZE + len(body), kind, flags) + body
-
-
-def _netlink_records(data: bytes, header_format: str) -> Iterator[tuple[int, bytes]]:
-    """Yield the type and body of each netlink message or attribute in a buffer."""
-    header_size = struct.calcsize(header_format)
-    while data:
-        length, kind = struct.unpack_from(header_format, data)
-        yield kind, data[header_size:length]
-        padding = -length % 4
-        data = data[length + padding :]
-
-
-def _is_running(any_socket: socket.socket, name: str) -> bool:
-    """Return whether an interface is up and has a carrier. See netdevice(7)."""
-    request = struct.pack("40s", os.fsencode(name))
-    response = fcntl.ioctl(any_socket, SIOCGIFFLAGS, request)
-    (flags,) = struct.unpack_from("=16xH", response)
-    return bool(flags & IFF_RUNNING)
+        request = struct.pack("40s", os.fsencode(name))
+        try:
+            with udp_socket("0.0.0.0") as any_socket:  # noqa: S104
+                response = fcntl.ioctl(any_socket, SIOCGIFFLAGS, request)
+        except OSError:  # The interface has just been removed.
+            return False
+        (flags,) = struct.unpack_from("=16xH", response)
+        return bool(flags & IFF_RUNNING)
+    return True
 
 
 # --- The advertise address ------------------------------------------------------------

@@ -8,8 +8,10 @@ clients can tie up.
 
 from __future__ import annotations
 
+import errno
 import hmac
 import ipaddress
+import sys
 import time
 from collections import Counter
 from collections.abc import Callable
@@ -30,6 +32,7 @@ from gossipchat.errors import DecodeError, PeerError, UnreachableError
 from gossipchat.log.entry import clamp_wall_ms
 from gossipchat.membership.events import PacketRejected
 from gossipchat.memory import MemoryUsage
+from gossipchat.net.addresses import is_on_lan
 from gossipchat.net.config import NetConfig
 from gossipchat.net.proxy import ConnectionRace, Proxy, describe_connect_error
 from gossipchat.peer import Event
@@ -109,6 +112,8 @@ class NetContext:
     proxy: Proxy | None = None
     team_id: bytes | None = None
     """The ID of this node's team, or None outside a team."""
+    has_tcp_info: bool = sys.platform == "linux"
+    """Whether links can use the kernel's view of TCP (see ``net.delivery``)."""
 
     def __post_init__(self) -> None:
         self.key = AuthorKey(self.identity.public_key().public_bytes_raw())
@@ -119,6 +124,9 @@ class NetContext:
         self.timers: WeakSet[IDelayedCall] = WeakSet()
         self.connections: dict[TcpConnection, None] = {}
         self.member_sites = BoundedDict[str, None](MAX_MEMBER_SITES)
+        self.unroutable_lan_host: str | None = None
+        """A host on the LAN for which the system reported "no route to host", unless
+        an attempt to reach the LAN has succeeded since."""
 
         config = self.config
         self.connection_quota = Quota(
@@ -177,6 +185,21 @@ class NetContext:
         self.emit(
             PacketRejected(source=source, reason=str(reason), unknown_key=unknown_key)
         )
+
+    def record_send_result(self, host: str, error_number: int | None) -> None:
+        """
+        Update ``unroutable_lan_host`` after sending a datagram or connecting.
+
+        Args:
+            host: The destination's IP address.
+            error_number: The ``errno`` of the failure, or None after a success.
+        """
+        # This runs for every packet, so the address is parsed only when it matters.
+        if error_number is None:
+            if self.unroutable_lan_host is not None and is_on_lan(host):
+                self.unroutable_lan_host = None
+        elif error_number == errno.EHOSTUNREACH and is_on_lan(host):
+            self.unroutable_lan_host = host
 
     def record_member_address(self, source: Address) -> None:
         """Record that a member uses this address, because it has the cluster key."""
@@ -363,6 +386,9 @@ class TcpConnection(Protocol, ClientFactory):
         """Fail ``outcome`` with an ``UnreachableError`` that describes the cause."""
         if not isinstance(self._connector, ConnectionRace):
             self._connector = None
+        error_number = getattr(reason.value, "osError", None)
+        if error_number is not None:
+            self.net.record_send_result(self.address.host, error_number)
         refused = bool(reason.check(error.ConnectionRefusedError))
         if refused:
             message = f"{self.address} refused the connection: nothing is listening"

@@ -15,8 +15,9 @@ In a team, the key for beacons is derived from the team's ID, so it never change
 import ipaddress
 import socket
 import struct
+import sys
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack
 from random import SystemRandom
 from typing import Self
 
@@ -184,10 +185,12 @@ class Discovery(Struct):
             address = self.advertise or Address(interface.host, self.bound.port)
             beacon = Beacon(key=self.net.key, address=address)
             datagram = beacon.encrypt(self.keyring, self.net.label)
-            # The socket is bound to the group's address. A failure needs no handling,
-            # because beacons are repeated.
-            with suppress(OSError):
-                port.socket.sendto(datagram, port.socket.getsockname())
+            try:
+                port.socket.sendto(datagram, group_address(interface))
+            except OSError as exc:  # There is no need to retry, since beacons repeat.
+                self.net.record_send_result(interface.host, exc.errno)
+            else:
+                self.net.record_send_result(interface.host, None)
 
     def _handle_beacon(self, datagram: bytes, source: object) -> None:
         try:
@@ -209,6 +212,15 @@ class Discovery(Struct):
             self.join(beacon.address)
 
 
+def group_address(
+    interface: NetworkInterface,
+) -> tuple[str, int] | tuple[str, int, int, int]:
+    """Return the socket address to which beacons are sent on an interface."""
+    if ":" in interface.host:
+        return (GROUP_V6, PORT, 0, interface.index)
+    return (GROUP_V4, PORT)
+
+
 def join_group(interface: NetworkInterface) -> socket.socket:
     """
     Open a socket that sends and receives beacons on an interface.
@@ -216,21 +228,36 @@ def join_group(interface: NetworkInterface) -> socket.socket:
     Raises:
         OSError: The port cannot be bound or the multicast group cannot be joined.
     """
-    index = struct.pack("@i", interface.index)
-    with udp_socket(interface.host) as udp:
-        # Other nodes on this host use the same port.
-        udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with ExitStack() as cleanup:
+        udp = cleanup.enter_context(udp_socket(interface.host))
+        _bind_shared_port(udp, interface)
         if udp.family == socket.AF_INET6:
-            udp.bind((GROUP_V6, PORT, 0, interface.index))
+            index = struct.pack("@I", interface.index)
             request = socket.inet_pton(socket.AF_INET6, GROUP_V6) + index
             udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
+            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, index)
         else:
-            # Receive the group's traffic from this interface only.
-            udp.setsockopt(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)
-            udp.bind((GROUP_V4, PORT))
-            group = socket.inet_aton(GROUP_V4)
-            request = group + socket.inet_aton(interface.host) + index
+            local_ip = socket.inet_aton(interface.host)
+            request = socket.inet_aton(GROUP_V4) + local_ip
             udp.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
-            udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, request)
-        # The with block closes the original, whether or not the setup succeeded.
-        return udp.dup()
+            udp.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_IF, local_ip)
+        cleanup.pop_all()
+    return udp
+
+
+def _bind_shared_port(udp: socket.socket, interface: NetworkInterface) -> None:
+    """Bind the beacon port in a way that lets other nodes on this host bind it too."""
+    udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if sys.platform == "linux":
+        # Receive only the group's traffic, and only from this interface.
+        if udp.family == socket.AF_INET:
+            udp.setsockopt(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)
+        udp.bind(group_address(interface))
+    else:
+        # Windows cannot bind to a group, and BSD would use the group as the source
+        # address of our beacons. On BSD, sharing a wildcard address needs SO_REUSEPORT.
+        if sys.platform != "win32":
+            udp.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        if udp.family == socket.AF_INET6:
+            udp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        udp.bind(("", PORT))

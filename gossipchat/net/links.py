@@ -22,15 +22,13 @@ from __future__ import annotations
 
 import hmac
 import socket
-import struct
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from itertools import count
 from math import ceil, exp, inf
-from typing import Any, NamedTuple
+from typing import Any
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -52,12 +50,14 @@ from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
 from gossipchat.memory import Budget
+from gossipchat.net import delivery
 from gossipchat.net.connections import (
     ClockOffsetMeasured,
     NetContext,
     TcpConnection,
     team_key,
 )
+from gossipchat.net.delivery import AckMonitor, Delivery, DeliveryMonitor, KernelMonitor
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
@@ -69,6 +69,7 @@ from gossipchat.wire.frames import (
     Close,
     Frame,
     Hello,
+    LinkAck,
     encode_frame,
     take_frame,
 )
@@ -83,13 +84,6 @@ DIAL_ATTEMPT_TIMEOUTS = (1.0, 1.0)
 """Timeouts in seconds for the first connection attempts of a dial. The attempt after
 those lasts until the handshake timeout. Starting over detects the end of a partition
 sooner than the kernel's exponential backoff would."""
-
-DELIVERY_CHECK_INTERVAL = 0.5
-"""Seconds between checks of the links that have unacknowledged data."""
-
-MAX_RETRANSMITS = 2
-"""Number of consecutive retransmissions after which a link is reported as silent. TCP
-retransmits after a round trip plus at least 0.2 s, and then doubles the delay."""
 
 MAX_UNSENT_BYTES = 65_536
 """Limit on the data that waits in the kernel's send buffer (``TCP_NOTSENT_LOWAT``). It
@@ -149,15 +143,6 @@ for use in error messages."""
 
 MAX_UNTRUSTED_BYTES = 2 * MAX_EVIDENCE_BYTES
 """Maximum number of bytes accepted from a peer in a team until it has been admitted."""
-
-
-class TcpInfo(NamedTuple):
-    """The fields of Linux's ``struct tcp_info`` that reveal a stalled connection."""
-
-    retransmits: int
-    """The number of consecutive retransmissions that have not been acknowledged."""
-    unacked: int
-    """The number of segments that are waiting for an acknowledgment."""
 
 
 @implementer(IOpenSSLContextFactory)
@@ -288,7 +273,7 @@ class LinkManager:
         link = self.open.get(number)
         if link is None or link.is_ended:
             return False
-        self._watch_delivery(link)
+        self.watch_delivery(link)
         return link.send(frames)
 
     def send_if_room(self, number: int, frame: Frame) -> None:
@@ -303,7 +288,7 @@ class LinkManager:
         ):
             self.net.counters["routed_frames.dropped"] += 1
             return
-        self._watch_delivery(link)
+        self.watch_delivery(link)
         size = link.write(frame)
         self.net.counters["routed_frames.sent"] += 1
         self.net.counters["routed_bytes.sent"] += size
@@ -338,28 +323,28 @@ class LinkManager:
         Cancel an unanswered dial to a peer if an existing link to that peer works.
 
         Call this after receiving a frame on the link. The frame proves that the link
-        works inbound, and the absence of TCP retransmissions shows that it works
-        outbound.
+        works inbound, and timely acknowledgments show that it works outbound.
         """
         dial = self._dials.get(link.peer)
         if dial is None or dial.transport is not None:
             return
-        if link.tcp_info().retransmits == 0:
+        if not link.monitor.is_stalled:
             dial.abort(PeerError(f"there is already a working link to {dial.address}"))
+
+    def watch_delivery(self, link: Link) -> None:
+        """Check a link regularly until the peer has acknowledged all of its data."""
+        if not self._awaiting_acks:
+            self.net.call_later(delivery.CHECK_INTERVAL, self._check_deliveries)
+        self._awaiting_acks[link] = None
 
     def _dial_finished(self, failure: Failure | None, peer: AuthorKey) -> None:
         del self._dials[peer]
         if failure is not None:
             self.emit(events.DialFailed(peer=peer, reason=str(failure.value)))
 
-    def _watch_delivery(self, link: Link) -> None:
-        if not self._awaiting_acks:
-            self.net.call_later(DELIVERY_CHECK_INTERVAL, self._check_deliveries)
-        self._awaiting_acks[link] = None
-
     def _check_deliveries(self) -> None:
         """
-        Emit ``LinkSilent`` for each link on which TCP keeps retransmitting.
+        Emit ``LinkSilent`` for each link whose peer has stopped acknowledging data.
 
         TCP backs off exponentially during a partition, so after the partition heals, a
         link can stay stalled for as long as the partition lasted. The event lets
@@ -368,11 +353,14 @@ class LinkManager:
         links = self._awaiting_acks
         self._awaiting_acks = {}
         for link in links:
-            info = link.tcp_info()
-            if not info.unacked or link.is_ended:
+            state = link.monitor.check()
+            if state is Delivery.COMPLETE or link.is_ended:
                 continue
-            self._watch_delivery(link)
-            if info.retransmits >= MAX_RETRANSMITS:
+            if state is Delivery.TIMED_OUT:
+                link.time_out()
+                continue
+            self.watch_delivery(link)
+            if state is Delivery.SILENT:
                 self.net.emit(events.LinkSilent(link=link.number))
 
 
@@ -421,6 +409,13 @@ class Link(TcpConnection):
         self.is_buffer_full = False
         self._is_drained_event_due = False
 
+        self._acks = AckMonitor(self.net.config.dead_peer_timeout)
+        self.monitor: DeliveryMonitor = self._acks
+        self._does_peer_want_acks = False
+        self._received_bytes = 0
+        self._is_ack_owed = False
+        self._is_ack_scheduled = False
+
         self._clock_request = Clock(request_id=0, wall_ms=0)
         self._clock_requested_at = -inf
         self._clock_responded_at = -inf
@@ -456,27 +451,14 @@ class Link(TcpConnection):
         """Set the TCP options."""
         # TCP keepalive stays off, because one lost probe would close the link. The
         # periodic clock requests serve the same purpose.
-        self._socket: socket.socket = self.transport.transport.getHandle()
-        user_timeout_ms = int(self.net.config.dead_peer_timeout * 1000)
-        options = {
-            "TCP_NODELAY": 1,
-            "TCP_USER_TIMEOUT": min(user_timeout_ms, 2**31 - 1),
-            "TCP_NOTSENT_LOWAT": MAX_UNSENT_BYTES,
-        }
+        tcp: socket.socket = self.transport.transport.getHandle()
+        options = {"TCP_NODELAY": 1, "TCP_NOTSENT_LOWAT": MAX_UNSENT_BYTES}
         for name, value in options.items():
             # Not every operating system supports all of these options.
             with suppress(AttributeError, OSError):
-                option = getattr(socket, name)
-                self._socket.setsockopt(socket.IPPROTO_TCP, option, value)
-
-    def tcp_info(self) -> TcpInfo:
-        """Return the kernel's retransmission state, or zeros if it is unavailable."""
-        with suppress(OSError):
-            if sys.platform == "linux":
-                info = self._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)
-                retransmits, unacked = struct.unpack("=2xB21xI", info)
-                return TcpInfo(retransmits=retransmits, unacked=unacked)
-        return TcpInfo(retransmits=0, unacked=0)
+                tcp.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        if self.net.has_tcp_info:
+            self.monitor = KernelMonitor(tcp, self.net.config.dead_peer_timeout)
 
     # --- Authentication ---------------------------------------------------------------
 
@@ -518,6 +500,7 @@ class Link(TcpConnection):
                 has_log=self.net.has_log,
                 is_team=is_team,
                 is_transfer=self._manager.is_for_transfers,
+                wants_acks=self._wants_acks,
             )
         )
 
@@ -572,6 +555,7 @@ class Link(TcpConnection):
         """Put the link into service now that the peer is authenticated."""
         if hello.is_transfer and not self.dialed:
             self._manager = self._manager.transfers
+        self._does_peer_want_acks = hello.wants_acks
         if self.net.team_id is None:
             self.trust()
         if not self.dialed:
@@ -647,6 +631,8 @@ class Link(TcpConnection):
         """Write frames immediately, without pacing, and return their size in bytes."""
         data = b"".join(encode_frame(frame) for frame in frames)
         self.transport.write(data)
+        if self._wants_acks:
+            self._await_ack(frames, len(data))
         # Twisted would not pass the data to the kernel until its next turn, after other
         # links and threads have run. An error can be ignored here, because Twisted runs
         # into it again in that turn.
@@ -674,6 +660,7 @@ class Link(TcpConnection):
         self.unsent_bytes = 0
         self._manager.charge_buffers(self)
         self.net.call_later(0, self._emit_drained)
+        self._schedule_ack()
 
     def stopProducing(self) -> None:
         """Do nothing, because Twisted calls ``connectionLost`` next."""
@@ -695,6 +682,9 @@ class Link(TcpConnection):
             self.unread += data
         if not self.outcome.called:
             self._read_hello()
+        self._received_bytes += len(data)
+        self._acks.record_input()
+        self._schedule_ack()
         # TLS delivers a large frame in many pieces. Schedule a read only once the frame
         # is complete.
         if self._manager.is_for_transfers and self._is_awaiting_rest_of_segment():
@@ -746,7 +736,8 @@ class Link(TcpConnection):
         """
         Remove and return the next frame, or return None if there is no complete frame.
 
-        ``Clock`` and ``Close`` frames are handled here, so the caller can ignore them.
+        The caller can ignore ``Clock``, ``Close`` and ``LinkAck``, which are handled
+        here.
         """
         try:
             frame = take_frame(self.unread)
@@ -754,13 +745,17 @@ class Link(TcpConnection):
             self.net.report_dropped("frames.dropped", self.address, exc)
             self.end("error")
             return None
+        if not isinstance(frame, LinkAck | None):
+            self._is_ack_owed = True
         match frame:
             case None:
                 if self.closed.called:
                     self._close(reason=None)
             case Close(reason=reason):
                 # The peer no longer wants any data that is still in flight.
-                self._close(reason, abort=self.tcp_info().unacked > 0)
+                self._close(reason, abort=self.monitor.has_unacked_data)
+            case LinkAck():
+                self._acks.record_ack(frame.received_bytes)
             case Clock(is_response=True):
                 self._handle_clock_response(frame)
             case Clock():
@@ -781,13 +776,17 @@ class Link(TcpConnection):
         """
         if self.is_ended:
             return
-        is_stalled = self.is_buffer_full or self.tcp_info().retransmits > 0
+        is_stalled = self.is_buffer_full or self.monitor.is_stalled
         is_replaced = reason in ("replaced", "silent", "overloaded")
         self._close(
             reason,
             final_frames=[Close(reason=reason)],
             abort=is_stalled and is_replaced,
         )
+
+    def time_out(self) -> None:
+        """Abort a link whose peer is unreachable, and emit ``LinkEnded``."""
+        self._close(reason=None, abort=True)
 
     def _close(
         self,
@@ -816,6 +815,35 @@ class Link(TcpConnection):
     def _emit_ended(self, reason: str | None) -> None:
         if self._manager.open.pop(self.number, None):
             self._manager.emit(events.LinkEnded(link=self.number, reason=reason))
+
+    # --- Acks (see ``gossipchat.net.delivery``) ---------------------------------------
+
+    @property
+    def _wants_acks(self) -> bool:
+        # A transfer connection has acks and timeouts of its own.
+        return self.monitor is self._acks and not self._manager.is_for_transfers
+
+    def _await_ack(self, frames: Iterable[Frame], size: int) -> None:
+        # The handshake has its own timeout, and acks for acks would never end.
+        expects_ack = not all(isinstance(frame, Hello | LinkAck) for frame in frames)
+        self._acks.record_write(size, expects_ack=expects_ack)
+        if expects_ack:
+            self._manager.watch_delivery(self)
+
+    def _schedule_ack(self) -> None:
+        if self._does_peer_want_acks and not self._is_ack_scheduled:
+            self._is_ack_scheduled = True
+            self.net.call_later(delivery.ACK_DELAY, self._send_ack)
+
+    def _send_ack(self) -> None:
+        self._is_ack_scheduled = False
+        # Acks must not pile up if the peer does not read. ``resumeProducing`` retries.
+        if self.is_ended or self.closed.called or self.is_buffer_full:
+            return
+        # Part of a frame counts too, because a large one takes long on a slow path.
+        if self._is_ack_owed or self.unread:
+            self._is_ack_owed = False
+            self.write(LinkAck(received_bytes=self._received_bytes))
 
     # --- Comparing clocks -------------------------------------------------------------
 
@@ -853,6 +881,8 @@ class Link(TcpConnection):
         round_trip = self.net.reactor.seconds() - self._clock_requested_at
         # A duplicate response now has an infinite round trip, so it is ignored.
         self._clock_requested_at = -inf
+        if round_trip <= MAX_CLOCK_ROUND_TRIP:
+            self._acks.round_trip = max(0.0, round_trip)
 
         wall_ms = self.net.wall_ms()
         # This is nonzero if our wall clock was set while the request was in flight.
@@ -971,7 +1001,7 @@ class ReadScheduler:
 
             if frame is not None and link.has_input:
                 self._queue[link] = None  # Go to the back of the queue.
-            if not isinstance(frame, Clock | Close | None):
+            if not isinstance(frame, Clock | Close | LinkAck | None):
                 received.append(events.FrameReceived(link=link.number, frame=frame))
             self.update_flow_control(link)
         return received

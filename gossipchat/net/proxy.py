@@ -7,7 +7,6 @@ proxy exists only at the office therefore also works at home, and servers that h
 ``HTTPS_PROXY`` set for other programs still connect to each other directly.
 """
 
-import os
 import re
 from base64 import b64encode
 from collections.abc import Sequence
@@ -17,6 +16,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IAddress, IConnector
 from twisted.internet.protocol import ClientFactory, Protocol, connectionDone
 from twisted.python.failure import Failure
+from twisted.python.win32 import formatError
 
 from gossipchat.errors import UnreachableError
 from gossipchat.net.addresses import resolve
@@ -265,4 +265,5 @@ class _Tunnel(Protocol, ClientFactory):
 def describe_connect_error(reason: Failure) -> str:
     """Return the operating system's description of a failure to connect, if any."""
     code = getattr(reason.value, "osError", None)
-    return os.strerror(code) if isinstance(code, int) else str(reason.value)
+    # Unlike os.strerror, this also knows the codes of Windows sockets.
+    return formatError(code) if isinstance(code, int) else str(reason.value)

@@ -1,6 +1,7 @@
 """memberlist's TCP streams. Each connection carries one request and its response."""
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any, Self
 
 from twisted.internet.defer import Deferred, execute
@@ -170,7 +171,8 @@ class MessageStream(TcpConnection):
 
     def connectionMade(self) -> None:
         """Send the request if this is an outgoing stream."""
-        self.transport.setTcpNoDelay(True)
+        with suppress(OSError):  # This fails on macOS if the peer has already reset.
+            self.transport.setTcpNoDelay(True)
         self.transport.write(self._encoded_request)
         self._encoded_request = b""
 

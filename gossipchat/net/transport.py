@@ -57,6 +57,9 @@ receive buffer holds, and ensures that the call returns even during a flood."""
 
 MAX_DATAGRAM_BYTES = 65_535
 
+ICMP_ERRORS = (errno.ECONNRESET, errno.ENETRESET)
+"""How Windows reports the ICMP messages "port unreachable" and "time exceeded"."""
+
 MAX_SOCKET_OPTION = 2**31 - 1
 
 
@@ -133,13 +136,18 @@ class Transport(NetContext, ServerFactory):
             parts: The encoded messages.
             crc: Whether to add memberlist's checksum.
         """
+        host = to.host
         if self._udp.socket.family == socket.AF_INET6 and ":" not in to.host:
             to = Address(f"::ffff:{to.host}", to.port)
         try:
             bytes_sent = self._udp.socket.sendto(self.packets.pack(parts, crc), to)
-        except (OSError, OverflowError):  # A port above 65535 causes OverflowError.
+        except OSError as exc:
+            self.counters["packets.send_failed"] += 1
+            self.record_send_result(host, exc.errno)
+        except OverflowError:  # The port is above 65535.
             self.counters["packets.send_failed"] += 1
         else:
+            self.record_send_result(host, None)
             self.counters["packets.sent"] += 1
             self.counters["packet_bytes.sent"] += bytes_sent
 
@@ -237,8 +245,12 @@ class UdpPort(abstract.FileDescriptor):
                 return
             try:
                 datagram, source = self.socket.recvfrom(MAX_DATAGRAM_BYTES)
-            except OSError:  # The socket is empty or closed.
-                return
+            except OSError as exc:
+                # Windows reports here that an earlier datagram got an ICMP error, as
+                # every ping to a crashed member does. More datagrams may be waiting.
+                if exc.errno in ICMP_ERRORS:
+                    continue
+                return  # The socket is empty or closed.
             self._on_datagram(datagram, source)
 
     def close(self) -> None:

@@ -39,7 +39,7 @@ class LinkOpened(Struct, frozen=True):
 
 class LinkSilent(Struct, frozen=True):
     """
-    TCP has retransmitted data on a link several times without an acknowledgment.
+    The data on a link is not being acknowledged (see ``gossipchat.net.delivery``).
 
     The peer is unreachable or has crashed. The event repeats every half second for as
     long as the condition lasts.

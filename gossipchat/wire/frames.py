@@ -129,6 +129,8 @@ class Hello(ArrayMessage, frozen=True, tag=0):
     and the link is not used until both sides have sent a positive ``Verdict``."""
     is_transfer: bool = False
     """Whether this is a transfer connection, which carries files, instead of a link."""
+    wants_acks: bool = False
+    """Whether the receiver should confirm its input with ``LinkAck`` frames."""
 
 
 class Close(ArrayMessage, frozen=True, tag=8):
@@ -149,6 +151,13 @@ class Clock(ArrayMessage, frozen=True, tag=24):
     wall_ms: Annotated[int, Meta(ge=0, le=2**53)]
     """Milliseconds since the Unix epoch."""
     is_response: bool = False
+
+
+class LinkAck(ArrayMessage, frozen=True, tag=25):
+    """Confirm input to a peer that cannot see TCP's own acknowledgments."""
+
+    received_bytes: Annotated[int, Meta(ge=0, le=2**53)]
+    """The number of bytes received on the link so far, including the hello frame."""
 
 
 class Verdict(ArrayMessage, frozen=True, tag=52):
@@ -531,7 +540,7 @@ HopMessage = Routed | LinkQuery | LinkReport
 RoutingFrame = HopMessage | Keepalive | StartPushPull | AddressQuery
 TeamFrame = RosterDigest | RosterQuery | RosterStatements | SignedKey
 AdmissionFrame = Verdict | Evidence
-_LinkFrame = Hello | Close | Clock | AdmissionFrame
+_LinkFrame = Hello | Close | Clock | LinkAck | AdmissionFrame
 InviteFrame = InviteQuery | InviteReply
 Frame = (
     _LinkFrame

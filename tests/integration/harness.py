@@ -227,6 +227,7 @@ class LinkClient(RawClient):
 
     is_handshake_complete = False
     version = LINK_VERSION
+    wants_acks = False
 
     def __init__(
         self,
@@ -273,7 +274,13 @@ class LinkClient(RawClient):
                 receiver=self.server.key,
                 is_dialer=True,
             )
-            self.send(Hello(version=self.version, mac=mac, name=NodeName("mallory")))
+            self.hello = Hello(
+                version=self.version,
+                mac=mac,
+                name=NodeName("mallory"),
+                wants_acks=self.wants_acks,
+            )
+            self.send(self.hello)
         self.transport.write(self.data)
 
 

@@ -16,6 +16,7 @@ from gossipchat.net.discovery import (
     MAX_PENDING_JOINS,
     Beacon,
     Discovery,
+    group_address,
     join_group,
 )
 from gossipchat.net.transport import UdpPort
@@ -39,12 +40,14 @@ class DiscoveryTests(IntegrationTestCase):
         self.observed: list[bytes] = []
 
         (loopback,) = interfaces_for("127.0.0.1")
+        self.group = group_address(loopback)
         self.observer = UdpPort(self.reactor, join_group(loopback), self.observe)
         net: Any = SimpleNamespace(
             reactor=self.reactor,
             key=ALICE.key,
             label=b"",
             call_later=self.reactor.callLater,
+            record_send_result=lambda host, error_number: None,
         )
         discovery = Discovery(
             net=net,
@@ -72,7 +75,7 @@ class DiscoveryTests(IntegrationTestCase):
     def multicast(self, datagram: bytes) -> None:
         """Send a datagram, and wait until it and all earlier ones have been read."""
         self.observed.clear()
-        self.observer.socket.sendto(datagram, self.observer.socket.getsockname())
+        self.observer.socket.sendto(datagram, self.group)
         while True:
             timeout = 0 if datagram in self.observed else WAIT_TIMEOUT
             readable, _, _ = select.select(self.reactor.getReaders(), [], [], timeout)

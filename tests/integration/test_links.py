@@ -4,9 +4,11 @@ import hmac
 import select
 import socket
 import struct
+import sys
 from datetime import UTC, datetime
 from types import SimpleNamespace
 from typing import Any
+from unittest import SkipTest
 
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
@@ -14,7 +16,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from OpenSSL import SSL
 
 from gossipchat.membership.events import IdentityChecked, PacketRejected
-from gossipchat.net import links
+from gossipchat.net import delivery, links
 from gossipchat.net.config import NetConfig
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.net.links import (
@@ -40,6 +42,7 @@ from gossipchat.wire.frames import (
     Digest,
     Frame,
     Hello,
+    LinkAck,
     Routed,
 )
 from tests.integration.harness import (
@@ -70,9 +73,13 @@ def fake_tcp_info(
     transport: RecordingTransport, link: int, *, retransmits: int, unacked: int
 ) -> None:
     """Simulate packet loss, which never occurs on the loopback interface."""
+    if sys.platform != "linux":
+        raise SkipTest("only Linux has TCP_INFO")
     info = struct.pack("=2xB21xI", retransmits, unacked)
-    fake_socket: Any = SimpleNamespace(getsockopt=lambda *args: info)
-    transport.links.open[link]._socket = fake_socket
+    fake_socket: Any = SimpleNamespace(
+        getsockopt=lambda *args: info, setsockopt=lambda *args: None
+    )
+    transport.links.open[link].monitor = delivery.KernelMonitor(fake_socket, timeout=10)
 
 
 class LinkTestCase(TransportTestCase):
@@ -435,7 +442,7 @@ class CloseTests(LinkTestCase):
             (9, 9, 2),
         ]:
             fake_tcp_info(bob, link, retransmits=retransmits, unacked=unacked)
-            self.reactor.advance(links.DELIVERY_CHECK_INTERVAL)
+            self.reactor.advance(delivery.CHECK_INTERVAL)
             self.assertEqual(
                 bob.emitted(LinkSilent), [LinkSilent(link)] * total_reports
             )
@@ -447,12 +454,112 @@ class CloseTests(LinkTestCase):
 
         _, link = alice.link_to(bob)
 
-        get_option = bob.links.open[link]._socket.getsockopt
-        self.assertEqual(
-            get_option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT), 10_000
-        )
+        get_option = bob.links.open[link].transport.transport.getHandle().getsockopt
+        if sys.platform == "linux":
+            timeout_ms = get_option(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT)
+            self.assertEqual(timeout_ms, 10_000)
         self.assertEqual(get_option(socket.SOL_SOCKET, socket.SO_KEEPALIVE), 0)
         self.assertEqual(get_option(socket.IPPROTO_TCP, socket.TCP_NODELAY), 1)
+
+
+class AckTests(LinkTestCase):
+    """Links of a node that cannot see TCP's acknowledgments, as on macOS or Windows."""
+
+    def link_pair(
+        self, *, peer_has_tcp_info: bool = True
+    ) -> tuple[RecordingTransport, int, links.Link]:
+        """Return a transport that relies on acks, its link and the link's other end."""
+        alice = self.start_transport()
+        alice.has_tcp_info = False
+        bob = self.start_transport()
+        bob.has_tcp_info = peer_has_tcp_info
+        alices_link, bobs_link = alice.link_to(bob)
+        alice.wait_for(ClockOffsetMeasured)
+        self.run_for(1)
+        return alice, alices_link, bob.links.open[bobs_link]
+
+    def run_for(self, seconds: float) -> None:
+        for _ in range(round(seconds / delivery.ACK_DELAY)):
+            self.reactor.advance(delivery.ACK_DELAY)
+
+    def test_acks_keep_a_link_open_and_stop_when_it_is_idle(self) -> None:
+        alice, link, other_end = self.link_pair(peer_has_tcp_info=False)
+
+        for _ in range(12):
+            alice.links.send(link, [SMALL_FRAME])
+            self.run_for(1)
+
+        self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded, FrameReceived))
+        self.assertFalse(alice.links.open[link].monitor.has_unacked_data)
+        self.assertFalse(other_end.monitor.has_unacked_data)
+        next_timer = min(call.getTime() for call in self.reactor.getDelayedCalls())
+        self.assertGreater(next_timer - self.reactor.now, 60)
+
+    def test_unacknowledged_link_is_reported_as_silent_and_then_closed(self) -> None:
+        alice, link, other_end = self.link_pair()
+        other_end.transport.pauseProducing()
+
+        alice.links.send(link, [SMALL_FRAME])
+
+        self.run_for(1)
+        self.assertFalse(alice.has_emitted(LinkSilent))
+        self.run_for(1)
+        self.assertEqual(alice.emitted(LinkSilent), [LinkSilent(link)] * 2)
+        self.run_for(NetConfig.dead_peer_timeout - 2)
+        self.assertFalse(alice.has_emitted(LinkEnded))
+        self.run_for(1)
+        self.assertEqual(alice.emitted(LinkEnded), [LinkEnded(link, None)])
+
+    def test_silent_link_recovers_when_acks_resume(self) -> None:
+        alice, link, other_end = self.link_pair()
+        other_end.transport.pauseProducing()
+        alice.links.send(link, [SMALL_FRAME])
+        self.run_for(3)
+        self.assertTrue(alice.links.open[link].monitor.is_stalled)
+
+        other_end.transport.resumeProducing()
+        self.run_for(1)
+        alice.events.clear()
+        self.run_for(NetConfig.dead_peer_timeout)
+
+        self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
+        self.assertFalse(alice.links.open[link].monitor.is_stalled)
+
+    def test_link_is_not_silent_while_its_acks_may_be_behind_other_input(self) -> None:
+        alice, link, other_end = self.link_pair()
+        other_end.transport.pauseProducing()
+        alice.links.send(link, [SMALL_FRAME])
+
+        for _ in range(30):
+            other_end.write(SMALL_FRAME)
+            self.run_for(0.5)
+
+        self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
+
+    def test_node_that_was_asleep_does_not_blame_its_peer(self) -> None:
+        alice, link, _ = self.link_pair()
+        alice.links.send(link, [SMALL_FRAME])
+
+        self.reactor.advance(60)
+        self.run_for(1)
+
+        self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
+
+    def test_incomplete_frame_is_acknowledged_only_to_a_peer_that_asked(self) -> None:
+        class ClientThatWantsAcks(LinkClient):
+            wants_acks = True
+
+        bob = self.start_transport()
+        start_of_frame = encode_frames(LARGE_FRAME)[:1000]
+        asking = ClientThatWantsAcks(bob, start_of_frame)
+        other = LinkClient(bob, start_of_frame)
+        bob.wait_for(LinkOpened, 2)
+
+        self.run_for(1)
+
+        expected = LinkAck(len(encode_frames(asking.hello)) + len(start_of_frame))
+        self.assertEqual(asking.frames()[2:], [expected])
+        self.assertEqual(other.frames()[2:], [])
 
 
 class FlowControlTests(LinkTestCase):

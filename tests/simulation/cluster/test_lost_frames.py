@@ -24,9 +24,16 @@ from tests.simulation.cluster.test_files import bystander, contents, fetches
 from tests.simulation.cluster.test_forks import fork_feed, wait_for_convergence
 from tests.simulation.cluster.test_relays import delivers_within, start_team
 
-NOT_SIMULATED = (frames.Hello, frames.Close, frames.Clock, frames.UnknownFrame)
+NOT_SIMULATED = (
+    frames.Hello,
+    frames.Close,
+    frames.Clock,
+    frames.LinkAck,
+    frames.UnknownFrame,
+)
 """``gossipchat.net.links`` handles these frames. It times out the handshake, treats a
-missing ``Close`` as a broken link and sends ``Clock`` periodically."""
+missing ``Close`` as a broken link and sends ``Clock`` periodically. ``LinkAck`` stands
+in for TCP's acknowledgments."""
 
 MEMBERSHIP_KINDS = get_args(frames.MembershipFrame)
 

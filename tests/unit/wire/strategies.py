@@ -176,4 +176,5 @@ link_frames = (
     | st.builds(frames.Digest, hashes, st.booleans())
     | st.builds(frames.Close, st.text(max_size=20))
     | st.builds(frames.Clock, u32, u32, st.booleans())
+    | st.builds(frames.LinkAck, u32)
 )

@@ -72,7 +72,7 @@ def test_frame_encodings_match_the_documented_format() -> None:
     cases: list[tuple[Frame, list[object]]] = [
         (
             frames.Hello(1, HASH, NodeName("é\udcff")),
-            [0, 1, HASH, "é\udcff", True, False, False],
+            [0, 1, HASH, "é\udcff", True, False, False, False],
         ),
         (frames.TransferSegment(HASH[:8], (b"a",)), [70, HASH[:8], [b"a"], False]),
         (frames.SegmentAck(HASH[:8]), [71, HASH[:8]]),
@@ -88,6 +88,7 @@ def test_frame_encodings_match_the_documented_format() -> None:
         (frames.Digest(HASH, wants_reply=True), [7, HASH, True]),
         (frames.Close("full"), [8, "full"]),
         (frames.Clock(3, wall_ms, is_response=True), [24, 3, wall_ms, True]),
+        (frames.LinkAck(received_bytes=700), [25, 700]),
     ]
 
     for frame, array in cases:
