@@ -7,7 +7,8 @@
 FROM docker.io/library/python:3.13-slim AS build
 COPY . /src
 RUN python3 -m venv /opt/gossipchat \
-    && /opt/gossipchat/bin/pip install --no-cache-dir -c /src/requirements/test.txt /src
+    && /opt/gossipchat/bin/pip install --no-cache-dir \
+        -c /src/requirements/test.txt "/src[serf]"
 
 FROM docker.io/library/python:3.13-slim
 COPY --from=build /opt/gossipchat /opt/gossipchat

@@ -1,10 +1,7 @@
 """gossipchat: chat and cluster membership without a server."""
 
-import platform
-import re
 import subprocess
 import sys
-import sysconfig
 from distutils.command.install_data import install_data  # Provided by setuptools.
 from pathlib import Path
 
@@ -12,19 +9,6 @@ from setuptools import find_packages, setup
 
 HERE = Path(__file__).parent
 VERSION = (HERE / "gossipchat" / "VERSION").read_text(encoding="ascii").strip()
-
-
-def has_re2_wheel() -> bool:
-    """
-    Return whether google-re2 has a binary wheel for this Python.
-
-    On other platforms (Alpine, 32-bit), building it would fail the install, so it is
-    left out. An environment marker cannot do this: none distinguishes musl from glibc.
-    """
-    abi = sysconfig.get_config_var("SOABI") or ""
-    has_wheel_abi = re.fullmatch(r"cpython-31[1-4]-(x86_64|aarch64)-linux-gnu", abi)
-    glibc = [int(part) for part in re.findall(r"\d+", platform.libc_ver()[1])]
-    return bool(has_wheel_abi) and glibc >= [2, 28]
 
 
 class InstallManPage(install_data):
@@ -85,12 +69,19 @@ setup(
         "segno>=1.6",
         "Pillow>=13",
         "urwid>=5.3,<6",
-        *(["google-re2>=1.1.20251105"] if has_re2_wheel() else []),
     ],
-    extras_require={"bench": ["matplotlib>=3.9"]},
+    extras_require={
+        # google-re2 has no wheel for musl, where compiling it would fail the install,
+        # and no environment marker tells musl from glibc. It is therefore optional.
+        "serf": ["google-re2>=1.1.20251105"],
+        "bench": ["matplotlib>=3.9"],
+    },
     entry_points={"console_scripts": ["gossipchat=gossipchat.cli.main:main"]},
     classifiers=[
+        "Development Status :: 4 - Beta",
         "Framework :: Twisted",
+        "Operating System :: MacOS",
+        "Operating System :: Microsoft :: Windows",
         "Operating System :: POSIX :: Linux",
         "Programming Language :: Python :: 3",
         "Programming Language :: Python :: 3.11",

@@ -4,6 +4,7 @@ Install gossipchat into an empty virtual environment in each of the supported wa
 The tests run offline. Dependencies come from the wheels that ``make test`` downloads.
 """
 
+import email
 import os
 import shutil
 import subprocess
@@ -107,6 +108,11 @@ def test_wheel_contains_the_expected_files_and_installs(sandbox: Sandbox) -> Non
 
     with zipfile.ZipFile(wheel) as archive:
         paths = archive.namelist()
+        (metadata_path,) = [path for path in paths if path.endswith("/METADATA")]
+        metadata = email.message_from_bytes(archive.read(metadata_path))
+    assert wheel.name.endswith("-py3-none-any.whl")
+    (re2,) = [name for name in metadata.get_all("Requires-Dist", []) if "re2" in name]
+    assert 'extra == "serf"' in re2, "google-re2 cannot be installed on every host"
     assert "twisted/plugins/gossipchat_plugin.py" in paths
     assert "gossipchat/py.typed" in paths
     assert "gossipchat/frontends/web/static/index.html" in paths
