@@ -1,0 +1,89 @@
+# This workflow has been checked with actionlint, but has never been run. Expect to adjust
+# it, especially for macOS and Windows: see docs/reference/platforms.md.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ci-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  linux:
+    name: Linux (all checks)
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: debian:12
+      # The tests create network namespaces and mount small file systems.
+      options: --privileged --init
+    steps:
+      - name: Install Git
+        run: apt-get update -q && apt-get install -y -q --no-install-recommends git ca-certificates
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: bash .ci/run
+      - name: Upload the documentation site
+        uses: actions/upload-artifact@v4
+        with:
+          name: docs
+          path: build/docs
+
+  wheel:
+    name: Build the wheel
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - run: python -m pip install -c requirements/test.txt build
+      - run: python -m build
+      - uses: actions/upload-artifact@v4
+        with:
+          name: dist
+          path: dist
+
+  platforms:
+    name: ${{ matrix.os }}, Python ${{ matrix.python }}
+    needs: wheel
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 45
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-15, windows-2025]
+        python: ["3.11", "3.13"]
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - uses: actions/download-artifact@v4
+        with:
+          name: dist
+          path: dist
+      - name: Install the wheel that was built on Linux
+        run: python -m pip install -r requirements/test.txt dist/*.whl
+      - name: Check the installed commands
+        run: gossipchat version && twistd gossipchat --help
+      - name: Add the loopback addresses that macOS lacks
+        if: runner.os == 'macOS'
+        run: for host in $(seq 2 20); do sudo ifconfig lo0 alias "127.0.0.$host" up; done
+      - name: Run the integration tests
+        run: python -m twisted.trial tests.integration
