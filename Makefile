@@ -7,6 +7,7 @@
 #   make test-trial                    run the integration tests under trial
 #   make test-all                      run the unit tests on other Python versions
 #   make lint                          run ruff, mypy, Biome and tsc
+#   make docs                          build the documentation site (in build/docs)
 #   make soak                          run the long versions of the fault tests
 #   make chaos SEEDS=10000             simulate new random fault scenarios
 #   make bench                         run short benchmarks (in bench/results/short)
@@ -21,7 +22,7 @@ WORKERS ?= 4
 PYTEST_ARGS ?=
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
-.PHONY: lint-web optional-web-tools
+.PHONY: docs lint-web optional-web-tools
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
@@ -74,6 +75,10 @@ ifndef HAS_NPM
 	@command -v node >/dev/null || \
 		echo "Node.js is not installed: skipping the web UI's JavaScript unit tests."
 endif
+
+# A broken link is a warning, and any warning fails the build.
+docs: .venv/documented
+	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs/site . build/docs
 
 soak: .venv/tested
 	@$(PYTEST) -m soak $(PYTEST_ARGS)
@@ -141,6 +146,8 @@ clean:
 # Install the same versions of the dependencies that the tests run with.
 .venv/installed: .venv/made setup.py pyproject.toml gossipchat/VERSION requirements/test.txt
 	$(BIN)/python -m pip install -q -c requirements/test.txt -e .
+	$(BIN)/python -m pip install -q -c requirements/test.txt --only-binary :all: google-re2 \
+		|| echo "google-re2 has no wheel for this system: query filters will be limited."
 	@touch $@
 
 # The wheels are kept so that the packaging tests can install offline. Dask is large and
@@ -156,6 +163,10 @@ clean:
 
 .venv/linted: .venv/tested requirements/lint.txt
 	$(BIN)/python -m pip install -q -r requirements/lint.txt
+	@touch $@
+
+.venv/documented: .venv/installed requirements/docs.txt
+	$(BIN)/python -m pip install -q -c requirements/test.txt -r requirements/docs.txt
 	@touch $@
 
 node_modules/installed: package.json package-lock.json

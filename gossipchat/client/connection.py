@@ -3,7 +3,8 @@ A blocking client for a node's API socket.
 
 This module does not import Twisted, so that short-lived commands start quickly.
 
-Example:
+Example::
+
     with connect(data_dir) as client:
         client.request(schema.SayRequest(room="lobby", text="hello"))
         for message in client.stream(schema.TailRequest(follow=True)):
