@@ -215,7 +215,7 @@ def _running_node(*, encrypted: bool) -> Iterator[ChatNode]:
             key = b64encode(bytes(range(32))).decode()
             (data_dir / "keyring.json").write_text(json.dumps([key]))
         node = ChatNode(
-            NodeSettings(data=data_dir, name=NODE_NAME),
+            NodeSettings(data_dir=data_dir, name=NODE_NAME),
             reactor,
             on_event=lambda _: None,
             on_crash=lambda: sys.exit("the node has crashed"),

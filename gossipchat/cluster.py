@@ -62,7 +62,7 @@ from gossipchat.node.member import Change as Change
 from gossipchat.node.member import ChangeKind as ChangeKind
 from gossipchat.node.member import RunningMember
 from gossipchat.node.member import UserEvent as UserEvent
-from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, is_valid_unicode
+from gossipchat.node.settings import NodeSettings, is_valid_unicode
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
@@ -152,7 +152,7 @@ class Cluster:
             )
 
         self._settings = NodeSettings(
-            data=Path(os.path.expanduser(data or NO_DATA_DIR)).absolute(),
+            data_dir=Path(os.path.expanduser(data)).absolute() if data else None,
             listen=split_host_port(listen),
             advertise=None if advertise is None else split_host_port(advertise),
             reachable=reachable,

@@ -411,12 +411,12 @@ def build_settings(
 
     is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
     values: dict[str, Any] = {
-        "data": data_dir,
+        "data_dir": data_dir,
         "is_main_node": data_dir == default_data_dir() and not is_overridden,
         "proxy": ProxyConfig.from_environment(os.environ),
     }
     for name, value in options.items():
-        if name not in ALL_TABLES:
+        if name != "data" and name not in ALL_TABLES:
             field_name = REPEATABLE_OPTIONS.get(name, name.replace("-", "_"))
             values[field_name] = _parse_option(name, value)
     settings = NodeSettings(

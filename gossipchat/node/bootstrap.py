@@ -21,7 +21,7 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.net.transport import Transport
 from gossipchat.node import team_files
 from gossipchat.node.default_handle import default_handle, personal_login
-from gossipchat.node.settings import NO_DATA_DIR, NodeSettings
+from gossipchat.node.settings import NodeSettings
 from gossipchat.peer import Peer
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.machine import Routing
@@ -38,6 +38,8 @@ def make_team(settings: NodeSettings, key: Ed25519PrivateKey) -> TeamMachine | N
         StoreError: The team's state cannot be read.
         RefusedError: The settings are for a shared-key cluster.
     """
+    if settings.data_dir is None:
+        return None
     stored = team_files.read_team(settings.data)
     if stored is None:
         return None
@@ -163,7 +165,7 @@ def _make_local_node(
     tags = dict(settings.tags)
     tags[identity.IDENTITY_TAG] = identity_tag(name)
     if settings.no_chat:
-        is_guest = settings.name is None and settings.data == NO_DATA_DIR
+        is_guest = settings.name is None and settings.data_dir is None
         kind = identity.GUEST_KIND if is_guest else identity.MEMBER_KIND
         tags[identity.KIND_TAG] = kind
     fallback_name = identity.fallback_name(name, transport.key)

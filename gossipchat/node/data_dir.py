@@ -25,7 +25,6 @@ from gossipchat.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.membership import events
 from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.settings import NO_DATA_DIR
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
@@ -63,13 +62,13 @@ def lock_data_dir(path: Path) -> int:
     )
 
 
-def read_identity(data_dir: Path) -> Ed25519PrivateKey:
+def read_identity(data_dir: Path | None) -> Ed25519PrivateKey:
     """
     Load the node's identity key, generating and saving one on first use.
 
     A member without a data directory gets a new key every time.
     """
-    if data_dir == NO_DATA_DIR:
+    if data_dir is None:
         return Ed25519PrivateKey.generate()
     path = data_dir / "identity.json"
     try:
@@ -188,12 +187,12 @@ class DelayedFile(CoalescedCall):
 
     Args:
         clock: The reactor that times the delay.
-        path: The file to write.
+        path: The file to write, or None to write nothing.
         get_value: Returns the file's content at the time of the write.
     """
 
     def __init__(
-        self, clock: IReactorTime, path: Path, get_value: Callable[[], Any]
+        self, clock: IReactorTime, path: Path | None, get_value: Callable[[], Any]
     ) -> None:
         super().__init__(clock, self._write)
         self._path = path
@@ -206,6 +205,8 @@ class DelayedFile(CoalescedCall):
             self._write()
 
     def _write(self) -> None:
+        if self._path is None:
+            return
         try:
             write_json(self._path, self._get_value())
         except StoreError as exc:
@@ -239,14 +240,13 @@ class MemberFile(DelayedFile):
     does not store them at all.
     """
 
-    def __init__(self, reactor: IReactorTime, data_dir: Path) -> None:
-        path = data_dir / "members.json"
+    def __init__(self, reactor: IReactorTime, data_dir: Path | None) -> None:
+        path = None if data_dir is None else data_dir / "members.json"
         super().__init__(reactor, path, self._snapshot)
-        self._has_data_dir = data_dir != NO_DATA_DIR
 
         saved = read_json(path, _SavedMembership)
         if saved is None:
-            if os.path.exists(path):
+            if path is not None and os.path.exists(path):
                 log.warn(
                     "cannot read {path}; starting with an empty member list",
                     path=str(path),
@@ -264,7 +264,7 @@ class MemberFile(DelayedFile):
 
     def remember(self, changes: Iterable[object]) -> None:
         """Persist changes to members and counters, like ``Store.remember``."""
-        if not self._has_data_dir:
+        if self._path is None:
             return
         for change in changes:
             self.schedule(WRITE_DELAY)

@@ -66,7 +66,7 @@ from gossipchat.node.bootstrap import make_peer, make_team
 from gossipchat.node.driver import Driver
 from gossipchat.node.log_events import EventLog
 from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
-from gossipchat.node.settings import NO_DATA_DIR, NodeSettings, check_tags, is_loopback
+from gossipchat.node.settings import NodeSettings, check_tags, is_loopback
 from gossipchat.node.starting_point import read_first_contacts
 from gossipchat.node.status import (
     REMOVED_WARNING,
@@ -247,7 +247,7 @@ class RunningMember:
         Raises:
             StoreError: The directory is in use or unusable.
         """
-        if self.settings.data != NO_DATA_DIR and not self._has_lock:
+        if self.settings.data_dir is not None and not self._has_lock:
             lock = data_dir.lock_data_dir(self.settings.data)
             self._closers.append(partial(os.close, lock))
             self._has_lock = True
@@ -279,7 +279,7 @@ class RunningMember:
         """
         settings = self.settings
         self.lock_data_dir()
-        identity = data_dir.read_identity(settings.data)
+        identity = data_dir.read_identity(settings.data_dir)
         team = make_team(settings, identity)
         if team is not None:
             if self.keyring is not None:
@@ -884,7 +884,7 @@ class RunningMember:
     def _open_storage(self) -> tuple[Any, StoredState]:
         """Open the database, or the member file if chat is off, and load its state."""
         if not self.has_chat:
-            member_file = data_dir.MemberFile(self._reactor, self.settings.data)
+            member_file = data_dir.MemberFile(self._reactor, self.settings.data_dir)
             members, counters = member_file.open()
             self._closers.append(member_file.flush)
             stored = StoredState(feeds={}, members=members, counters=counters, last_n=0)
@@ -971,7 +971,8 @@ class RunningMember:
             for member in stored.members
             if member.name != self.name and not member.address.is_relayed
         ]
-        remembered += read_first_contacts(self.settings.data)
+        if self.settings.data_dir is not None:
+            remembered += read_first_contacts(self.settings.data_dir)
         self._add_job(self._seeds.try_remembered, remembered)
 
     def _has_live_member_at(self, address: Address) -> bool:
@@ -1113,7 +1114,7 @@ class RunningMember:
 
     def _explain_missing_key(self, failure: events.JoinFailed) -> events.JoinFailed:
         """Reword a join failure that was caused by a missing key to explain the fix."""
-        if KEY_REQUIRED not in failure.reason or self.settings.data == NO_DATA_DIR:
+        if KEY_REQUIRED not in failure.reason or self.settings.data_dir is None:
             return failure
         reason = (
             "the cluster is encrypted and this node has no key; copy keyring.json from"

@@ -25,9 +25,6 @@ from gossipchat.types import DEFAULT_PORT, escape_invisible
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
 
-NO_DATA_DIR = Path("/nonexistent")
-"""Placeholder data directory for a member that stores nothing on disk."""
-
 SAVED_OPTIONS_FILE = "options.json"
 """The file in the data directory where creating or joining a team saves options."""
 
@@ -117,7 +114,8 @@ class NodeSettings:
         UsageError: A setting is invalid.
     """
 
-    data: Path
+    data_dir: Path | None
+    """The ``--data`` option, or None for a library member that stores nothing."""
     listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
     auto_listen: bool = field(default=False, compare=False)
     """Whether ``listen`` is only the default, which the service may replace. See
@@ -159,7 +157,7 @@ class NodeSettings:
     """Settings that override the profile's defaults, by table and then by name."""
 
     def __post_init__(self) -> None:
-        _check_path("data", self.data)
+        _check_path("data", self.data_dir)
         _check_path("keyring", self.keyring)
         if self.profile not in ("lan", "wan", "local"):
             raise ConfigError("profile", self.profile, "must be lan, wan or local")
@@ -200,6 +198,13 @@ class NodeSettings:
         return replace(make_defaults(), **overrides)
 
     @property
+    def data(self) -> Path:
+        """The data directory, for code that cannot work without one."""
+        if self.data_dir is None:
+            raise UsageError("this member has no data directory")
+        return self.data_dir
+
+    @property
     def reachability(self) -> Reachable:
         """The effective ``--reachable``. An explicit ``--advertise`` is trusted."""
         if self.reachable == "auto" and self.advertise is not None:
@@ -216,7 +221,7 @@ class NodeSettings:
         """
         The configured keyring file, or else the one in the data directory, if any.
         """
-        if self.keyring is not None:
+        if self.keyring is not None or self.data_dir is None:
             return self.keyring
         default = self.data / "keyring.json"
         try:
@@ -235,7 +240,7 @@ class NodeSettings:
     @property
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
-        is_team = os.path.lexists(self.data / TEAM_DIRECTORY)
+        is_team = self.data_dir and os.path.lexists(self.data_dir / TEAM_DIRECTORY)
         has_key = self.keyring_file or self.initial_key or is_team
         return not (self.open or is_loopback(self.listen[0]) or has_key)
 

@@ -27,7 +27,6 @@ from gossipchat.node.data_dir import (
     read_keyring,
     replace_file,
 )
-from gossipchat.node.settings import NO_DATA_DIR
 from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key, format_keyring_file
@@ -262,9 +261,9 @@ def test_member_file_format_is_stable(tmp_path: Path) -> None:
     assert MemberFile(Clock(), tmp_path).open() == ((CLEO,), {"clock": 7})
 
 
-@pytest.mark.parametrize("data_dir", [NO_DATA_DIR, Path("/nowhere")], ids=str)
+@pytest.mark.parametrize("data_dir", [None, Path("/nowhere")], ids=str)
 def test_member_file_skips_saving_if_there_is_no_writable_directory(
-    data_dir: Path,
+    data_dir: Path | None,
 ) -> None:
     clock = Clock()
 

@@ -61,7 +61,7 @@ def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> 
     write_team(tmp_path, replace(stored, statements=(stored.statements[0][:-1],)))
 
     with pytest.raises(StoreError, match="is corrupt"):
-        make_team(NodeSettings(data=tmp_path), team.identities["anna"])
+        make_team(NodeSettings(data_dir=tmp_path), team.identities["anna"])
 
 
 @pytest.mark.parametrize("option", [{"open": True}, {"keyring": Path("/keys.json")}])
@@ -73,4 +73,4 @@ def test_options_for_shared_keys_are_refused_in_a_team(
     (name,) = option
 
     with pytest.raises(RefusedError, match=f"--{name} cannot be used in a team"):
-        make_team(NodeSettings(data=tmp_path, **option), team.identities["anna"])
+        make_team(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
