@@ -294,13 +294,17 @@ class InvariantChecker:
     def _check_long_pauses(self, node: SimulatedNode) -> None:
         """Check that a node does not wait forever for a paused member."""
         long_ago = self._cluster.scheduler.now - DETECTION_DEADLINE
-        if not node.is_running or node.host.was_stopped_since(long_ago):
-            return
-        for other in self._cluster.running_nodes:
-            if other.host.paused_for <= DETECTION_DEADLINE:
+        is_watching = node.is_running and not node.host.was_stopped_since(long_ago)
+        live = (Status.ALIVE, Status.SUSPECT)
+        for other in self._cluster.nodes.values():
+            is_live = node.is_running and node.status_of(other.name) in live
+            # A node with an outdated member list can report the member as alive again.
+            # The others then need time to detect the pause again.
+            listed_for = self._duration(("listed", node, other), is_live)
+            waited = min(listed_for, other.host.paused_for)
+            if not is_watching or not other.is_running or waited <= DETECTION_DEADLINE:
                 continue
-            is_live = node.status_of(other.name) in (Status.ALIVE, Status.SUSPECT)
-            if is_live and self._nodes_named(other.name) == [other]:
+            if self._nodes_named(other.name) == [other]:
                 self._report(
                     Guarantee.ACCURATE_MEMBERSHIP,
                     f"{node.name} has not declared {other.name} dead after a pause of"

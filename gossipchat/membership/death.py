@@ -136,13 +136,18 @@ def _send_missed_verdict(
     # A Serf agent would accept the verdict without checking that it still holds.
     if accuser is None or accuser is state.local or accuser.key is None:
         return []
-    if claim.incarnation > member.incarnation or not accuser.is_live:
-        return []
-    if now - member.changed_at < VERDICT_GOSSIP_TIME:
+    if not accuser.is_live or now - member.changed_at < VERDICT_GOSSIP_TIME:
         return []
     if not state.cooldowns.allows(("missed verdict", member.name), 1.0, now):
         return []
-    return [accuser.packet(state.death_of(member))]
+    if claim.incarnation <= member.incarnation:
+        return [accuser.packet(state.death_of(member))]
+    # The member has been alive since our verdict, which therefore proves nothing. We
+    # cannot reach it either, so we confirm the suspicion and the accuser verifies it.
+    confirmation = Suspect(
+        incarnation=claim.incarnation, node=member.name, by=state.local.name
+    )
+    return [accuser.packet(confirmation)]
 
 
 def handle_suspected(

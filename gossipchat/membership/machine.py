@@ -390,7 +390,8 @@ class Membership:
                 return self._start(now)
             case shared.Stalled(gap):
                 pause.discount_stall(state, gap, now)
-                return death.restart_checks(state, now)
+                effects = death.restart_checks(state, now)
+                return effects + push_pull.catch_up_after_stall(state, gap, now)
             case events.JoinClusterRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case events.SyncRequest(address):

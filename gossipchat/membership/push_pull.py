@@ -41,6 +41,14 @@ from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, Stat
 SCALE_THRESHOLD = 32
 """Cluster size above which the push/pull interval is scaled up, as in memberlist."""
 
+LONG_STALL = 10.0
+"""Seconds for which a process must have been stopped to start a push/pull when it
+resumes."""
+
+PARTNERS_AFTER_STALL = 2
+"""Number of push/pulls after a long stall. One of the partners may have failed during
+the stall."""
+
 MAX_CATCH_UPS = 6
 """Maximum number of extra push/pulls per interval that a node starts to catch up."""
 
@@ -438,6 +446,23 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     return [
         Count("push_pulls.catch_up"),
         start_push_pull(state, partner.address, Purpose.ROUTINE, now),
+    ]
+
+
+def catch_up_after_stall(
+    state: MembershipState, gap: float, now: float
+) -> list[Effect]:
+    """
+    Start a push/pull after a stall so long that gossip about a failure has died out.
+
+    A laptop that wakes up would otherwise list dead members as alive until it has
+    compared enough digests. ``gap`` is the length of the stall in seconds.
+    """
+    if gap < LONG_STALL or not state.config.catch_up:
+        return []
+    return [
+        start_push_pull(state, partner.address, Purpose.ROUTINE, now)
+        for partner in state.members.choose_alive(PARTNERS_AFTER_STALL)
     ]
 
 

@@ -71,6 +71,7 @@ def test_checker_reports_a_mistimed_verdict_on_a_paused_member(
     cluster.observer = checker
 
     cluster.pause("n2")
+    checker.check_member_lists()
     cluster.run(DETECTION_DEADLINE + 1)
     checker.check_member_lists()
 

@@ -94,6 +94,12 @@ NAT_SCRIPT_REGRESSIONS = (
     1798264915113,
     # A laptop slept through a verdict, and nobody could confirm its own suspicion.
     1798264915249,
+    # A laptop that woke up took more than five seconds to learn of a member's death.
+    1798271634175,
+    # Nobody confirmed a suspicion, because the others had an older verdict.
+    1798271634259,
+    # A laptop that woke up told restarted relays that a sleeping member was alive.
+    5000016,
 )
 
 
