@@ -173,13 +173,8 @@ class Experiment:
         self._on_entry = on_entry
         self._started_at = time.monotonic()
         self._last_action_at = self._started_at
-        self._epoll = select.epoll()
         # The nodes that were started and not killed since. Their exit is unexpected.
         self._launched: set[str] = set()
-
-    def fileno(self) -> int:
-        """Return a file descriptor that is readable when any node has sent data."""
-        return self._epoll.fileno()
 
     @property
     def is_partitioned(self) -> bool:
@@ -400,9 +395,10 @@ class Experiment:
             self.report(f"{expectation.description} ({duration:.1f} s)")
 
     def _read_views(self, timeout: float) -> None:
-        readable = {fd for fd, _ in self._epoll.poll(timeout)}
+        clients = [view.client for view in self.views.values()]
+        readable, _, _ = select.select(clients, [], [], timeout)
         for name, view in list(self.views.items()):
-            if view.client.fileno() in readable or view.client.has_buffered_responses:
+            if view.client in readable or view.client.has_buffered_responses:
                 try:
                     view.read()
                 except NodeStoppedError:
@@ -413,13 +409,11 @@ class Experiment:
             view = NodeView(connect(node.data_dir))
         except RefusedError:
             return  # The node has exited or stalled since it started.
-        self._epoll.register(view.client, select.EPOLLIN)
         self.views[node.name] = view
 
     def _disconnect(self, name: str) -> None:
         view = self.views.pop(name, None)
         if view is not None:
-            self._epoll.unregister(view.client)
             view.client.close()
 
     def _handle_unexpected_exit(self, node: DemoNode) -> None:

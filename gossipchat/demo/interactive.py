@@ -19,15 +19,15 @@ from twisted.internet.error import ReactorNotRunning
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.demo.experiment import Experiment, TimelineEntry, TimelineKind
 from gossipchat.demo.layout import BLANK, STYLES, Row, render_screen
-from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
+from gossipchat.demo.nodes import STOP_SIGNALS, DemoCluster, DemoNode, ProcessState
 from gossipchat.demo.tour import TourError, TourRunner, tour_steps
 from gossipchat.demo.web import DemoWebServer
 from gossipchat.errors import GossipChatError
 
 MAX_TIMELINE_ENTRIES = 100
 
-TICK_INTERVAL = 0.1
-"""Seconds between checks for changes that wake no socket, such as node startup."""
+TICK_INTERVAL = 0.05
+"""Seconds between reads from the nodes. This limits the accuracy of the timeline."""
 
 CHATTER_INTERVAL = 1.5
 """Seconds between the chat messages that the demo sends automatically."""
@@ -95,10 +95,6 @@ class InteractiveDemo:
         # The `gossipchat web` commands that are still running, by node name.
         self._web_commands: dict[str, subprocess.Popen[str]] = {}
         self._experiment.start_all()
-
-    def fileno(self) -> int:
-        """Return a file descriptor that is readable when any node has sent data."""
-        return self._experiment.fileno()
 
     @property
     def is_tour_running(self) -> bool:
@@ -320,7 +316,6 @@ class _TerminalLoop:
     def run(self) -> None:
         # The reactor installs its own signal handlers when it starts.
         self._reactor.callWhenRunning(self._install_signal_handlers)
-        self._loop.watch_file(self._demo.fileno(), self._tick)
         self._loop.set_alarm_in(0, self._tick_periodically)
         # A row that is wider than urwid expects must be clipped, not wrapped.
         print(DISABLE_AUTOWRAP, end="", flush=True)
@@ -345,7 +340,7 @@ class _TerminalLoop:
         loop.set_alarm_in(TICK_INTERVAL, self._tick_periodically)
 
     def _install_signal_handlers(self) -> None:
-        for signal_number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        for signal_number in (signal.SIGINT, *STOP_SIGNALS):
             signal.signal(signal_number, self._handle_signal)
 
     def _handle_signal(self, signal_number: int, frame: FrameType | None) -> None:

@@ -1,10 +1,10 @@
 """
 The processes and data directories of the demo's nodes.
 
-The demo leaves nothing behind, even if it is killed with SIGKILL. The kernel kills the
-nodes when the demo exits, and a cleanup script in a separate session then deletes their
-data. The script reads from a pipe that the demo and every node hold open but never
-write to, so it reaches end-of-file when the last of these processes has exited.
+The demo leaves nothing behind, even if it is killed with SIGKILL. Each node has a
+watchdog that kills it when the demo exits, and a cleanup script in a separate session
+then deletes their data. The script reads from a pipe that the demo and every node hold
+open but never write to, so it reaches end-of-file when the last of them has exited.
 """
 
 from __future__ import annotations
@@ -37,8 +37,20 @@ NODE_NAMES = (
 SEEDS_PER_NODE = 2
 """Each node has two seeds, so that it can still join if one of them has been killed."""
 
-FIRST_PORT = 7946
-LAST_PORT = FIRST_PORT + 999
+STOP_SIGNALS = [signal.SIGTERM]
+"""The signals, apart from SIGINT, on which the demo cleans up and exits."""
+if sys.platform != "win32":
+    STOP_SIGNALS.append(signal.SIGHUP)
+
+HOST = "127.0.0.1"
+
+PORT_STRIDE = 16
+"""The ports that node number n listens on and connects from are all n modulo this
+value, so a peer's port shows which node it is."""
+
+# Both ranges start at a multiple of the stride, and lie below the ephemeral ports.
+LISTEN_PORTS = range(12_000, 16_000)
+SOURCE_PORTS = range(16_000, 20_000)
 
 CLEANUP_SCRIPT = """
 directory=$(mktemp -d "${TMPDIR:-/tmp}/gossipchat-demo-XXXXXX") || exit
@@ -66,10 +78,10 @@ class DemoNode:
             Nodes can reach each other only if they are on the same side.
     """
 
-    def __init__(self, *, name: str, host: str, port: int, parent_dir: Path) -> None:
+    def __init__(self, *, name: str, port: int, parent_dir: Path) -> None:
         self.name = name
-        self.host = host
-        self.address = f"{host}:{port}"
+        self.port = port
+        self.address = f"{HOST}:{port}"
         self.data_dir = parent_dir / name
         self.side = 0
         self._is_frozen = False
@@ -102,8 +114,9 @@ class DemoNode:
             seeds: The nodes through which to join the cluster.
             cleanup_fd: The pipe to the cleanup script, which the process holds open.
         """
+        self.kill()  # A node that exited by itself has left its watchdog running.
         command = [sys.executable, "-P", "-m", "gossipchat.demo.node_process"]
-        command += [self.host, str(os.getpid())]
+        command += [str(self.port)]
         command += ["--name", self.name, "--nick", self.name]
         command += ["--data", str(self.data_dir), "--listen", self.address]
         command += ["--profile", "local", "--irc", "none"]
@@ -126,23 +139,28 @@ class DemoNode:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
+            if self._process.stdin is not None:
+                self._process.stdin.close()  # This ends the node's watchdog.
 
     def freeze(self) -> None:
         """Pause the process with SIGSTOP."""
-        self._send_signal(signal.SIGSTOP)
+        if sys.platform != "win32":
+            self._send_signal(signal.SIGSTOP)
         self._is_frozen = True
 
     def resume(self) -> None:
         """Resume a frozen process."""
-        self._send_signal(signal.SIGCONT)
+        if sys.platform != "win32":
+            self._send_signal(signal.SIGCONT)
         self._is_frozen = False
 
     def set_blocked_nodes(self, nodes: Iterable[DemoNode]) -> None:
         """Drop all packets from the given nodes, and unblock every other node."""
-        if self._process is not None and self._process.stdin is not None:
-            hosts = " ".join(node.host for node in nodes)
+        pipe = self._process.stdin if self._process is not None else None
+        if pipe is not None and not pipe.closed:
+            ports = " ".join(str(node.port) for node in nodes)
             with suppress(BrokenPipeError):  # The process has exited.
-                os.write(self._process.stdin.fileno(), f"{hosts}\n".encode("ascii"))
+                os.write(pipe.fileno(), f"{ports}\n".encode("ascii"))
 
     def exit_reason(self) -> str:
         """Return the last line that the process logged, which is usually an error."""
@@ -161,7 +179,7 @@ class DemoNode:
 
 class DemoCluster:
     """
-    A set of nodes, each with its own loopback address.
+    A set of nodes, each with its own port on the loopback interface.
 
     Creating the cluster does not start the nodes. Call ``start`` for each of them.
 
@@ -184,18 +202,11 @@ class DemoCluster:
             self.directory = keep
         os.close(read_fd)
 
-        # Use a random subnet, so that demos that start together do not collide.
-        rng = SystemRandom()
-        subnet = f"127.{rng.randint(1, 254)}.{rng.randint(0, 255)}"
-        port = _find_free_port()
         self.nodes = [
-            DemoNode(
-                name=name,
-                host=f"{subnet}.{number}",
-                port=port,
-                parent_dir=self.directory,
+            DemoNode(name=name, port=port, parent_dir=self.directory)
+            for name, port in zip(
+                NODE_NAMES, _find_free_ports(node_count), strict=False
             )
-            for number, name in enumerate(NODE_NAMES[:node_count], start=1)
         ]
 
     def start(self, node: DemoNode) -> None:
@@ -261,17 +272,25 @@ def _ensure_empty_directory(path: Path) -> None:
         raise RefusedError(f"{path} is not empty; {advice}")
 
 
-def _find_free_port() -> int:
-    """Find a port that is free on every address, so that all nodes can use it."""
-    for port in range(FIRST_PORT, LAST_PORT + 1):
-        with (
-            socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
-        ):
-            try:
-                tcp.bind(("", port))
-                udp.bind(("", port))
-            except OSError:
-                continue
-            return port
-    raise RefusedError(f"no free port between {FIRST_PORT} and {LAST_PORT}")
+def _find_free_ports(count: int) -> range:
+    """Find consecutive free ports, the first of which is a multiple of the stride."""
+    # The order is random, so that demos that start together rarely collide.
+    first_ports = list(LISTEN_PORTS[::PORT_STRIDE])
+    SystemRandom().shuffle(first_ports)
+    for first_port in first_ports:
+        ports = range(first_port, first_port + count)
+        if all(_is_free(port) for port in ports):
+            return ports
+    raise RefusedError(
+        f"no free ports between {LISTEN_PORTS[0]} and {LISTEN_PORTS[-1]}"
+    )
+
+
+def _is_free(port: int) -> bool:
+    try:
+        for socket_type in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
+            with socket.socket(socket.AF_INET, socket_type) as probe:
+                probe.bind((HOST, port))
+    except OSError:
+        return False
+    return True

@@ -232,7 +232,7 @@ class UdpPort(abstract.FileDescriptor):
         super().__init__(reactor)
         self.socket = bound
         self._reactor = reactor
-        self._on_datagram = on_datagram
+        self.on_datagram = on_datagram
         bound.setblocking(False)
         reactor.addReader(self)
 
@@ -251,7 +251,7 @@ class UdpPort(abstract.FileDescriptor):
                 if exc.errno in ICMP_ERRORS:
                     continue
                 return  # The socket is empty or closed.
-            self._on_datagram(datagram, source)
+            self.on_datagram(datagram, source)
 
     def close(self) -> None:
         """Stop reading and close the socket."""

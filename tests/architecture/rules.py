@@ -76,7 +76,13 @@ RESTRICTED_IMPORTS = {
     ),
     "client": ("gossipchat.api.protocol", "gossipchat.locks", *API_TYPES),
     "tui": ("gossipchat.client", "gossipchat.api.slash.lookalikes", *API_TYPES),
-    "demo": ("gossipchat.client", *API_TYPES, *SHARED_BY_SERVERS),
+    "demo": (
+        "gossipchat.client",
+        *API_TYPES,
+        *SHARED_BY_SERVERS,
+        # The demo partitions its nodes by filtering their datagrams.
+        "gossipchat.net.transport.UdpPort",
+    ),
     "cli": (
         *API_TYPES,
         # `gossipchat say` refuses text that looks like /msg.

@@ -14,6 +14,8 @@ import click
 from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.cli.parameters import data_option
+from gossipchat.errors import RefusedError
+from gossipchat.platforms import IS_WINDOWS
 
 node_options_argument = click.argument(
     "node_options", nargs=-1, type=click.UNPROCESSED, metavar="[NODE OPTIONS]..."
@@ -103,6 +105,8 @@ def demo(nodes: int, web: bool, script: bool, keep: Path | None) -> None:
     This starts several real nodes on this host, which you can kill, freeze and
     partition. Everything is cleaned up when the demo ends.
     """
+    if IS_WINDOWS:
+        raise RefusedError("the demo is not supported on Windows")
     from gossipchat.demo.main import run_demo
 
     run_demo(nodes, script=script, web=web, keep=keep)
