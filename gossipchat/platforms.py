@@ -8,10 +8,15 @@ mypy understands only literal comparisons with ``sys.platform``. Use one of thos
 instead of ``IS_WINDOWS`` to guard a name that does not exist everywhere.
 """
 
+import errno
 import os
+import socket
+import struct
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 IS_WINDOWS = sys.platform == "win32"
@@ -103,6 +108,81 @@ def sync_directory(path: Path) -> None:
         return
     descriptor = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(descriptor)
+        sync_file(descriptor)
     finally:
         os.close(descriptor)
+
+
+def sync_file(descriptor: int) -> None:
+    """
+    Make a file's contents survive a power failure.
+
+    On macOS, ``fsync`` only hands the data to the drive, which may keep it in a cache.
+    """
+    if sys.platform == "darwin":
+        import fcntl
+
+        try:
+            fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
+        except OSError as exc:
+            # Some file systems, such as network shares, support only fsync.
+            if exc.errno not in (errno.ENOTSUP, errno.ENOTTY, errno.EINVAL):
+                raise
+        else:
+            return
+    os.fsync(descriptor)
+
+
+# --- Clocks ---------------------------------------------------------------------------
+
+
+def suspend_aware_clock() -> Callable[[], float]:
+    """Return a monotonic clock, in seconds, that keeps running during suspend."""
+    if sys.platform == "win32":
+        # Before Python 3.13, time.monotonic advances in steps of 16 ms here.
+        return time.perf_counter
+    elif sys.platform == "linux":
+        return partial(time.clock_gettime, time.CLOCK_BOOTTIME)
+    else:
+        # On macOS, this clock counts sleep, whereas time.monotonic does not.
+        return partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+
+# --- Socket limits and credentials ----------------------------------------------------
+
+MAX_SOCKET_PATH_BYTES = 107 if sys.platform == "linux" else 103
+"""Maximum length of a Unix socket's path, excluding the terminating NUL."""
+
+MAX_WATCHED_SOCKETS = {"darwin": 1024, "win32": 512}.get(sys.platform)
+"""Capacity of ``select`` on the systems where Twisted uses it, and otherwise None."""
+
+
+def raise_descriptor_limit() -> None:
+    """
+    Let this process open as many descriptors as the reactor can watch.
+
+    macOS starts processes with a limit of 256, which anonymous clients could use up
+    without exceeding the node's own limits.
+    """
+    if sys.platform == "darwin" and MAX_WATCHED_SOCKETS is not None:
+        import resource
+
+        soft_limit, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+        wanted = min(MAX_WATCHED_SOCKETS, hard_limit)
+        if soft_limit < wanted:
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard_limit))
+
+
+def peer_user_id(connection: socket.socket) -> int | None:
+    """Return the user at the other end of a Unix socket, or None if that is unknown."""
+    user_id: int | None = None
+    if sys.platform == "linux":
+        # struct ucred: the process, user and group IDs.
+        ucred = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        (user_id,) = struct.unpack_from("=4xI", ucred)
+    elif sys.platform == "darwin":
+        # struct xucred: a version, the user ID and the groups. See unix(4).
+        sol_local = 0
+        xucred = connection.getsockopt(sol_local, socket.LOCAL_PEERCRED, 76)
+        (user_id,) = struct.unpack_from("=4xI", xucred)
+    return user_id

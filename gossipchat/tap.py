@@ -39,6 +39,7 @@ from gossipchat.node.settings import (
     HostPort,
     NodeSettings,
 )
+from gossipchat.platforms import MAX_SOCKET_PATH_BYTES, raise_descriptor_limit
 from gossipchat.signals import catch_signals
 from gossipchat.types import Address, log_level, split_host_port
 
@@ -47,9 +48,6 @@ if TYPE_CHECKING:
     from gossipchat.node.chat_node import ChatNode
     from gossipchat.node.process import ProcessControl
     from gossipchat.node.service import NodeService
-
-MAX_SOCKET_PATH_BYTES = 107
-"""Maximum length of a Unix socket's path on Linux, excluding the terminating NUL."""
 
 DEFAULT_RPC_PORT = 7373
 
@@ -122,6 +120,7 @@ def makeService(options: Options) -> IService:
         SystemExit: The node cannot run with these options.
     """
     catch_signals()
+    raise_descriptor_limit()
 
     # These imports are deferred so that --help and usage errors are fast, and so that
     # importing this module does not install a reactor.

@@ -21,18 +21,24 @@ from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import (
     IDelayedCall,
     IProtocolNegotiationFactory,
+    IReactorFDSet,
     IReactorTime,
     ISSLTransport,
 )
 from twisted.internet.protocol import Factory, Protocol
 from zope.interface import implementer
 
+from gossipchat.platforms import MAX_WATCHED_SOCKETS
 from gossipchat.types import BoundedDict
 
 T = TypeVar("T")
 
 CLOSE_TIMEOUT = 5.0
 """Seconds that a client has to read its remaining output once it is being closed."""
+
+CLUSTER_SOCKET_RESERVE = 256
+"""Sockets that clients must leave for links, transfers and streams, on a system that
+limits how many the reactor can watch."""
 
 FREE_FAILURES = 5
 """Number of failed logins that a source can have before it is slowed down."""
@@ -121,9 +127,20 @@ class ConnectionSlots:
     A new connection is always accepted. If the anonymous pool is full, the source with
     the most anonymous connections loses its oldest one. Idle connections therefore
     cannot lock anyone out, and a flood displaces only its own source.
+
+    Args:
+        limits: The sizes of the pools.
+        clock: The reactor.
+        max_sockets: The number of sockets that the reactor can watch, if limited.
     """
 
-    def __init__(self, limits: SlotLimits, clock: IReactorTime) -> None:
+    def __init__(
+        self,
+        limits: SlotLimits,
+        clock: IReactorTime,
+        max_sockets: int | None = MAX_WATCHED_SOCKETS,
+    ) -> None:
+        self._max_sockets = max_sockets
         self.limits = limits
         self.clock = clock
         self._anonymous: dict[Slot, None] = {}
@@ -140,10 +157,11 @@ class ConnectionSlots:
         """
         Count a connection toward the limit on unauthenticated connections.
 
-        If that exceeds the limit, abort a connection from the source that has the most.
+        If that exceeds the limit, or the process is running out of sockets, abort a
+        connection from the source that has the most.
         """
         self._anonymous[slot] = None
-        if len(self._anonymous) > self.limits.anonymous:
+        if len(self._anonymous) > self.limits.anonymous or self._is_reactor_full():
             counts = Counter(other.source for other in self._anonymous)
             max(self._anonymous, key=lambda other: counts[other.source]).abort()
 
@@ -166,6 +184,14 @@ class ConnectionSlots:
         """Remove a slot from its pool."""
         self._anonymous.pop(slot, None)
         self._authenticated.discard(slot)
+
+    def _is_reactor_full(self) -> bool:
+        # The limits of all ports add up to more than select can watch. On Windows, one
+        # socket too many would stop all of the node's I/O.
+        if self._max_sockets is None or not IReactorFDSet.providedBy(self.clock):
+            return False
+        sockets = IReactorFDSet(self.clock).getReaders()
+        return len(sockets) > self._max_sockets - CLUSTER_SOCKET_RESERVE
 
 
 class Slot:

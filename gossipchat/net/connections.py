@@ -124,9 +124,9 @@ class NetContext:
         self.timers: WeakSet[IDelayedCall] = WeakSet()
         self.connections: dict[TcpConnection, None] = {}
         self.member_sites = BoundedDict[str, None](MAX_MEMBER_SITES)
-        self.unroutable_lan_host: str | None = None
-        """A host on the LAN for which the system reported "no route to host", unless
-        an attempt to reach the LAN has succeeded since."""
+        self.is_lan_unroutable = False
+        """Whether sending to the LAN has failed with "no route to host", and no
+        datagram has been sent there since."""
 
         config = self.config
         self.connection_quota = Quota(
@@ -188,7 +188,7 @@ class NetContext:
 
     def record_send_result(self, host: str, error_number: int | None) -> None:
         """
-        Update ``unroutable_lan_host`` after sending a datagram or connecting.
+        Update ``is_lan_unroutable`` after sending a datagram or connecting.
 
         Args:
             host: The destination's IP address.
@@ -196,10 +196,10 @@ class NetContext:
         """
         # This runs for every packet, so the address is parsed only when it matters.
         if error_number is None:
-            if self.unroutable_lan_host is not None and is_on_lan(host):
-                self.unroutable_lan_host = None
+            if self.is_lan_unroutable and is_on_lan(host):
+                self.is_lan_unroutable = False
         elif error_number == errno.EHOSTUNREACH and is_on_lan(host):
-            self.unroutable_lan_host = host
+            self.is_lan_unroutable = True
 
     def record_member_address(self, source: Address) -> None:
         """Record that a member uses this address, because it has the cluster key."""

@@ -9,6 +9,7 @@ The transfer state machine limits what is written (see ``gossipchat.files.pacing
 """
 
 import socket
+import sys
 from contextlib import suppress
 
 from gossipchat.files import events as files
@@ -51,8 +52,11 @@ class TransferManager(LinkManager):
         tcp.bufferSize = READ_BYTES
         # Unlike a link, this connection has no urgent frames that could be delayed, so
         # the kernel may buffer a whole window.
-        with suppress(AttributeError, OSError):
-            tcp.getHandle().setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0)
+        if sys.platform != "win32":
+            with suppress(AttributeError, OSError):
+                tcp.getHandle().setsockopt(
+                    socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, 0
+                )
 
     def write(self, number: int, frame: Frame) -> None:
         """Write a frame to a connection, unless the connection has ended."""

@@ -8,7 +8,6 @@ own threads and reports back through ``Driver.feed_from_thread``.
 
 from __future__ import annotations
 
-import time
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from functools import partial
@@ -37,6 +36,7 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.data_dir import KeyringManager
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Effect, Event, Peer
+from gossipchat.platforms import suspend_aware_clock
 from gossipchat.replication import events as replication
 from gossipchat.routing.events import SendIfRoom
 from gossipchat.team import events as team_events
@@ -595,12 +595,11 @@ def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) 
 
     Args:
         reactor: The reactor to modify.
-        clock: The clock to use. The default is ``CLOCK_BOOTTIME`` where available. It
-            keeps running during suspend, so a laptop notices the stall when it wakes.
+        clock: The clock to use. The default keeps running during suspend, so a laptop
+            notices the stall when it wakes.
     """
     if clock is None:
-        clock_id = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-        clock = partial(time.clock_gettime, clock_id)
+        clock = suspend_aware_clock()
     offset = clock() - reactor.seconds()
     reactor.seconds = clock
     for call in reactor.getDelayedCalls():

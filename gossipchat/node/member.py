@@ -77,6 +77,7 @@ from gossipchat.node.status import (
     StatusWarning,
     StatusWatch,
     TeamStatus,
+    local_network_warnings,
     memory_warnings,
     name_contributor,
     retention_warnings,
@@ -751,6 +752,9 @@ class RunningMember:
             linked=tuple(sorted(name for name in linked if name)),
             warnings=self._warnings.list(
                 *team_warnings(team),
+                *local_network_warnings(
+                    is_lan_unroutable=self.transport.is_lan_unroutable
+                ),
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *memory_warnings(memory),

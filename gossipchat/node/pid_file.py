@@ -8,6 +8,8 @@ node therefore holds a lock on the file, which the kernel releases however it en
 
 import os
 import stat
+import subprocess
+import sys
 from contextlib import suppress
 from pathlib import Path
 
@@ -43,9 +45,18 @@ def _is_other_application(pid: bytes) -> bool:
     """Return whether a process is a twistd that runs something other than a node."""
     if not pid.isdigit():
         return False
-    try:
-        arguments = Path(f"/proc/{int(pid)}/cmdline").read_bytes().split(b"\0")
-    except OSError:
-        return False
+    arguments = _command_line(int(pid))
     is_twistd = any(os.path.basename(argument) == b"twistd" for argument in arguments)
     return is_twistd and b"gossipchat" not in arguments
+
+
+def _command_line(pid: int) -> list[bytes]:
+    """Return a process's arguments, or an empty list if they cannot be read."""
+    with suppress(OSError):
+        if sys.platform == "linux":
+            return Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+        # This also splits arguments at spaces, which does not affect the caller.
+        command = ["/bin/ps", "-ww", "-o", "command=", "-p", str(pid)]
+        ps = subprocess.run(command, capture_output=True, check=False)  # noqa: S603
+        return ps.stdout.split()
+    return []

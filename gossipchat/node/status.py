@@ -1,5 +1,6 @@
 """A node's status, the warnings that it contains, and subscriptions to it."""
 
+import sys
 from collections.abc import Callable, Iterable, Mapping
 from math import ceil
 
@@ -47,6 +48,12 @@ half, and ordinary use gets there eventually, because feeds are never released."
 REMOVED_WARNING = (
     "this device has been removed from the team, so it no longer exchanges messages"
     " with the others; its history is still available. To rejoin, ask for a new invite"
+)
+
+LOCAL_NETWORK_WARNING = (
+    'sending to the local network fails with "no route to host"; on macOS 15 and later,'
+    " the likely cause is a missing permission: allow your terminal or Python in System"
+    " Settings > Privacy & Security > Local Network, then restart the node"
 )
 
 FEED_WARNING = (
@@ -184,6 +191,17 @@ def team_warnings(team: TeamMachine | None) -> list[str]:
             " team, and forgets others' changes when it restarts"
         )
     return warnings
+
+
+def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
+    """
+    Return a warning if macOS may be denying this node access to the local network.
+
+    macOS has no API for querying that permission. A denial shows only as "no route to
+    host" (Apple's TN3179), which can also mean that the other host is down.
+    """
+    is_macos = sys.platform == "darwin"
+    return [LOCAL_NETWORK_WARNING] if is_macos and is_lan_unroutable else []
 
 
 def name_contributor(

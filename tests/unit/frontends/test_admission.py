@@ -1,13 +1,16 @@
 """Tests for the limits on connections and logins before authentication."""
 
+from typing import Any
+
 import pytest
 from twisted.internet.address import IPv4Address, IPv6Address
 from twisted.internet.defer import Deferred
 from twisted.internet.task import Clock, deferLater
-from twisted.internet.testing import StringTransport
+from twisted.internet.testing import MemoryReactorClock, StringTransport
 
 from gossipchat.frontends.admission import (
     CLOSE_TIMEOUT,
+    CLUSTER_SOCKET_RESERVE,
     FREE_FAILURES,
     SOURCE_FAILURE_INTERVAL,
     TOTAL_FAILURE_INTERVAL,
@@ -214,3 +217,16 @@ def test_password_of_a_closed_connection_is_never_checked() -> None:
 
     assert port.checked == ["first"]
     assert errors == [LoginAbandonedError]
+
+
+def test_anonymous_client_gives_way_when_the_reactor_is_nearly_full() -> None:
+    reactor: Any = MemoryReactorClock()
+    limits = SlotLimits(anonymous=100, deadline=60.0)
+    slots = ConnectionSlots(limits, reactor, max_sockets=CLUSTER_SOCKET_RESERVE + 2)
+    transports = [transport_from(host) for host in (COLLEAGUE, ATTACKER, ATTACKER)]
+
+    for transport in transports:
+        reactor.addReader(transport)
+        slots.admit(transport)
+
+    assert [transport.disconnecting for transport in transports] == [False, True, False]
