@@ -1,8 +1,9 @@
 """Take and test the file locks that show that a node is running."""
 
-import fcntl
 import time
 from pathlib import Path
+
+from gossipchat.platforms import IS_WINDOWS, try_lock_file, unlock_file
 
 DATA_DIR_LOCK = "lock"
 """The file that a node locks in its data directory."""
@@ -19,12 +20,14 @@ def try_lock(descriptor: int) -> bool:
         OSError: The file system does not support locks.
     """
     for _ in range(LOCK_ATTEMPTS):
-        if _flock(descriptor, fcntl.LOCK_EX):
+        if try_lock_file(descriptor):
             return True
-        # ``is_locked`` holds a shared lock for a moment, which is worth waiting for.
-        if not _flock(descriptor, fcntl.LOCK_SH):
-            return False
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        # ``is_locked`` holds a shared lock for a moment, which is worth waiting for. On
+        # Windows, that lock looks like a node's.
+        if not IS_WINDOWS:
+            if not try_lock_file(descriptor, is_shared=True):
+                return False
+            unlock_file(descriptor)
         time.sleep(LOCK_RETRY_INTERVAL)
     return False
 
@@ -33,14 +36,10 @@ def is_locked(path: Path) -> bool:
     """Return whether a node has locked a file. An unreadable one is not locked."""
     try:
         with open(path, "rb") as file:
-            return not _flock(file.fileno(), fcntl.LOCK_SH)
+            if not try_lock_file(file.fileno(), is_shared=True):
+                return True
+            # Windows may take a while to release the lock of a closed file.
+            unlock_file(file.fileno())
     except OSError:
-        return False
-
-
-def _flock(descriptor: int, mode: int) -> bool:
-    try:
-        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
-    except BlockingIOError:
-        return False
-    return True
+        pass
+    return False

@@ -10,21 +10,151 @@ instead of ``IS_WINDOWS`` to guard a name that does not exist everywhere.
 
 import errno
 import os
+import select
+import signal
 import socket
 import struct
 import sys
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any, NoReturn
 
 IS_WINDOWS = sys.platform == "win32"
+
+API_FILE_NAME = "api.json" if IS_WINDOWS else "api.sock"
+"""The file in the data directory through which clients reach the node: a Unix socket,
+or the port and secret that ``api.handshake`` describes."""
+
+if sys.platform == "win32":
+    TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGBREAK)
+    """The signals other than SIGINT that ask a command to end."""
+    TIMEOUT_STATUS = 124
+    """The exit status of a process that has exceeded the time in ``limit_process``."""
+    DETACHED: dict[str, Any] = {"creationflags": 0x08000000 | 0x00000200}
+    """The arguments for ``Popen`` that let a child outlive our terminal. The flags are
+    CREATE_NO_WINDOW and CREATE_NEW_PROCESS_GROUP."""
+else:
+    TERMINATION_SIGNALS = (signal.SIGTERM, signal.SIGHUP)
+    TIMEOUT_STATUS = -signal.SIGALRM
+    DETACHED: dict[str, Any] = {"start_new_session": True}
+
+INTERRUPT_CHECK_INTERVAL = 0.2
+"""Maximum seconds for one ``select`` on Windows, where Ctrl-C does not interrupt it."""
 
 SHARING_TIMEOUT = 1.0
 """Seconds to wait on Windows for another program to close a file that we rename."""
 
 SHARING_RETRY_INTERVAL = 0.005
+
+
+# --- Directories ----------------------------------------------------------------------
+
+
+def user_data_dir() -> Path:
+    """Return the directory in which this system expects gossipchat to store data."""
+    if sys.platform in ("darwin", "win32"):
+        import platformdirs
+
+        return platformdirs.user_data_path("gossipchat", appauthor=False)
+    # Unlike platformdirs, this works for a container's user who has no home directory.
+    xdg_data_home = os.environ.get("XDG_DATA_HOME", "")
+    if xdg_data_home.startswith("/"):  # The specification ignores relative paths.
+        return Path(xdg_data_home) / "gossipchat"
+    try:
+        home = Path.home()
+    except RuntimeError:
+        home = Path("/")
+    return home / ".local" / "share" / "gossipchat"
+
+
+def create_private_directory(path: Path) -> None:
+    """
+    Create a directory that only this user can access, along with any missing parents.
+
+    Nothing happens if the path exists, even if it is not a directory. Opening a file in
+    it gives the better error message.
+    """
+    with suppress(FileExistsError):
+        if sys.platform == "win32":
+            from gossipchat import win32
+
+            # Older versions of Python ignore the mode here.
+            if not path.exists():
+                path.parent.mkdir(parents=True, exist_ok=True)
+                win32.create_private_directory(path)
+        else:
+            path.mkdir(mode=0o700, parents=True)
+
+
+def describe_exposure(path: Path) -> str | None:
+    """
+    Explain how other users could tamper with a data directory, or return None.
+
+    Such a user could replace the node's files and impersonate it. Root and the groups
+    of this process are trusted, because that is how containers get access to volumes.
+    On Windows, files inherit the directory's ACL, so even read access is too much.
+    """
+    if sys.platform == "win32":
+        from gossipchat import win32
+
+        accounts = win32.other_accounts_with_access(path)
+        if not accounts:
+            return None
+        return (
+            f"{path} is accessible to other users ({', '.join(accounts)}), who could"
+            " read this node's keys and messages; remove them in the directory's"
+            " security settings, or let the node create a new one with --data DIR"
+        )
+    stat = path.stat()
+    if stat.st_uid not in (0, os.geteuid()):
+        return (
+            f"{path} belongs to another user (uid {stat.st_uid}), who could read this"
+            " node's messages; run the node as that user, take ownership with `chown`,"
+            " or choose another directory with --data DIR"
+        )
+    is_our_group = stat.st_gid in (os.getegid(), *os.getgroups())
+    forbidden_bits = 0o002 if is_our_group else 0o022
+    if stat.st_mode & forbidden_bits:
+        return (
+            f"{path} is writable by other users, who could read this node's messages;"
+            f" run `chmod go-w {path}` or choose another directory with --data DIR"
+        )
+    return None
+
+
+def allow_long_paths(directory: Path) -> Path:
+    """Return a form of a path under which Windows allows more than 260 characters."""
+    if not IS_WINDOWS:
+        return directory
+    text = os.path.abspath(directory)
+    if text.startswith("\\\\?\\"):
+        return Path(text)
+    if text.startswith("\\\\"):
+        return Path(rf"\\?\UNC{text[1:]}")
+    return Path(rf"\\?\{text}")
+
+
+def free_bytes(directory: Path, *, include_reserved: bool = False) -> int:
+    """
+    Return the free space on a directory's disk.
+
+    Args:
+        directory: Any directory on the disk.
+        include_reserved: Whether root may count the space that is reserved for it.
+    """
+    if sys.platform == "win32":
+        import shutil
+
+        return shutil.disk_usage(directory).free
+    file_system = os.statvfs(directory)
+    if not file_system.f_blocks:
+        return 2**62  # Some virtual file systems do not report a size.
+    if include_reserved and os.geteuid() == 0:
+        return file_system.f_bfree * file_system.f_frsize
+    return file_system.f_bavail * file_system.f_frsize
 
 
 # --- Files ----------------------------------------------------------------------------
@@ -95,6 +225,42 @@ def move_file(source: str | Path, destination: str | Path) -> None:
             if not IS_WINDOWS or time.monotonic() >= deadline:
                 raise
         time.sleep(SHARING_RETRY_INTERVAL)
+
+
+def try_lock_file(descriptor: int, *, is_shared: bool = False) -> bool:
+    """
+    Lock an open file until it is closed, or return False if a process has locked it.
+
+    A shared lock conflicts only with an exclusive one. On Windows, all are exclusive.
+
+    Raises:
+        OSError: The file system does not support locks.
+    """
+    if sys.platform == "win32":
+        import filelock
+
+        return filelock.lock_descriptor(descriptor, blocking=False)
+    # filelock has no shared flock, and importing it would slow down every command.
+    import fcntl
+
+    mode = fcntl.LOCK_SH if is_shared else fcntl.LOCK_EX
+    try:
+        fcntl.flock(descriptor, mode | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    return True
+
+
+def unlock_file(descriptor: int) -> None:
+    """Release the lock that ``try_lock_file`` has taken."""
+    if sys.platform == "win32":
+        import filelock
+
+        filelock.unlock_descriptor(descriptor)
+    else:
+        import fcntl
+
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
 
 
 def sync_directory(path: Path) -> None:
@@ -186,3 +352,220 @@ def peer_user_id(connection: socket.socket) -> int | None:
         xucred = connection.getsockopt(sol_local, socket.LOCAL_PEERCRED, 76)
         (user_id,) = struct.unpack_from("=4xI", xucred)
     return user_id
+
+
+# --- Standard streams -----------------------------------------------------------------
+
+
+class SelectableInput:
+    """
+    A terminal, pipe or file that ``wait_for_io`` can wait for together with sockets.
+
+    Windows can wait only for sockets, so a thread copies the input to one. That thread
+    also converts console input to UTF-8.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        if IS_WINDOWS:
+            import threading
+
+            self._receiver, self._sender = socket.socketpair()
+            threading.Thread(target=self._copy, name="input", daemon=True).start()
+
+    def fileno(self) -> int:
+        """Return the descriptor to wait for before calling ``read``."""
+        return self._receiver.fileno() if IS_WINDOWS else self._descriptor
+
+    def read(self, size: int) -> bytes:
+        """Read up to ``size`` bytes. The result is empty at the end of the input."""
+        if IS_WINDOWS:
+            return self._receiver.recv(size)
+        return os.read(self._descriptor, size)
+
+    def _copy(self) -> None:
+        with (
+            self._sender,
+            suppress(OSError),
+            open(self._descriptor, "rb", buffering=0, closefd=False) as source,
+        ):
+            while chunk := source.read(16 * 1024):
+                self._sender.sendall(chunk)
+
+
+def wait_for_io(
+    readers: Collection[int],
+    writers: Collection[int] = (),
+    timeout: float | None = None,
+    output: int | None = None,
+) -> tuple[set[int], set[int]]:
+    """
+    Wait until any socket or ``SelectableInput`` is ready.
+
+    Args:
+        readers: The descriptors to read from. One that has failed counts as readable.
+        writers: The descriptors to write to.
+        timeout: Maximum seconds to wait, or None for no limit.
+        output: A descriptor that the caller will write its results to.
+
+    Returns:
+        The readable and the writable descriptors. Both are empty after a timeout.
+
+    Raises:
+        BrokenPipeError: The program that reads ``output`` has exited. Only Linux
+            reports this before the next write.
+    """
+    if timeout is not None:
+        timeout = max(0.0, timeout)
+    if sys.platform != "linux":
+        # Windows has no poll, and that of macOS does not work for terminals.
+        return _select(readers, writers, timeout)
+
+    masks = dict.fromkeys(readers, select.POLLIN)
+    for descriptor in writers:
+        masks[descriptor] = masks.get(descriptor, 0) | select.POLLOUT
+    poll = select.poll()
+    for descriptor, mask in masks.items():
+        poll.register(descriptor, mask)
+    if output is not None:
+        poll.register(output, 0)  # Errors and hangups are always reported.
+    ready = dict(poll.poll(None if timeout is None else timeout * 1000))
+    if list(ready) == [output]:
+        raise BrokenPipeError
+    readable = {each for each in readers if ready.get(each, 0) & ~select.POLLOUT}
+    writable = {each for each in writers if ready.get(each, 0) & select.POLLOUT}
+    return readable, writable
+
+
+def _select(
+    readers: Collection[int], writers: Collection[int], timeout: float | None
+) -> tuple[set[int], set[int]]:
+    deadline = float("inf") if timeout is None else time.monotonic() + timeout
+    while True:
+        step = min(max(0.0, deadline - time.monotonic()), INTERRUPT_CHECK_INTERVAL)
+        if readers or writers:
+            readable, writable, _ = select.select(readers, writers, (), step)
+            if readable or writable:
+                return set(readable), set(writable)
+        else:
+            time.sleep(step)  # Windows rejects a select without any socket.
+        if time.monotonic() >= deadline:
+            return set(), set()
+
+
+def use_utf8_output() -> None:
+    """On Windows, write UTF-8 to pipes and files instead of a legacy code page."""
+    for stream in (sys.stdout, sys.stderr):
+        reconfigure = getattr(stream, "reconfigure", None)
+        if IS_WINDOWS and reconfigure is not None:
+            reconfigure(encoding="utf-8", errors=stream.errors)
+
+
+def is_broken_pipe(exc: OSError) -> bool:
+    """Return whether a write has failed because the pipe's reader has exited."""
+    # See the note on BrokenPipeError in the standard library's subprocess module.
+    if IS_WINDOWS and exc.errno == errno.EINVAL and exc.filename is None:
+        return True
+    return isinstance(exc, BrokenPipeError)
+
+
+def has_terminal() -> bool:
+    """Return whether this process has a controlling terminal or a console."""
+    try:
+        if sys.platform == "win32":
+            os.close(os.open("CONOUT$", os.O_WRONLY))
+        else:
+            os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
+    except OSError:
+        return False
+    return True
+
+
+@contextmanager
+def single_key_input(descriptor: int) -> Iterator[None]:
+    """Make a Unix terminal deliver each key immediately and without an echo."""
+    if sys.platform == "win32":
+        yield
+        return
+    import termios
+    import tty
+
+    saved_settings = termios.tcgetattr(descriptor)
+    # The default, TCSAFLUSH, would discard anything that was typed ahead.
+    tty.setcbreak(descriptor, termios.TCSADRAIN)
+    try:
+        yield
+    finally:
+        termios.tcsetattr(descriptor, termios.TCSADRAIN, saved_settings)
+
+
+# --- Processes ------------------------------------------------------------------------
+
+
+def set_signals_blocked(numbers: Iterable[int], *, is_blocked: bool) -> None:
+    """Block or unblock signals in this thread. Windows cannot, so nothing happens."""
+    if sys.platform != "win32":
+        how = signal.SIG_BLOCK if is_blocked else signal.SIG_UNBLOCK
+        signal.pthread_sigmask(how, numbers)
+
+
+def restart_process() -> NoReturn:
+    """
+    Run this program again with the same arguments, under the same process ID.
+
+    On Windows, ``exec`` starts an unrelated process, so a shell or a supervisor would
+    think that the program had ended. This process instead stays as the parent of the
+    new one, and passes on its exit status.
+    """
+    command = [sys.executable, *sys.orig_argv[1:]]
+    if sys.platform == "win32":
+        import subprocess
+
+        from gossipchat import win32
+
+        # Like exec, release every file. The C runtime allows 8,192 descriptors.
+        os.closerange(3, 8192)
+        with suppress(OSError):
+            win32.kill_children_on_exit()
+        os._exit(subprocess.call(command, stdin=0, stdout=1, stderr=2))  # noqa: S603
+    os.execv(sys.executable, command)  # noqa: S606
+
+
+@contextmanager
+def limit_process(*, seconds: int, memory_bytes: int) -> Iterator[None]:
+    """
+    Limit the memory of this process for good, and its time in the ``with`` block.
+
+    When the time is up, the process exits with ``TIMEOUT_STATUS``. macOS does not
+    support the memory limit.
+    """
+    if sys.platform == "win32":
+        import threading
+
+        from gossipchat import win32
+
+        with suppress(OSError):
+            win32.limit_memory(memory_bytes)
+        timer = threading.Timer(seconds, os._exit, [TIMEOUT_STATUS])
+        timer.daemon = True
+        timer.start()
+        yield
+        timer.cancel()
+    else:
+        import resource
+
+        os.nice(10)
+        signal.alarm(seconds)
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        with suppress(ValueError, OSError):  # An existing limit may be lower.
+            resource.setrlimit(resource.RLIMIT_AS, (memory_bytes, memory_bytes))
+        yield
+        signal.alarm(0)
+
+
+def cpu_architecture() -> str:
+    """Return the system's name for the type of CPU, such as ``x86_64``."""
+    if sys.platform == "win32":
+        # The platform module would run a shell command to find out more than this.
+        return os.environ.get("PROCESSOR_ARCHITECTURE", "unknown")
+    return os.uname().machine

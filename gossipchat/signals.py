@@ -9,13 +9,19 @@ service that could act on them. This module therefore imports nothing that is sl
 import atexit
 import os
 import signal
+import sys
 from collections.abc import Callable
 from functools import cache
 
-STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+from gossipchat.platforms import has_terminal, set_signals_blocked
 
-HARMLESS_SIGNALS = (signal.SIGHUP, signal.SIGUSR1)
-"""The signals that must not kill a node, even while Python's handlers are not set."""
+if sys.platform == "win32":
+    STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
+    HARMLESS_SIGNALS = ()
+else:
+    STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
+    HARMLESS_SIGNALS = (signal.SIGHUP, signal.SIGUSR1)
+    """The signals that must not kill a node, even before Python's handlers are set."""
 
 
 class NodeSignals:
@@ -25,6 +31,7 @@ class NodeSignals:
     The first SIGTERM or SIGINT requests a graceful stop, and the second exits
     immediately. SIGHUP requests a reload. For a process with a terminal, it means that
     the terminal was closed, so it acts like SIGTERM unless ``nohup`` is ignoring it.
+    Windows has only Ctrl-C and Ctrl-Break, which both request a stop.
 
     Attributes:
         is_stop_requested: Whether a signal has requested a stop.
@@ -37,10 +44,11 @@ class NodeSignals:
         self._stop: Callable[[], object] | None = None
         self._reload: Callable[[], object] | None = None
         # If the node has a log file, it replaces this handler with one that rotates it.
-        signal.signal(signal.SIGUSR1, lambda *_: None)
+        if sys.platform != "win32":
+            signal.signal(signal.SIGUSR1, lambda *_: None)
         self.install()
         # A node that restarts itself inherits the mask from ``block_harmless_signals``.
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, HARMLESS_SIGNALS)
+        set_signals_blocked(HARMLESS_SIGNALS, is_blocked=False)
         atexit.register(block_harmless_signals)
 
     def install(self) -> None:
@@ -52,6 +60,8 @@ class NodeSignals:
         """
         for number in STOP_SIGNALS:
             signal.signal(number, self._handle_stop_signal)
+        if sys.platform == "win32":
+            return
         if not has_terminal():
             signal.signal(signal.SIGHUP, self._handle_reload_signal)
         elif signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:
@@ -95,13 +105,4 @@ def catch_signals() -> NodeSignals:
 
 def block_harmless_signals() -> None:
     """Block SIGHUP and SIGUSR1, before exiting or ``exec`` resets their handlers."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, HARMLESS_SIGNALS)
-
-
-def has_terminal() -> bool:
-    """Return whether this process has a controlling terminal."""
-    try:
-        os.close(os.open("/dev/tty", os.O_RDONLY | os.O_NOCTTY))
-    except OSError:
-        return False
-    return True
+    set_signals_blocked(HARMLESS_SIGNALS, is_blocked=True)

@@ -39,7 +39,12 @@ from gossipchat.node.settings import (
     HostPort,
     NodeSettings,
 )
-from gossipchat.platforms import MAX_SOCKET_PATH_BYTES, raise_descriptor_limit
+from gossipchat.platforms import (
+    IS_WINDOWS,
+    MAX_SOCKET_PATH_BYTES,
+    raise_descriptor_limit,
+    use_utf8_output,
+)
 from gossipchat.signals import catch_signals
 from gossipchat.types import Address, log_level, split_host_port
 
@@ -121,6 +126,7 @@ def makeService(options: Options) -> IService:
     """
     catch_signals()
     raise_descriptor_limit()
+    use_utf8_output()
 
     # These imports are deferred so that --help and usage errors are fast, and so that
     # importing this module does not install a reactor.
@@ -427,7 +433,7 @@ def build_settings(
     )
 
     path_length = len(os.fsencode(settings.socket))
-    if path_length > MAX_SOCKET_PATH_BYTES:
+    if not IS_WINDOWS and path_length > MAX_SOCKET_PATH_BYTES:
         raise UsageError(
             f"the socket path {settings.socket} is {path_length} bytes long, but the"
             f" limit is {MAX_SOCKET_PATH_BYTES}; choose a shorter --data DIR"
@@ -439,10 +445,14 @@ def _make_frontends(
     node: ChatNode, irc_settings: IrcSettings, reactor: Any
 ) -> Iterator[IService]:
     """Create the frontends that are enabled. The others are never imported."""
-    from gossipchat.frontends.socket import SocketFrontend
+    from gossipchat.frontends.socket import LoopbackFrontend, SocketFrontend
 
     settings = node.settings
-    yield SocketFrontend(node, settings.socket, reactor, group=settings.socket_group)
+    if IS_WINDOWS:
+        yield LoopbackFrontend(node, settings.socket, reactor)
+    else:
+        group = settings.socket_group
+        yield SocketFrontend(node, settings.socket, reactor, group=group)
     take_over = None
     if settings.irc != "none" and node.has_chat:
         from gossipchat.frontends.irc.server import IrcFrontend

@@ -473,3 +473,9 @@ class BoundedDict(dict[Key, Value]):
         """Remove the oldest item of a non-empty dict, and return its key and value."""
         key = next(iter(self))
         return key, self.pop(key)
+
+
+def hash_arguments(arguments: Iterable[str]) -> str:
+    """Return a short hash for comparing command lines, which may contain secrets."""
+    joined = "\0".join(arguments).encode(errors="backslashreplace")
+    return sha256(joined).hexdigest()[:8]

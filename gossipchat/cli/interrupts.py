@@ -5,6 +5,8 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
+from gossipchat.platforms import TERMINATION_SIGNALS, set_signals_blocked
+
 
 @contextmanager
 def defer_interrupts() -> Iterator[None]:
@@ -14,15 +16,15 @@ def defer_interrupts() -> Iterator[None]:
     Python discards a ``KeyboardInterrupt`` that is raised in one of the import system's
     cleanup callbacks. A command such as ``tail --follow`` would then keep running.
     """
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
+    set_signals_blocked({signal.SIGINT}, is_blocked=True)
     try:
         yield
     finally:
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signal.SIGINT})
+        set_signals_blocked({signal.SIGINT}, is_blocked=False)
 
 
 def exit_on_termination() -> None:
     """Make SIGTERM and SIGHUP raise ``SystemExit``, so that cleanup code runs."""
-    for number in (signal.SIGTERM, signal.SIGHUP):
+    for number in TERMINATION_SIGNALS:
         if signal.getsignal(number) is signal.SIG_DFL:  # ``nohup`` ignores SIGHUP.
             signal.signal(number, lambda received, _: sys.exit(128 + received))

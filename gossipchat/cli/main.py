@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from gossipchat.cli.interrupts import defer_interrupts
+from gossipchat.platforms import is_broken_pipe, use_utf8_output
 from gossipchat.signals import catch_signals
 
 EXIT_SUCCESS = 0
@@ -28,13 +29,13 @@ def main() -> None:
         sys.stdout.flush()
     except KeyboardInterrupt:
         exit_status = EXIT_INTERRUPTED
-    except BrokenPipeError:
-        _discard_stdout()
-        exit_status = EXIT_SUCCESS
     except OSError as exc:
-        print(f"gossipchat: I/O error: {exc.strerror}", file=sys.stderr)
+        if is_broken_pipe(exc):
+            exit_status = EXIT_SUCCESS
+        else:
+            print(f"gossipchat: I/O error: {exc.strerror}", file=sys.stderr)
+            exit_status = EXIT_FAILURE
         _discard_stdout()
-        exit_status = EXIT_FAILURE
     sys.exit(exit_status)
 
 
@@ -43,6 +44,7 @@ def run(args: Sequence[str]) -> int:
     with defer_interrupts():
         from gossipchat.errors import GossipChatError, RefusedError, UsageError
 
+    use_utf8_output()
     # Escape characters that the output encoding lacks, instead of raising an error.
     for stream in (sys.stdout, sys.stderr):
         if reconfigure := getattr(stream, "reconfigure", None):

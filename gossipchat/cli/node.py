@@ -3,6 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.errors import RefusedError, UsageError
+from gossipchat.platforms import IS_WINDOWS
 
 
 def run_node(args: Sequence[str]) -> None:
@@ -41,8 +42,10 @@ def run_node(args: Sequence[str]) -> None:
         loadedPlugins = {plugin.tapname: plugin}  # noqa: N815, RUF012
 
     options = TwistdOptions()  # type: ignore[no-untyped-call]
+    # On Windows, twistd has no PID file and always stays in the foreground.
+    foreground = [] if IS_WINDOWS else ["--nodaemon", "--pidfile="]
     try:
-        options.parseOptions(["--nodaemon", "--pidfile=", plugin.tapname, *args])  # type: ignore[no-untyped-call]
+        options.parseOptions([*foreground, plugin.tapname, *args])  # type: ignore[no-untyped-call]
     except usage.UsageError as exc:
         if isinstance(exc, RefusedError):
             raise RefusedError(str(exc)) from None

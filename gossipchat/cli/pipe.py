@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import os
-import select
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -13,6 +11,7 @@ from typing import NamedTuple
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import RateLimitError, RefusedError
+from gossipchat.platforms import SelectableInput, wait_for_io
 from gossipchat.types import is_blank
 
 MAX_IN_FLIGHT = 256
@@ -90,11 +89,12 @@ def send_lines(
 
 def _read_lines(client: Client, input_fd: int) -> Iterator[list[_InputLine]]:
     """Yield the non-blank lines in each chunk of input, until the end of the input."""
+    source = SelectableInput(input_fd)
     line_count = 0
     partial_line = b""
     at_eof = False
     while not at_eof:
-        chunk = _read_chunk(client, input_fd)
+        chunk = _read_chunk(client, source)
         at_eof = not chunk
         if at_eof:
             chunk = b"\n"  # The last line may not end with a newline.
@@ -112,10 +112,10 @@ def _read_lines(client: Client, input_fd: int) -> Iterator[list[_InputLine]]:
             raise RefusedError(f"line {line_count + 1} is too long to send")
 
 
-def _read_chunk(client: Client, input_fd: int) -> bytes:
+def _read_chunk(client: Client, source: SelectableInput) -> bytes:
     """Wait for input, but raise ``NodeStoppedError`` if the node stops first."""
     while True:
-        readable, _, _ = select.select([client.fileno(), input_fd], [], [])
+        readable, _ = wait_for_io([client.fileno(), source.fileno()])
         if client.fileno() not in readable:
-            return os.read(input_fd, READ_SIZE)
+            return source.read(READ_SIZE)
         client.receive()

@@ -7,7 +7,6 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
-from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -17,6 +16,7 @@ from gossipchat.api import schema
 from gossipchat.cli.output import print_line
 from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import NodeNotRunningError, RefusedError
+from gossipchat.platforms import open_private
 from gossipchat.tui.background_node import BackgroundNode
 
 OPENER_TIMEOUT = 2.0
@@ -111,7 +111,6 @@ def _write_redirect(data_dir: Path, link: str) -> str:
     Jupyter avoids that in the same way.
     """
     path = data_dir.absolute() / REDIRECT_FILE
-    open_private = partial(os.open, mode=0o600)
     try:
         path.unlink(missing_ok=True)
         with open(path, "x", encoding="utf-8", opener=open_private) as file:
@@ -122,7 +121,7 @@ def _write_redirect(data_dir: Path, link: str) -> str:
 
 
 def _has_display() -> bool:
-    if sys.platform == "darwin":
+    if sys.platform in ("darwin", "win32"):
         return True
     return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
 
@@ -131,6 +130,11 @@ def _launch_browser(data_dir: Path, link: str) -> None:
     if not _has_display():
         raise RefusedError("there is no display")
     url = _write_redirect(data_dir, link)
+    if sys.platform == "win32":
+        try:
+            return os.startfile(url)  # noqa: S606
+        except OSError as exc:
+            raise RefusedError(exc.strerror) from None
     opener = "open" if sys.platform == "darwin" else "xdg-open"
     try:
         process = subprocess.Popen(  # noqa: S603

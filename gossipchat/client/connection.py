@@ -17,9 +17,9 @@ import contextlib
 import itertools
 import json
 import os
-import select
 import socket
 import struct
+import sys
 import time
 from collections import deque
 from collections.abc import Generator, Sequence
@@ -41,13 +41,18 @@ from gossipchat.errors import (
     UsageError,
 )
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.platforms import (
+    API_FILE_NAME,
+    IS_WINDOWS,
+    describe_exposure,
+    user_data_dir,
+    wait_for_io,
+)
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
 
 DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
 """The environment variable that provides the default for ``--data``."""
-
-SOCKET_NAME = "api.sock"
 
 MAX_SOCKET_PATH_BYTES = 107
 """Longest path that Linux allows for a Unix socket."""
@@ -81,19 +86,11 @@ def default_data_dir() -> Path:
     """
     Return the data directory to use when ``--data`` is not given.
 
-    This is ``$GOSSIPCHAT_DATA`` if it is set. Otherwise it follows the XDG Base
-    Directory Specification.
+    This is ``$GOSSIPCHAT_DATA`` if it is set, or else the system's standard location.
     """
     if configured := os.environ.get(DATA_DIR_ENV_VAR):
         return Path(os.path.expanduser(configured)).absolute()
-    xdg_data_home = os.environ.get("XDG_DATA_HOME", "")
-    if xdg_data_home.startswith("/"):  # The specification ignores relative paths.
-        return Path(xdg_data_home) / "gossipchat"
-    try:
-        home = Path.home()
-    except RuntimeError:  # A user in a container may have no passwd entry and no HOME.
-        home = Path("/")
-    return home / ".local" / "share" / "gossipchat"
+    return user_data_dir()
 
 
 def connect(
@@ -114,8 +111,8 @@ def connect(
             or runs as an untrusted user.
         UsageError: The path is too long for a Unix socket.
     """
-    path = data_dir / SOCKET_NAME
-    if len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
+    path = data_dir / API_FILE_NAME
+    if not IS_WINDOWS and len(os.fsencode(path)) > MAX_SOCKET_PATH_BYTES:
         raise UsageError(
             f"the socket path {path} is longer than {MAX_SOCKET_PATH_BYTES} bytes;"
             " choose a shorter --data DIR"
@@ -280,10 +277,10 @@ class Client:
         while unsent:
             # Read while writing. The node stops reading requests when its responses
             # are not being read, so only writing could deadlock.
-            events = self._poll(select.POLLIN | select.POLLOUT, RESPONSE_TIMEOUT)
-            if events & ~select.POLLOUT:
+            is_readable, is_writable = self._poll(RESPONSE_TIMEOUT, is_writing=True)
+            if is_readable:
                 self._read()
-            if events & select.POLLOUT:
+            if is_writable:
                 sent_bytes = self._write(unsent)
                 unsent = unsent[sent_bytes:]
 
@@ -460,23 +457,20 @@ class Client:
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self._responses:
             remaining = None if deadline is None else deadline - time.monotonic()
-            self._poll(select.POLLIN, remaining)
+            self._poll(remaining)
             self._read()
         return self._responses.popleft()
 
-    def _poll(self, events: int, timeout: float | None) -> int:
-        """Wait for any of the given socket events, and return those that occurred."""
-        poll = select.poll()
-        poll.register(self._socket, events)
-        if self.output_fd is not None:
-            poll.register(self.output_fd, 0)  # Errors and hangups are always reported.
-        timeout_ms = None if timeout is None else max(0.0, timeout) * 1000
-        ready = dict(poll.poll(timeout_ms))
-        if not ready:
+    def _poll(
+        self, timeout: float | None, *, is_writing: bool = False
+    ) -> tuple[bool, bool]:
+        """Wait for the socket, and return whether it is readable and writable."""
+        readers = [self.fileno()]
+        writers = readers if is_writing else []
+        readable, writable = wait_for_io(readers, writers, timeout, self.output_fd)
+        if not readable and not writable:
             raise _timeout_error(self._data_dir)
-        if self.fileno() not in ready:
-            raise BrokenPipeError
-        return ready[self.fileno()]
+        return bool(readable), bool(writable)
 
     def _write(self, data: memoryview) -> int:
         try:
@@ -544,7 +538,7 @@ class Client:
             response = None
         if not isinstance(response, dict):
             raise RefusedError(
-                f"the process listening on {self._data_dir / SOCKET_NAME} is not a"
+                f"the process listening on {self._data_dir / API_FILE_NAME} is not a"
                 " gossipchat node"
             )
         return response
@@ -573,7 +567,7 @@ def _error_from_response(response: JsonObject) -> GossipChatError:
 def _wait_for_launch(data_dir: Path, timeout: float) -> None:
     deadline = time.monotonic() + timeout
     while time.monotonic() < deadline:
-        if (data_dir / SOCKET_NAME).exists() or is_locked(data_dir / DATA_DIR_LOCK):
+        if (data_dir / API_FILE_NAME).exists() or is_locked(data_dir / DATA_DIR_LOCK):
             return
         time.sleep(BACKLOG_RETRY_INTERVAL)
 
@@ -596,38 +590,52 @@ def _open_socket_once_started(data_dir: Path, startup_wait: float) -> socket.soc
 
 def _open_socket(data_dir: Path) -> socket.socket:
     """Return a non-blocking socket that is connected to the node."""
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    sock.setblocking(False)
     try:
-        _connect_socket(sock, data_dir)
-        return sock
+        return _connect_socket(data_dir)
+    except TimeoutError:
+        raise _timeout_error(data_dir) from None
     except PermissionError:
-        sock.close()
         raise RefusedError(
-            f"permission denied for {data_dir / SOCKET_NAME}; run this as the node's"
+            f"permission denied for {data_dir / API_FILE_NAME}; run this as the node's"
             " user or as a member of its --socket-group, or use your own --data DIR"
         ) from None
     except OSError:
-        sock.close()
         raise NodeNotRunningError(
             f"no node is running in {data_dir}; start one with"
             f" `gossipchat node --data {data_dir}`"
         ) from None
-    except BaseException:
-        sock.close()
-        raise
 
 
-def _connect_socket(sock: socket.socket, data_dir: Path) -> None:
-    """Connect the socket, retrying while the node's listen backlog is full."""
-    deadline = time.monotonic() + GREETING_TIMEOUT
-    while True:
-        try:
-            return sock.connect(os.fspath(data_dir / SOCKET_NAME))
-        except BlockingIOError:
-            if time.monotonic() > deadline:
-                raise _timeout_error(data_dir) from None
-            time.sleep(BACKLOG_RETRY_INTERVAL)
+if sys.platform == "win32":
+
+    def _connect_socket(data_dir: Path) -> socket.socket:
+        from gossipchat.client.loopback import connect_over_loopback
+
+        # Whoever can write to the directory could have put their own port and secret
+        # there, and would then receive our messages.
+        exposure = describe_exposure(data_dir)
+        if exposure is not None:
+            raise RefusedError(exposure)
+        # After a crash, the port may belong to a program that never responds.
+        if not is_locked(data_dir / DATA_DIR_LOCK):
+            raise ConnectionRefusedError
+        return connect_over_loopback(data_dir / API_FILE_NAME, GREETING_TIMEOUT)
+
+else:
+
+    def _connect_socket(data_dir: Path) -> socket.socket:
+        """Connect to the socket, retrying while the node's listen backlog is full."""
+        deadline = time.monotonic() + GREETING_TIMEOUT
+        with contextlib.ExitStack() as cleanup:
+            sock = cleanup.enter_context(socket.socket(socket.AF_UNIX))
+            sock.setblocking(False)
+            while time.monotonic() < deadline:
+                with contextlib.suppress(BlockingIOError):
+                    sock.connect(os.fspath(data_dir / API_FILE_NAME))
+                    cleanup.pop_all()
+                    return sock
+                time.sleep(BACKLOG_RETRY_INTERVAL)
+            raise TimeoutError
 
 
 def _timeout_error(data_dir: Path) -> RefusedError:

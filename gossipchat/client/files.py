@@ -27,6 +27,7 @@ from typing import BinaryIO
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
+from gossipchat.platforms import move_file
 from gossipchat.types import is_invisible
 
 READ_BYTES = 1024 * 1024
@@ -36,6 +37,12 @@ MAX_NAME_BYTES = 200
 the usual limit of 255 bytes."""
 
 _UNSAFE_IN_NAME = re.compile(r'[/\\:*?"<>|]')
+"""On Windows, a colon would select a drive or an alternate data stream."""
+
+_DEVICE_NAME = re.compile(
+    r"(CON|CONIN\$|CONOUT\$|PRN|AUX|NUL|(COM|LPT)[0-9¹²³]) *(\.|$)", re.IGNORECASE
+)
+"""The names that Windows treats as devices in any directory and with any extension."""
 
 
 class TransferStage(StrEnum):
@@ -215,21 +222,26 @@ def save_file(
             if is_directory:
                 name = safe_file_name(attachment_of(message).name)
                 destination = _reserve_path(directory / name)
-            os.replace(partial, destination)
+            move_file(partial, destination)
         finally:
             Path(partial).unlink(missing_ok=True)
     return destination
 
 
 def safe_file_name(name: str) -> str:
-    """Sanitize a received file name so it is not a path, an option or a hidden file."""
+    """
+    Sanitize a received file name so it is not a path, option, device or hidden file.
+
+    The rules are the same on every system, because disks and directories are shared.
+    """
     visible = "".join(
         "_" if character != " " and _is_unprintable(character) else character
         for character in _UNSAFE_IN_NAME.sub("_", name)
     )
     # The end is kept because it has the extension.
     shortened = visible.encode()[-MAX_NAME_BYTES:].decode(errors="ignore")
-    return shortened.lstrip(" .-~").rstrip(" .") or "file"
+    trimmed = shortened.lstrip(" .-~").rstrip(" .") or "file"
+    return f"_{trimmed}" if _DEVICE_NAME.match(trimmed) else trimmed
 
 
 def _is_unprintable(character: str) -> bool:
@@ -248,7 +260,10 @@ def _reserve_path(wanted: Path) -> Path:
         try:
             path.touch(mode=0o600, exist_ok=False)
             return path
-        except FileExistsError:
+        except OSError:
+            # For a directory, Windows reports a lack of permission.
+            if not os.path.lexists(path):
+                raise
             path = wanted.with_stem(f"{wanted.stem} ({next(numbers)})")
 
 

@@ -14,6 +14,7 @@ import os
 from typing import TextIO
 
 from gossipchat.client.formatting import wrap_text
+from gossipchat.platforms import IS_WINDOWS
 
 DISABLE_AUTOWRAP = "\x1b[?7l"
 ENABLE_AUTOWRAP = "\x1b[?7h"
@@ -54,4 +55,5 @@ def terminal_columns(stream: TextIO) -> int:
 
 def is_dumb_terminal() -> bool:
     """Return whether the terminal lacks support for escape sequences."""
-    return os.environ.get("TERM", "dumb") == "dumb"
+    # A Windows console interprets them only in a mode that we do not turn on.
+    return IS_WINDOWS or os.environ.get("TERM", "dumb") == "dumb"

@@ -1,31 +1,44 @@
 """
 Serve the client API on ``api.sock``, a Unix socket in the node's data directory.
 
+On Windows, it is served on a loopback port instead, which ``api.json`` names.
 The protocol is implemented in ``gossipchat.api``.
 """
 
 from __future__ import annotations
 
-import grp
+import hmac
 import json
 import os
 import stat
+import sys
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from twisted.application.service import Service
 from twisted.internet.defer import Deferred, DeferredList, maybeDeferred
 from twisted.internet.error import CannotListenError
 from twisted.internet.interfaces import IAddress, IDelayedCall, IListeningPort
-from twisted.internet.protocol import Factory, Protocol
+from twisted.internet.protocol import Factory, Protocol, connectionDone
 from twisted.internet.task import LoopingCall
+from twisted.python.failure import Failure
 
 from gossipchat.api.connection import ApiConnection
+from gossipchat.api.handshake import (
+    LOOPBACK_HOST,
+    NONCE_BYTES,
+    PROOF_BYTES,
+    SECRET_BYTES,
+    ApiEndpoint,
+)
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
 from gossipchat.node.api import ChatNode, StoreError, wall_ms
+from gossipchat.platforms import open_private
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available
@@ -43,6 +56,11 @@ TOO_MANY_CONNECTIONS = (
     " close one of them or try again later"
 )
 
+MAX_HANDSHAKES = 64
+"""Maximum number of loopback connections that have not yet proven the secret."""
+
+HANDSHAKE_TIMEOUT = 10.0
+
 SOCKET_CHECK_INTERVAL = 1.0
 """Seconds between checks that the socket file still exists."""
 
@@ -50,19 +68,18 @@ CLOSE_GRACE_PERIOD = 1.0
 """Seconds that clients have to read their remaining output when the service stops."""
 
 
-class SocketFrontend(Service):
+class ApiFrontend(Service, ABC):
     """
-    A service that listens for API clients on a Unix socket.
+    A service for API clients, which find it through a file in the data directory.
 
-    An existing socket at the path is replaced. It must be stale, because the lock on
+    An existing file at the path is replaced. It must be stale, because the lock on
     the data directory guarantees that no other node is using it.
 
     Args:
         node: The node that carries out the requests.
-        path: The path of the socket, at most 107 bytes long.
+        path: The path of that file.
         reactor: The reactor to use. The default is the global reactor.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
-        group: The name or ID of a Unix group whose members may also connect.
     """
 
     def __init__(
@@ -71,7 +88,6 @@ class SocketFrontend(Service):
         path: Path,
         reactor: Any = None,
         wall_ms: Callable[[], int] = wall_ms,
-        group: str | None = None,
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
@@ -81,7 +97,6 @@ class SocketFrontend(Service):
         node.memory_sources.append(self._totals.usage)
         self._node = node
         self._path = path
-        self._group = group
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
         self._connections: set[ApiConnection] = set()
@@ -90,7 +105,7 @@ class SocketFrontend(Service):
 
     def startService(self) -> None:
         """
-        Start listening. Only the node's user and the configured group can connect.
+        Start listening.
 
         Raises:
             StoreError: The socket cannot be created.
@@ -166,6 +181,40 @@ class SocketFrontend(Service):
             if self.running:
                 self._listen()
 
+    @abstractmethod
+    def _remove_stale_socket(self) -> None:
+        """Delete the file that a crashed node may have left at the path."""
+
+    @abstractmethod
+    def _listen(self) -> None:
+        """Set ``_port``, and create the file at the path."""
+
+    @abstractmethod
+    def _stop_listening(self, port: IListeningPort) -> Deferred[Any]:
+        """Clear ``_port``, and delete the file at the path."""
+
+
+class SocketFrontend(ApiFrontend):
+    """
+    A service that listens for API clients on a Unix socket.
+
+    Only the node's user and the given group can connect.
+
+    Args:
+        group: The name or ID of a Unix group. See ``ApiFrontend`` for the others.
+    """
+
+    def __init__(
+        self,
+        node: ChatNode,
+        path: Path,
+        reactor: Any = None,
+        wall_ms: Callable[[], int] = wall_ms,
+        group: str | None = None,
+    ) -> None:
+        super().__init__(node, path, reactor, wall_ms)
+        self._group = group
+
     def _remove_stale_socket(self) -> None:
         try:
             details = self._path.lstat()
@@ -206,6 +255,10 @@ class SocketFrontend(Service):
         If necessary, the group also gets permission to traverse the data directory. The
         other files in it remain readable only by the node's user.
         """
+        if sys.platform == "win32":
+            return  # The settings do not allow a group there.
+        import grp
+
         directory = self._path.parent
         try:
             gid = int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
@@ -223,6 +276,119 @@ class SocketFrontend(Service):
                 f"--socket-group {group}: {exc.strerror}; the node's user must be a"
                 f" member of that group and must own {directory}"
             ) from None
+
+
+class LoopbackFrontend(ApiFrontend):
+    """
+    A service that listens for API clients on a loopback TCP port, as on Windows.
+
+    The file at the path holds the port and a secret. See ``gossipchat.api.handshake``.
+    """
+
+    def __init__(self, node: ChatNode, path: Path, reactor: Any = None) -> None:
+        super().__init__(node, path, reactor)
+        self._handshakes: dict[_Handshake, IDelayedCall] = {}
+        """The unauthenticated connections and their timeouts, oldest first."""
+
+    def _remove_stale_socket(self) -> None:
+        self._path.unlink(missing_ok=True)
+
+    def _listen(self) -> None:
+        port = self._reactor.listenTCP(
+            0,
+            _ApiFactory(self._start_handshake),
+            backlog=MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS,
+            interface=LOOPBACK_HOST,
+        )
+        self._port = port
+        secret = os.urandom(SECRET_BYTES)
+        self._endpoint = ApiEndpoint(port=port.getHost().port, secret=secret)
+        # A client that reads the file too early finds it invalid, and tries again.
+        with open(self._path, "xb", opener=open_private) as file:
+            file.write(msgspec.json.encode(self._endpoint))
+
+    def _stop_listening(self, port: IListeningPort) -> Deferred[Any]:
+        with suppress(OSError):  # Windows refuses while a client is reading the file.
+            self._path.unlink()
+        self._port = None
+        for handshake in list(self._handshakes):
+            self._abort_handshake(handshake)
+        return maybeDeferred(port.stopListening)
+
+    def _start_handshake(self) -> Protocol:
+        # Any local user can connect. If the newest connection were rejected instead,
+        # idle ones would be enough to lock the node's owner out.
+        if len(self._handshakes) >= MAX_HANDSHAKES:
+            self._abort_handshake(next(iter(self._handshakes)))
+        handshake = _Handshake(self._endpoint, self.connect, self._end_handshake)
+        self._handshakes[handshake] = self._reactor.callLater(
+            HANDSHAKE_TIMEOUT, self._abort_handshake, handshake
+        )
+        return handshake
+
+    def _abort_handshake(self, handshake: _Handshake) -> None:
+        self._end_handshake(handshake)
+        handshake.abort()
+
+    def _end_handshake(self, handshake: _Handshake) -> None:
+        if handshake in self._handshakes:
+            _cancel_if_active(self._handshakes.pop(handshake))
+
+
+class _Handshake(Protocol):
+    """Authenticate a client, and then pass its connection to the API's protocol."""
+
+    transport: Any
+
+    def __init__(
+        self,
+        endpoint: ApiEndpoint,
+        create_protocol: Callable[[], Protocol],
+        on_ended: Callable[[_Handshake], None],
+    ) -> None:
+        self._endpoint = endpoint
+        self._create_protocol = create_protocol
+        self._on_ended = on_ended
+        self._nonce = os.urandom(NONCE_BYTES)
+        self._received = b""
+        self._protocol: Protocol | None = None
+
+    def abort(self) -> None:
+        self.transport.abortConnection()
+
+    def connectionMade(self) -> None:
+        self.transport.setTcpNoDelay(True)
+
+    def dataReceived(self, data: bytes) -> None:
+        if self._protocol is not None:
+            self._protocol.dataReceived(data)
+            return
+        had_nonce = len(self._received) >= NONCE_BYTES
+        self._received += data
+        if len(self._received) < NONCE_BYTES:
+            return
+        client_nonce = self._received[:NONCE_BYTES]
+        if not had_nonce:
+            proof = self._endpoint.node_proof(client_nonce, self._nonce)
+            self.transport.write(self._nonce + proof)
+        if len(self._received) >= NONCE_BYTES + PROOF_BYTES:
+            self._check_proof(client_nonce, self._received[NONCE_BYTES:])
+
+    def connectionLost(self, reason: Failure = connectionDone) -> None:
+        self._on_ended(self)
+        if self._protocol is not None:
+            self._protocol.connectionLost(reason)
+
+    def _check_proof(self, client_nonce: bytes, data: bytes) -> None:
+        expected = self._endpoint.client_proof(client_nonce, self._nonce)
+        if not hmac.compare_digest(data[:PROOF_BYTES], expected):
+            self.abort()
+            return
+        self._on_ended(self)
+        self._protocol = self._create_protocol()
+        self._protocol.makeConnection(self.transport)
+        if data[PROOF_BYTES:]:
+            self._protocol.dataReceived(data[PROOF_BYTES:])
 
 
 class _RejectedConnection(Protocol):

@@ -37,8 +37,10 @@ from gossipchat.node.shared_preferences import SharedPreferences
 from gossipchat.node.team_admin import TeamAdmin
 from gossipchat.node.user_files import MuteTarget, PreferenceFiles
 from gossipchat.node.web_access import WebAccess
+from gossipchat.platforms import cpu_architecture
 from gossipchat.replication.events import BatchesErased
 from gossipchat.store.startup import StoredState
+from gossipchat.types import hash_arguments
 
 T = TypeVar("T")
 
@@ -153,9 +155,10 @@ class ChatNode(RunningMember):
             "event_handlers": [str(handler) for handler in settings.event_handlers],
             "runtime": {
                 "os": sys.platform,
-                "arch": os.uname().machine,
+                "arch": cpu_architecture(),
                 "version": f"python{sys.version.split()[0]}",
                 "pid": os.getpid(),
+                "arguments_hash": hash_arguments(sys.argv[1:]),
             },
             "serf": {
                 "encrypted": self.keyring is not None,

@@ -9,7 +9,6 @@ import json
 import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -25,6 +24,14 @@ from gossipchat.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.membership import events
 from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
+from gossipchat.platforms import (
+    create_private_directory,
+    describe_exposure,
+    move_file,
+    open_private,
+    restrict_to_owner,
+    sync_directory,
+)
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
 
@@ -45,11 +52,11 @@ def lock_data_dir(path: Path) -> int:
         StoreError: The directory is in use, inaccessible or writable by other users.
     """
     try:
-        # If the path exists but is not a directory, opening the lock file says so.
-        with suppress(FileExistsError):
-            path.mkdir(mode=0o700, parents=True)
-        _check_permissions(path)
-        lock = os.open(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT, 0o600)
+        create_private_directory(path)
+        exposure = describe_exposure(path)
+        if exposure is not None:
+            raise StoreError(exposure)
+        lock = open_private(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT)
     except OSError as exc:
         raise _unusable_directory_error(path, exc) from None
     with suppress(OSError):
@@ -74,7 +81,7 @@ def read_identity(data_dir: Path | None) -> Ed25519PrivateKey:
     try:
         if not path.exists():
             write_identity(data_dir, Ed25519PrivateKey.generate())
-        _restrict_to_owner(path)
+        restrict_to_owner(path)
         saved = json.loads(path.read_bytes())
         return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
     except OSError as exc:
@@ -103,7 +110,7 @@ def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
     """
     try:
         if is_ours:
-            _restrict_to_owner(path)
+            restrict_to_owner(path)
         encoded_keys = msgspec.json.decode(path.read_bytes(), type=list[str])
         return keyring.KeyRing([keyring.parse_key(key) for key in encoded_keys])
     except OSError as exc:
@@ -367,23 +374,14 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
     temporary = path.with_name(path.name + ".new")
     # Never reuse an existing file: it could be a link, or readable by other users.
     temporary.unlink(missing_ok=True)
-    with open(temporary, "xb", opener=partial(os.open, mode=0o600)) as file:
+    with open(temporary, "xb", opener=open_private) as file:
         file.write(content)
         if sync:
             file.flush()
             os.fsync(file)
-    temporary.replace(path)
+    move_file(temporary, path)
     if sync:
         sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Fsync a directory, so that files created or renamed in it survive a crash."""
-    directory = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:
@@ -391,43 +389,8 @@ def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> N
     operations[operation](key)
 
 
-def _check_permissions(path: Path) -> None:
-    """
-    Reject a data directory that another user owns or can write to.
-
-    Such a user could replace the node's files and impersonate it. Root and the groups
-    of this process are trusted, because that is how containers get access to volumes.
-    """
-    stat = path.stat()
-    if stat.st_uid not in (0, os.geteuid()):
-        raise StoreError(
-            f"{path} belongs to another user (uid {stat.st_uid}), who could read this"
-            " node's messages; run the node as that user, take ownership with `chown`,"
-            " or choose another directory with --data DIR"
-        )
-    is_our_group = stat.st_gid in (os.getegid(), *os.getgroups())
-    forbidden_bits = 0o002 if is_our_group else 0o022
-    if stat.st_mode & forbidden_bits:
-        raise StoreError(
-            f"{path} is writable by other users, who could read this node's messages;"
-            f" run `chmod go-w {path}` or choose another directory with --data DIR"
-        )
-
-
 def _unusable_directory_error(path: Path, exc: OSError) -> StoreError:
     return StoreError(
         f"cannot use the data directory {path}: {exc.strerror}; choose another with"
         " --data DIR"
     )
-
-
-def _restrict_to_owner(path: Path) -> None:
-    """
-    Make a secret file private, in case it was copied here with loose permissions.
-
-    A symlink's target, or a file that we may not change, is managed by someone else
-    and is left as it is.
-    """
-    if path.stat().st_mode & 0o077 and not path.is_symlink():
-        with suppress(OSError):
-            path.chmod(0o600)

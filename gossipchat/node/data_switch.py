@@ -19,7 +19,7 @@ from itertools import count
 from pathlib import Path
 
 from gossipchat.errors import StoreError
-from gossipchat.node.data_dir import sync_directory
+from gossipchat.platforms import move_file, sync_directory
 
 FORMER_DIRECTORY = "former"
 
@@ -70,7 +70,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
             (staging / _OUTGOING).mkdir(mode=0o700)
         yield staging
         sync_directory(staging)
-        staging.rename(data_dir / _COMMITTED)
+        move_file(staging, data_dir / _COMMITTED)
         sync_directory(data_dir)
     except OSError as exc:
         raise StoreError(f"cannot write to {data_dir}: {exc.strerror}") from None
@@ -101,7 +101,7 @@ def finish_switch(data_dir: Path) -> None:
     try:
         for source, destination in pending_moves(data_dir):
             destination.parent.mkdir(mode=0o700, exist_ok=True)
-            source.replace(destination)
+            move_file(source, destination)
             sync_directory(destination.parent)
             sync_directory(source.parent)
         if is_switch_pending(data_dir):

@@ -11,15 +11,13 @@ follows it, and then the image without its metadata.
 
 import io
 import json
-import os
-import resource
-import signal
 import sys
 import warnings
-from contextlib import suppress
 from typing import Any
 
 from PIL import ExifTags, Image, ImageOps, ImageSequence
+
+from gossipchat.platforms import limit_process
 
 MAX_SECONDS = 60
 MAX_MEMORY_BYTES = 2 << 30
@@ -43,8 +41,15 @@ such as a JPEG's comment, to its output unless they are removed."""
 
 def main() -> None:
     """Process one image."""
-    image_format, max_pixels, max_thumbnail_bytes, mode = sys.argv[1:]
-    _limit_resources()
+    with limit_process(seconds=MAX_SECONDS, memory_bytes=MAX_MEMORY_BYTES):
+        output = _process(*sys.argv[1:])
+    sys.stdout.buffer.writelines(output)
+    sys.stdout.buffer.flush()
+
+
+def _process(
+    image_format: str, max_pixels: str, max_thumbnail_bytes: str, mode: str
+) -> list[bytes]:
     Image.MAX_IMAGE_PIXELS = int(max_pixels)
     warnings.simplefilter("error", Image.DecompressionBombWarning)
     source = io.BytesIO(sys.stdin.buffer.read())
@@ -68,19 +73,7 @@ def main() -> None:
         report = {"error": "bomb"}
     except Exception:  # Pillow reports corrupt data with many types of exception.
         report = {"error": "corrupt"}
-    signal.alarm(0)
-    output = sys.stdout.buffer
-    output.writelines([json.dumps(report).encode() + b"\n", thumbnail, stripped])
-    output.flush()
-
-
-def _limit_resources() -> None:
-    os.nice(10)
-    signal.alarm(MAX_SECONDS)
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    # macOS does not support this limit, and an existing limit may be lower.
-    with suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_AS, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
+    return [json.dumps(report).encode() + b"\n", thumbnail, stripped]
 
 
 def _frame_count(image: Image.Image, image_format: str) -> int:

@@ -5,7 +5,6 @@ The image travels through pipes in pieces. Its plaintext therefore never reaches
 disk, and the node's memory does not depend on its size.
 """
 
-import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterable
@@ -19,6 +18,7 @@ from msgspec import Meta, Struct
 from gossipchat.chat.attachments import MAX_IMAGE_PIXELS, MAX_THUMBNAIL_BYTES
 from gossipchat.errors import RefusedError
 from gossipchat.files.reference import CHUNK_BYTES, MAX_FILE_BYTES
+from gossipchat.platforms import TIMEOUT_STATUS
 
 MAX_IMAGE_BYTES = 128 << 20
 """Size of the largest image that is decoded."""
@@ -90,7 +90,8 @@ class ImageProcess:
         except OSError as exc:
             raise _unreadable(f"cannot start the decoder ({exc.strerror})") from exc
         self._child = child
-        with suppress(BrokenPipeError), cast(IO[bytes], child.stdin) as pipe:
+        # The child may have exited, for which the error depends on the system.
+        with suppress(OSError), cast(IO[bytes], child.stdin) as pipe:
             pipe.writelines(pieces)
         line = self._output.readline(_MAX_REPORT_BYTES)
         try:
@@ -134,7 +135,7 @@ class ImageProcess:
 
     def _failure(self) -> UnreadableImageError:
         self.close()
-        if self._child is not None and self._child.returncode == -signal.SIGALRM:
+        if self._child is not None and self._child.returncode == TIMEOUT_STATUS:
             return _unreadable("decoding it takes too long")
         return _unreadable("the decoder has crashed, or Pillow is not installed")
 

@@ -37,6 +37,7 @@ from gossipchat.membership.events import (
     Status,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.platforms import IS_WINDOWS
 from gossipchat.replication.events import ForkSeen
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.types import LOG_LEVELS, Address, AuthorKey, NodeName
@@ -328,7 +329,7 @@ class LogOutput:
         Raises:
             OSError: The destination cannot be opened.
         """
-        is_daemon = not twistd_options.get("nodaemon", True)
+        is_daemon = not IS_WINDOWS and not twistd_options.get("nodaemon", True)
         default_path = "twistd.log" if is_daemon else "-"
         path = twistd_options.get("logfile") or default_path
         if twistd_options.get("syslog"):
@@ -379,11 +380,12 @@ class LogOutput:
             self._write(LOG_LEVELS[line.level], row)
 
     def _open_syslog(self, prefix: str) -> None:
-        import syslog
+        if sys.platform != "win32":  # twistd has no such option there.
+            import syslog
 
-        syslog.openlog(prefix)
-        self._write = syslog.syslog
-        self._destination_records_time = True
+            syslog.openlog(prefix)
+            self._write = syslog.syslog
+            self._destination_records_time = True
 
     def _open_file(self, path: str) -> None:
         from twisted.python.logfile import LogFile
@@ -391,9 +393,10 @@ class LogOutput:
         file = LogFile.fromFullPath(path)
         self._file = file
         # twistd rotates its own log file on SIGUSR1, so do the same.
-        signal.signal(
-            signal.SIGUSR1, lambda *_: self._reactor.callFromThread(file.rotate)
-        )
+        if sys.platform != "win32":
+            signal.signal(
+                signal.SIGUSR1, lambda *_: self._reactor.callFromThread(file.rotate)
+            )
 
     def _publish(self, line: LogLine) -> None:
         self._recent.append(line)

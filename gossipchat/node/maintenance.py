@@ -19,6 +19,7 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.node.retention_clock import RetentionClock
 from gossipchat.peer import Event
+from gossipchat.platforms import open_unless_symlink
 from gossipchat.replication.events import CorruptionFound, Salvaged
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, verify_batches
@@ -174,10 +175,6 @@ def shorten_log(path: Path) -> None:
 
     The file is rewritten in place, because it is the process's standard output.
     """
-
-    def open_unless_symlink(name: str, flags: int) -> int:
-        return os.open(name, flags | os.O_NOFOLLOW)
-
     with suppress(OSError), open(path, "r+b", opener=open_unless_symlink) as file:
         if file.seek(0, os.SEEK_END) <= MAX_LOG_BYTES:
             return
@@ -186,6 +183,9 @@ def shorten_log(path: Path) -> None:
         file.seek(0)
         file.write(newest_lines)
         file.truncate()
+        # On Windows, standard output (1) is not in append mode, and would leave a gap.
+        if os.path.sameopenfile(file.fileno(), 1):
+            os.lseek(1, 0, os.SEEK_END)
 
 
 def _select_missing(

@@ -28,11 +28,11 @@ from typing import Any
 from twisted.logger import Logger
 
 from gossipchat.node.pid_file import lock_pid_file
+from gossipchat.platforms import has_terminal, restart_process
 from gossipchat.signals import (
     STOP_SIGNALS,
     block_harmless_signals,
     catch_signals,
-    has_terminal,
 )
 
 log = Logger()
@@ -174,7 +174,7 @@ class ProcessControl:
         if awaits_team:
             os.environ[AWAIT_TEAM_VARIABLE] = "1"
         # Exit handlers run in reverse order of registration.
-        atexit.register(os.execv, sys.executable, [sys.executable, *sys.orig_argv[1:]])
+        atexit.register(restart_process)
         atexit.register(self._prepare_restart)
 
     def fail_on_exit(self) -> None:
@@ -187,7 +187,7 @@ class ProcessControl:
     def _prepare_restart(self) -> None:
         block_harmless_signals()
         if self.is_stop_requested:
-            atexit.unregister(os.execv)
+            atexit.unregister(restart_process)
 
     def _remove_pid_file(self) -> None:
         # twistd does not remove the file if startup ends with ``SystemExit``.
@@ -212,9 +212,10 @@ class StartupReporter:
     def __init__(self) -> None:
         self._parent_pid: int | None = os.getpid()
         self._pipe: tuple[int, int] | None = None
-        os.register_at_fork(
-            before=self._open_pipe, after_in_parent=self._wait_for_daemon
-        )
+        if sys.platform != "win32":
+            os.register_at_fork(
+                before=self._open_pipe, after_in_parent=self._wait_for_daemon
+            )
 
     @property
     def has_forked(self) -> bool:
@@ -271,7 +272,7 @@ class StartupReporter:
 def notify_systemd(state: str) -> None:
     """Send an sd_notify(3) message, if this process was started by systemd."""
     address = os.environ.get("NOTIFY_SOCKET")
-    if not address:
+    if sys.platform == "win32" or not address:
         return
     if address.startswith("@"):  # This denotes the abstract socket namespace.
         address = "\0" + address[1:]
@@ -288,8 +289,9 @@ def write_line(fd: int, line: str) -> None:
     """
     with suppress(OSError):  # A closed pipe must not stop the node.
         sys.stdout.flush()
-    with suppress(OSError):
-        os.write(fd, line.encode(errors="surrogateescape") + b"\n")
+    # Unlike ``os.write``, a file object converts UTF-8 for a Windows console.
+    with suppress(OSError), open(fd, "wb", closefd=False) as file:
+        file.write(line.encode(errors="surrogateescape") + b"\n")
 
 
 def _watchdog_timeout() -> float | None:

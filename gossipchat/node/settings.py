@@ -19,6 +19,7 @@ from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.identity.handles import validate_handle
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
 from gossipchat.net.config import ProxyConfig
+from gossipchat.platforms import API_FILE_NAME, IS_WINDOWS
 from gossipchat.routing.events import Reachable
 from gossipchat.types import DEFAULT_PORT, escape_invisible
 
@@ -168,6 +169,8 @@ class NodeSettings:
         if self.name is not None:
             _check_name(self.name)
         _check_label(self.label)
+        if IS_WINDOWS:
+            self._check_windows_support()
         if self.nick is not None:
             validate_handle(self.nick)
         check_tags(self.tags)
@@ -178,6 +181,12 @@ class NodeSettings:
                 )
         for table in self.overrides:
             self.config_for(table)
+
+    def _check_windows_support(self) -> None:
+        if self.event_handlers:
+            raise UsageError("event handlers are not supported on Windows")
+        if self.socket_group is not None:
+            raise UsageError("--socket-group is not supported on Windows")
 
     def config_for(self, table: str) -> Any:
         """
@@ -214,7 +223,7 @@ class NodeSettings:
     @property
     def socket(self) -> Path:
         """The path of the Unix socket that serves the client API."""
-        return self.data / "api.sock"
+        return self.data / API_FILE_NAME
 
     @property
     def keyring_file(self) -> Path | None:

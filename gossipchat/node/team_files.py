@@ -15,8 +15,9 @@ import msgspec
 from msgspec import Struct, msgpack
 
 from gossipchat.errors import StoreError
-from gossipchat.node.data_dir import replace_file, sync_directory
+from gossipchat.node.data_dir import replace_file
 from gossipchat.node.settings import TEAM_DIRECTORY
+from gossipchat.platforms import move_file, sync_directory
 from gossipchat.team.stored import StoredTeam
 
 STATE_FILE = "state.msgpack"
@@ -77,7 +78,7 @@ def write_team(data: Path, stored: StoredTeam) -> None:
         shutil.rmtree(staging, ignore_errors=True)
         staging.mkdir(mode=0o700)
         replace_file(staging / STATE_FILE, _encode(stored), sync=True)
-        staging.rename(data / TEAM_DIRECTORY)
+        move_file(staging, data / TEAM_DIRECTORY)
         sync_directory(data)
     except OSError as exc:
         raise StoreError(f"cannot write {staging}: {exc.strerror}") from None

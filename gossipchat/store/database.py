@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Iterable
-from contextlib import suppress
 from pathlib import Path
 from struct import Struct
 from typing import Any
@@ -17,6 +16,7 @@ from gossipchat.errors import (
     StoreError,
 )
 from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
+from gossipchat.platforms import restrict_to_owner, sync_directory
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.types import Reference
 
@@ -368,15 +368,9 @@ def create(path: Path) -> None:
     if not os.path.lexists(path):
         path.touch(0o600)
         # Sync the directory, or a power failure could lose the new file's name.
-        directory = os.open(path.parent, os.O_RDONLY)
-        try:
-            os.fsync(directory)
-        finally:
-            os.close(directory)
-    elif path.stat().st_mode & 0o077 and not path.is_symlink():
-        # This fails if another user owns the file. SQLite reports it if that matters.
-        with suppress(OSError):
-            path.chmod(0o600)
+        sync_directory(path.parent)
+    else:
+        restrict_to_owner(path)
 
 
 def prepare(database: sqlite3.Connection, path: Path) -> None:

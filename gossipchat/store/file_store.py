@@ -36,6 +36,15 @@ from gossipchat.files.format import (
     read_block,
 )
 from gossipchat.files.reference import CHUNK_BYTES, MAX_BLOCK_BYTES, FileRef
+from gossipchat.platforms import (
+    allow_long_paths,
+    free_bytes,
+    move_file,
+    open_private,
+    read_at,
+    sync_directory,
+    write_at,
+)
 from gossipchat.types import AuthorKey
 
 MIN_CHARGE = 64 * 1024
@@ -92,7 +101,8 @@ class _Writer:
     """A file that is open for writing. Writes must leave ``min_free_bytes`` free."""
 
     def __init__(self, path: Path, min_free_bytes: int, expected_bytes: int) -> None:
-        self.fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        self.fd = open_private(path, os.O_RDWR | os.O_CREAT)
+        self._directory = path.parent
         self.remaining_bytes = expected_bytes
         self._min_free_bytes = min_free_bytes
         self._unflushed_bytes = 0
@@ -100,14 +110,14 @@ class _Writer:
     def write(self, pieces: Iterable[tuple[int, bytes]]) -> None:
         """Write data at the given offsets."""
         # Other programs may have filled the disk since the space was reserved.
-        available = _free_bytes(self.fd) - self._min_free_bytes
+        available = free_bytes(self._directory) - self._min_free_bytes
         for offset, data in pieces:
             available -= len(data)
             if available < 0:
                 raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
             written = 0
             while written < len(data):
-                written += os.pwrite(self.fd, data[written:], offset + written)
+                written += write_at(self.fd, data[written:], offset + written)
             self.remaining_bytes = max(self.remaining_bytes - written, 0)
             self._start_writeback(offset + written, written)
 
@@ -166,7 +176,7 @@ class FileDraft:
         for number in range(file.chunk_count):
             offset, length = file.locate(number)
             with _explaining_errors(self.path.parent):
-                chunk = os.pread(self.writer.fd, length, offset)
+                chunk = read_at(self.writer.fd, length, offset)
             yield decrypt_chunk(self.key, number, chunk)
 
     def _append(self, data: bytes) -> None:
@@ -198,7 +208,7 @@ class FileStore:
         local_key: AuthorKey,
         on_evicted: Callable[[DiskFile], None],
     ) -> None:
-        self._directory = directory
+        self._directory = allow_long_paths(directory)
         self._config = config
         self._local_key = local_key
         self._on_evicted = on_evicted
@@ -289,11 +299,12 @@ class FileStore:
         stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
-            draft.path.rename(self._path_of(stored))
+            draft.writer.close()  # Windows cannot rename an open file.
+            move_file(draft.path, self._path_of(stored))
             self.discard_draft(draft)
             self._unsent.add(file)
             self._add(stored)
-            _sync_directory(directory)
+            sync_directory(directory)
 
     def discard_draft(self, draft: FileDraft) -> None:
         """
@@ -332,7 +343,7 @@ class FileStore:
             path = self._path_of(stored)
             writer = _Writer(path, self._config.min_free_bytes, expected_bytes=0)
             try:
-                missing = find_missing_chunks(file, partial(os.pread, writer.fd))
+                missing = find_missing_chunks(file, partial(read_at, writer.fd))
             except OSError:
                 writer.close()
                 raise
@@ -353,9 +364,9 @@ class FileStore:
         is_kept = is_replica or stored.role is FileRole.KEPT
         with _explaining_errors(self._directory):
             os.fsync(writer.fd)
+            self.close_download(file)
             role = FileRole.KEPT if is_kept else FileRole.CACHED
             self._rename(stored, replace(stored, role=role))
-        self.close_download(file)
 
     def close_download(self, file: FileRef) -> None:
         """Close a download's file, leaving the blocks written so far on disk."""
@@ -389,7 +400,7 @@ class FileStore:
         if stored is None:
             return None
         try:
-            return read_block(file, number, partial(os.pread, self._open(stored)))
+            return read_block(file, number, partial(read_at, self._open(stored)))
         except OSError:
             return None
 
@@ -493,9 +504,10 @@ class FileStore:
 
     def _rename(self, old: DiskFile, new: DiskFile) -> None:
         path = self._path_of(new)
-        self._path_of(old).rename(path)
+        self._close_reader(old.file)  # Windows cannot rename an open file.
+        move_file(self._path_of(old), path)
         self._files[new.file.uploader][new.file] = new
-        _sync_directory(path.parent)
+        sync_directory(path.parent)
 
     def _path_of(self, stored: DiskFile) -> Path:
         file = stored.file
@@ -508,8 +520,8 @@ class FileStore:
         if not path.is_dir():
             self._directory.mkdir(0o700, exist_ok=True)
             path.mkdir(0o700)
-            _sync_directory(self._directory)
-            _sync_directory(self._directory.parent)
+            sync_directory(self._directory)
+            sync_directory(self._directory.parent)
         return path
 
     def _open(self, stored: DiskFile) -> int:
@@ -517,11 +529,14 @@ class FileStore:
         if stored.file not in descriptors:
             if len(descriptors) >= MAX_OPEN_FOR_READING:
                 os.close(descriptors.pop(next(iter(descriptors))))
-            descriptors[stored.file] = os.open(self._path_of(stored), os.O_RDONLY)
+            descriptors[stored.file] = open_private(self._path_of(stored), os.O_RDONLY)
         return descriptors[stored.file]
 
     def _close_descriptors(self, file: FileRef) -> None:
         self.close_download(file)
+        self._close_reader(file)
+
+    def _close_reader(self, file: FileRef) -> None:
         if file in self._open_for_reading:
             os.close(self._open_for_reading.pop(file))
 
@@ -540,7 +555,7 @@ class FileStore:
             )
         writers = [*self._downloads.values(), *(each.writer for each in self._drafts)]
         promised = sum(writer.remaining_bytes for writer in writers)
-        available = _free_bytes(self._directory) - promised - config.min_free_bytes
+        available = free_bytes(self._directory) - promised - config.min_free_bytes
         over_quota = self._used_bytes + charge - config.max_bytes
         over_disk = size - available
 
@@ -655,21 +670,6 @@ def _explaining_errors(directory: Path) -> Iterator[None]:
                 " space and try again"
             ) from exc
         raise StoreError(f"cannot use {directory}: {exc.strerror or exc}") from exc
-
-
-def _free_bytes(place: Path | int) -> int:
-    file_system = os.statvfs(place)
-    if not file_system.f_blocks:
-        return 2**62  # Some virtual file systems do not report a size.
-    return file_system.f_bavail * file_system.f_frsize
-
-
-def _sync_directory(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _mib(size: int) -> str:

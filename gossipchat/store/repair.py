@@ -30,6 +30,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch, verify_batch
 from gossipchat.log.entry import GENESIS
 from gossipchat.log.feed import Segment
+from gossipchat.platforms import move_file
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.store import tables
 from gossipchat.store.database import (
@@ -259,7 +260,7 @@ def _unused_path(path: Path, wall_ms: int) -> Path:
 def _rename_database(source: Path, target: Path) -> None:
     for suffix in FILE_SUFFIXES:
         with suppress(FileNotFoundError):
-            Path(f"{source}{suffix}").rename(f"{target}{suffix}")
+            move_file(f"{source}{suffix}", f"{target}{suffix}")
 
 
 def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:

@@ -18,6 +18,7 @@ import sqlite3
 from pathlib import Path
 from struct import Struct, unpack_from
 
+from gossipchat.platforms import read_at, write_at
 from gossipchat.store.database import fetch_value, stat_file
 
 STEP_BYTES = 4 << 20
@@ -65,12 +66,12 @@ def scrub(
         if fetch_value(database, "PRAGMA page_count") >= _MAX_PAGES:
             return None
         page_size = fetch_value(database, "PRAGMA page_size")
-        chunk = os.pread(file, STEP_BYTES, offset)
+        chunk = read_at(file, STEP_BYTES, offset)
         for start in range(0, len(chunk) - page_size + 1, page_size):
             unused = _unused_range(chunk, start, page_size)
             zeros = bytes(len(unused))
             if chunk[unused.start : unused.stop] != zeros:
-                os.pwrite(file, zeros, offset + unused.start)
+                write_at(file, zeros, offset + unused.start)
     # SQLite would otherwise write the old bytes back from its cache.
     database.execute("PRAGMA shrink_memory")
     if len(chunk) == STEP_BYTES:

@@ -39,6 +39,7 @@ from gossipchat.errors import (
     UsageError,
 )
 from gossipchat.membership.events import PersistMember
+from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import BatchesErased, FloorRaised
 from gossipchat.store import database, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
@@ -955,14 +956,9 @@ class Store:
 def _has_free_space(path: Path) -> bool:
     """Return whether this user can write ``MIN_FREE_BYTES``, or True if unknown."""
     try:
-        file_system = os.statvfs(path)
+        return free_bytes(path.parent, include_reserved=True) >= MIN_FREE_BYTES
     except OSError:
         return True
-    if not file_system.f_blocks:
-        return True
-    is_root = os.geteuid() == 0
-    free_blocks = file_system.f_bfree if is_root else file_system.f_bavail
-    return free_blocks * file_system.f_frsize >= MIN_FREE_BYTES
 
 
 def _jittered(amount: int) -> int:

@@ -10,6 +10,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
+from gossipchat.api import schema
 from gossipchat.client.connection import Client, connect
 from gossipchat.errors import (
     NodeNotRunningError,
@@ -17,6 +18,8 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
+from gossipchat.platforms import DETACHED, create_private_directory, open_unless_symlink
+from gossipchat.types import hash_arguments
 
 STARTUP_TIMEOUT = 30.0
 """Seconds to wait for the node to start. This allows for a large database on a slow
@@ -36,6 +39,8 @@ AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
 ``node.process``)."""
 
 STOP_TIMEOUT = 10.0
+
+GOSSIPCHAT = (sys.executable, "-P", "-m", "gossipchat.cli")
 
 IDLE_TIMEOUT = 30
 """Seconds for which a background node keeps running after its last user logs out."""
@@ -109,27 +114,26 @@ class BackgroundNode:
 
         log_fd = self._open_log()
         try:
-            self._log_offset = os.fstat(log_fd).st_size
+            # On Windows, the child does not inherit O_APPEND, only the position.
+            self._log_offset = os.lseek(log_fd, 0, os.SEEK_END)
             self._process = subprocess.Popen(  # noqa: S603
-                _node_command(self._data_dir, self._options),
+                [*GOSSIPCHAT, *_node_arguments(self._data_dir, self._options)],
                 stdin=subprocess.DEVNULL,
                 env=environment,
                 stdout=log_fd,
                 stderr=subprocess.STDOUT,
-                start_new_session=True,
+                **DETACHED,
             )
         finally:
             os.close(log_fd)
 
     def _open_log(self) -> int:
-        # If someone else created the directory, the log could be a symlink to one of
-        # this user's files. O_NOFOLLOW prevents us from writing to that file.
-        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC | os.O_NOFOLLOW
         try:
-            # If the path exists but is not a directory, os.open reports the error.
-            with contextlib.suppress(FileExistsError):
-                self._data_dir.mkdir(mode=0o700, parents=True)
-            return os.open(self._log_path, flags, 0o600)
+            create_private_directory(self._data_dir)
+            # If someone else created the directory, the log could be a symlink to one
+            # of this user's files.
+            flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+            return open_unless_symlink(self._log_path, flags)
         except OSError as exc:
             raise RefusedError(
                 f"cannot use the data directory {self._data_dir}: {exc.strerror};"
@@ -170,7 +174,7 @@ def require_started_with(
     """
     Raise ``RefusedError`` unless the running node was started with the given options.
     """
-    if options and not was_started_with(client.node_pid, data_dir, options):
+    if options and not _was_started_with(client, data_dir, options):
         client.close()
         raise RefusedError(
             f"cannot apply {' '.join(options)} because a node is already running"
@@ -179,16 +183,11 @@ def require_started_with(
         )
 
 
-def was_started_with(pid: int, data_dir: Path, options: Sequence[str]) -> bool:
-    """Return whether a process is a background node with exactly these options."""
-    try:
-        command_line = Path(f"/proc/{pid}/cmdline").read_bytes()
-    except OSError:
-        return False
-    expected = [os.fsencode(argument) for argument in _node_command(data_dir, options)]
-    return command_line.split(b"\0")[:-1] == expected
+def _was_started_with(client: Client, data_dir: Path, options: Sequence[str]) -> bool:
+    runtime = client.request(schema.InfoRequest()).runtime
+    expected = hash_arguments(_node_arguments(data_dir, options))
+    return runtime.get("arguments_hash") == expected
 
 
-def _node_command(data_dir: Path, options: Sequence[str]) -> list[str]:
-    gossipchat = [sys.executable, "-P", "-m", "gossipchat.cli"]
-    return [*gossipchat, "node", "--data", str(data_dir), *options]
+def _node_arguments(data_dir: Path, options: Sequence[str]) -> list[str]:
+    return ["node", "--data", str(data_dir), *options]

@@ -10,9 +10,7 @@ from __future__ import annotations
 import os
 import select
 import sys
-import termios
 import time
-import tty
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
@@ -27,6 +25,7 @@ from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, 
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.errors import GossipChatError, NodeNotRunningError, NodeStoppedError
+from gossipchat.platforms import single_key_input
 from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
 from gossipchat.tui.message_rows import Row, RowStyle, TextStyle
@@ -781,8 +780,6 @@ def _clamp_index(index: int, length: int) -> int:
 
 def _wait_for_key() -> None:
     stdin_fd = sys.stdin.fileno()
-    saved_settings = termios.tcgetattr(stdin_fd)
-    tty.setcbreak(stdin_fd)
-    select.select([stdin_fd], [], [])
-    os.read(stdin_fd, 4096)
-    termios.tcsetattr(stdin_fd, termios.TCSADRAIN, saved_settings)
+    with single_key_input(stdin_fd):
+        select.select([stdin_fd], [], [])
+        os.read(stdin_fd, 4096)

@@ -11,8 +11,13 @@ from types import FrameType
 from gossipchat.client.connection import Client, connect
 from gossipchat.client.terminal import is_dumb_terminal
 from gossipchat.errors import NodeNotRunningError
+from gossipchat.platforms import IS_WINDOWS, TERMINATION_SIGNALS
 from gossipchat.tui.background_node import BackgroundNode, require_started_with
 from gossipchat.tui.unsent import UnsentText
+
+NO_FULL_SCREEN_NOTICE = (
+    "The full-screen mode is not available on Windows, so this is the plain mode."
+)
 
 
 def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> None:
@@ -30,8 +35,10 @@ def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> Non
         GossipChatError: The node could not be started, is already running with
             different options, or stopped and did not come back.
     """
-    for signal_number in (signal.SIGTERM, signal.SIGHUP):
+    for signal_number in TERMINATION_SIGNALS:
         signal.signal(signal_number, _exit_on_signal)
+    if IS_WINDOWS and not plain and _is_interactive():
+        print(NO_FULL_SCREEN_NOTICE, file=sys.stderr)
     client, restart_node = _connect_or_start_node(data_dir, node_options)
 
     # Each mode is imported on demand, because importing urwid is slow.
@@ -72,5 +79,8 @@ def _connect_or_start_node(
 
 
 def _supports_full_screen() -> bool:
-    is_interactive = sys.stdin.isatty() and sys.stdout.isatty()
-    return is_interactive and not is_dumb_terminal()
+    return _is_interactive() and not is_dumb_terminal()
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty() and sys.stdout.isatty()

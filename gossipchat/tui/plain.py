@@ -10,15 +10,13 @@ from __future__ import annotations
 
 import codecs
 import os
-import select
 import sys
-import termios
 import time
-import tty
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import ExitStack
 from types import TracebackType
-from typing import Any, Self
+from typing import Self
 
 from gossipchat.api import schema
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
@@ -30,6 +28,7 @@ from gossipchat.client.terminal import (
     without_autowrap,
 )
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
+from gossipchat.platforms import SelectableInput, single_key_input, wait_for_io
 from gossipchat.tui.notices import notice
 from gossipchat.tui.plain_session import PlainSession
 from gossipchat.tui.session import (
@@ -306,7 +305,9 @@ class PlainApp:
         # The last line may not end with a newline.
         *lines, self._partial_line = (self._partial_line + (data or b"\n")).split(b"\n")
         self._input_queue.extend(
-            line.decode("utf-8", "replace") for line in lines if line.strip()
+            line.decode("utf-8", "replace").removesuffix("\r")
+            for line in lines
+            if line.strip()
         )
 
     def _refresh(self) -> None:
@@ -320,17 +321,16 @@ class PlainApp:
 
     def _poll(self, timeout: float | None, *, include_node: bool = True) -> set[int]:
         """Wait for the terminal or the node, and return the readable descriptors."""
-        poller = select.poll()
-        if include_node:
-            poller.register(self._client, select.POLLIN)
+        readers = [self._client.fileno()] if include_node else []
         if not self._at_eof and len(self._input_queue) < MAX_QUEUED_LINES:
-            poller.register(self._terminal, select.POLLIN)
+            readers.append(self._terminal.fileno())
 
         if include_node and self._client.has_buffered_responses:
-            # These responses have already left the socket, so poll cannot see them.
-            return {self._client.fileno()} | {fd for fd, _ in poller.poll(0)}
-        timeout_ms = None if timeout is None else timeout * 1000
-        return {fd for fd, _ in poller.poll(timeout_ms)}
+            # These responses have already left the socket, so polling cannot see them.
+            readable, _ = wait_for_io(readers, timeout=0)
+            return {self._client.fileno()} | readable
+        readable, _ = wait_for_io(readers, timeout=timeout)
+        return readable
 
 
 class PlainTerminal:
@@ -354,13 +354,12 @@ class PlainTerminal:
         self.can_edit = self.is_interactive and not is_dumb_terminal()
         self.prompt = ""
         self.input_text = ""
-        self._saved_settings: list[Any] | None = None
+        self._input = SelectableInput(self._stdin_fd)
+        self._saved_settings = ExitStack()
 
     def __enter__(self) -> Self:
         if self.can_edit:
-            self._saved_settings = termios.tcgetattr(self._stdin_fd)
-            # The default, TCSAFLUSH, would discard anything that was typed ahead.
-            tty.setcbreak(self._stdin_fd, termios.TCSADRAIN)
+            self._saved_settings.enter_context(single_key_input(self._stdin_fd))
             self._write(ENABLE_BRACKETED_PASTE)
         return self
 
@@ -370,15 +369,13 @@ class PlainTerminal:
         exc: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        if self._saved_settings is not None:
-            termios.tcsetattr(self._stdin_fd, termios.TCSADRAIN, self._saved_settings)
-            self._saved_settings = None
-            if exc_type is not BrokenPipeError:
-                self._write(ERASE_LINE + DISABLE_BRACKETED_PASTE)
+        self._saved_settings.close()
+        if self.can_edit and exc_type is not BrokenPipeError:
+            self._write(ERASE_LINE + DISABLE_BRACKETED_PASTE)
 
     def fileno(self) -> int:
         """Return the descriptor to poll before calling ``read``."""
-        return self._stdin_fd
+        return self._input.fileno()
 
     def print_lines(self, lines: Iterable[str]) -> None:
         """Print lines above the prompt."""
@@ -391,7 +388,7 @@ class PlainTerminal:
     def read(self) -> bytes:
         """Read the available input. The result is empty at the end of the input."""
         try:
-            return os.read(self._stdin_fd, READ_SIZE)
+            return self._input.read(READ_SIZE)
         except OSError:
             return b""  # The terminal has been closed.
 

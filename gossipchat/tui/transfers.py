@@ -24,6 +24,7 @@ from gossipchat.client.files import (
     upload_file,
 )
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
+from gossipchat.platforms import IS_WINDOWS
 from gossipchat.tui.notices import ErrorNotice, notice
 
 TRANSFER_POLL_INTERVAL = 0.2
@@ -168,6 +169,8 @@ def _split_path(arguments: str) -> tuple[Path, str]:
     lexer = shlex.shlex(unread, posix=True)
     lexer.whitespace_split = True
     lexer.commenters = ""
+    if IS_WINDOWS:
+        lexer.escape = ""  # A backslash separates directories.
     try:
         first = lexer.get_token() or ""
     except ValueError:

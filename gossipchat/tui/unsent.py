@@ -7,7 +7,6 @@ dropped, the text is kept in the data directory until the UI is next started.
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import Sequence
@@ -16,6 +15,7 @@ from pathlib import Path
 
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import write_line
+from gossipchat.platforms import open_private
 
 FILE_NAME = "unsent.txt"
 
@@ -29,12 +29,13 @@ class UnsentText:
     def report(self, lines: Sequence[str]) -> None:
         """Print notices, or save them if they cannot be printed."""
         # A closed terminal can end the input first and send the signal a moment later.
-        signal.signal(signal.SIGHUP, signal.SIG_IGN)
+        if sys.platform != "win32":
+            signal.signal(signal.SIGHUP, signal.SIG_IGN)
         try:
             for line in lines:
                 write_line(sys.stdout, line)
         except OSError:
-            with open(self._path, "a", encoding="utf-8", opener=_open_private) as file:
+            with open(self._path, "a", encoding="utf-8", opener=open_private) as file:
                 file.writelines(f"{line}\n" for line in lines)
 
     def take_saved(self) -> list[str]:
@@ -44,7 +45,3 @@ class UnsentText:
             lines = self._path.read_text("utf-8", "replace").splitlines()
             self._path.unlink()
         return [escape_controls(line) for line in lines]
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)

@@ -22,6 +22,7 @@ LAYERS = (
     ("membership", "replication", "chat", "team"),
     ("routing", "admission"),
     ("peer",),
+    ("win32",),
     ("platforms",),
     ("store", "locks", "signals"),
     ("net",),
@@ -74,7 +75,12 @@ RESTRICTED_IMPORTS = {
         *SCHEMA_VALUES,
         *SHARED_BY_SERVERS,
     ),
-    "client": ("gossipchat.api.protocol", "gossipchat.locks", *API_TYPES),
+    "client": (
+        "gossipchat.api.handshake",
+        "gossipchat.api.protocol",
+        "gossipchat.locks",
+        *API_TYPES,
+    ),
     "tui": ("gossipchat.client", "gossipchat.api.slash.lookalikes", *API_TYPES),
     "demo": (
         "gossipchat.client",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import tempfile
 from collections.abc import Iterable, Iterator
@@ -19,6 +18,7 @@ from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import RefusedError
+from gossipchat.platforms import move_file
 
 
 @click.command()
@@ -123,8 +123,8 @@ def _write_file(path: Path, pieces: Iterable[str]) -> None:
         with tempfile.TemporaryDirectory(dir=path.parent) as directory:
             partial_path = Path(directory) / path.name
             partial_path.touch(mode=0o600)
-            with partial_path.open("w", encoding="utf-8") as file:
+            with partial_path.open("w", encoding="utf-8", newline="") as file:
                 file.writelines(pieces)
-            os.replace(partial_path, path)
+            move_file(partial_path, path)
     except OSError as exc:
         raise RefusedError(f"cannot write {path}: {exc.strerror}") from None

@@ -6,7 +6,6 @@ import base64
 import json
 import os
 import sys
-from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -17,6 +16,7 @@ from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import keys_table
 from gossipchat.errors import RefusedError
+from gossipchat.platforms import create_private_directory, open_private
 from gossipchat.types import escape_invisible
 
 KEY_BYTES = 32
@@ -89,11 +89,8 @@ def keys(session: NodeSession, operation: str, key: str | None) -> None:
 def _create_keyring(path: Path, key: str) -> None:
     """Write a keyring that only its owner can read, unless the file already exists."""
     try:
-        # If the existing path is not a directory, opening the file reports that.
-        with suppress(FileExistsError):
-            path.parent.mkdir(mode=0o700, parents=True)
-        flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        with os.fdopen(os.open(path, flags, 0o600), "w", encoding="ascii") as file:
+        create_private_directory(path.parent)
+        with open(path, "x", encoding="ascii", opener=open_private) as file:
             file.write(json.dumps([key]) + "\n")
             # After a power cut, an empty keyring would keep the node from starting.
             file.flush()

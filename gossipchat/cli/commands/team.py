@@ -227,7 +227,7 @@ def owner(
 
 def _read_key(path: Path) -> str:
     try:
-        with path.open(errors="replace") as file:
+        with path.open(encoding="utf-8", errors="replace") as file:
             return file.read(MAX_KEY_FILE_BYTES)
     except OSError as exc:
         raise UsageError(f"--recovery-key {path}: {exc.strerror}") from None
