@@ -34,7 +34,7 @@ def connect_over_loopback(path: Path, timeout: float) -> socket.socket:
     sock = socket.create_connection((LOOPBACK_HOST, endpoint.port), timeout)
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        _authenticate(sock, endpoint)
+        authenticate(sock, endpoint)
     except BaseException:
         sock.close()
         raise
@@ -42,7 +42,8 @@ def connect_over_loopback(path: Path, timeout: float) -> socket.socket:
     return sock
 
 
-def _authenticate(sock: socket.socket, endpoint: ApiEndpoint) -> None:
+def authenticate(sock: socket.socket, endpoint: ApiEndpoint) -> None:
+    """Perform the handshake on a blocking socket, or raise ``OSError``."""
     client_nonce = os.urandom(NONCE_BYTES)
     sock.sendall(client_nonce)
     node_nonce = _receive_exactly(sock, NONCE_BYTES)

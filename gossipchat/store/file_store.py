@@ -16,6 +16,7 @@ import os
 import re
 import secrets
 import shutil
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -132,7 +133,7 @@ class _Writer:
 
     def _start_writeback(self, end: int, written: int) -> None:
         self._unflushed_bytes += written
-        if self._unflushed_bytes >= WRITEBACK_BYTES and hasattr(os, "posix_fadvise"):
+        if sys.platform == "linux" and self._unflushed_bytes >= WRITEBACK_BYTES:
             start = max(end - self._unflushed_bytes, 0)
             os.posix_fadvise(self.fd, start, end - start, os.POSIX_FADV_DONTNEED)
             self._unflushed_bytes = 0

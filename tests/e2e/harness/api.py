@@ -8,7 +8,7 @@ from typing import Any, Self
 import msgspec
 
 from gossipchat.api import schema
-from gossipchat.client.connection import ApiResponse, connect
+from gossipchat.client.connection import ApiResponse, Client, connect
 from tests.e2e.harness.output import Row
 
 
@@ -20,8 +20,9 @@ class JsonClient:
         typed: The underlying client.
     """
 
-    def __init__(self, data_dir: Path) -> None:
-        self.typed = connect(data_dir)
+    def __init__(self, node: Path | Client) -> None:
+        """Connect to the node in a data directory, or wrap an existing connection."""
+        self.typed = connect(node) if isinstance(node, Path) else node
 
     def __enter__(self) -> Self:
         return self

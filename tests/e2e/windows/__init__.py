@@ -1,0 +1,1 @@
+"""Tests of a Windows Python under Wine. `make test-windows` sets it up."""

@@ -1,0 +1,17 @@
+"""The fixture that provides a Windows host."""
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.harness.wine import WindowsHost, windows_host, wine_unavailable_reason
+
+
+@pytest.fixture
+def windows(wired: NamespaceLab) -> Iterator[WindowsHost]:
+    """Provide a Windows host named ``wendy`` in the ``wired`` lab."""
+    if reason := wine_unavailable_reason():
+        pytest.skip(reason)
+    with windows_host(wired, "wendy") as host:
+        yield host
