@@ -537,7 +537,8 @@ class FakeNode(ChatNode):
         return self.watch_members(report)
 
     def info(self) -> dict[str, object]:
-        return {"agent": {"name": self.name}}
+        sections = {"event_handlers": [], "runtime": {}, "serf": {}, "tags": {}}
+        return {"agent": {"name": self.name}, **sections}
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """Pretend that every seed responds, except for those on port 1."""
