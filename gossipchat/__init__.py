@@ -23,7 +23,9 @@ if TYPE_CHECKING:
         Member,
         NodeStatus,
         Status,
+        TwistedCluster,
         UserEvent,
+        owner_of,
     )
 
 __all__ = [
@@ -36,7 +38,9 @@ __all__ = [
     "Member",
     "NodeStatus",
     "Status",
+    "TwistedCluster",
     "UserEvent",
+    "owner_of",
 ]
 
 __version__: str

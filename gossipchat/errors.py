@@ -119,6 +119,14 @@ class RateLimitError(RefusedError):
         self.retry_after = retry_after
 
 
+class JoinTimeoutError(RefusedError, TimeoutError):
+    """A member has not joined in time. It is still running, and keeps trying."""
+
+
+class ForkedError(UsageError):
+    """A member was used in a child of the process that started it."""
+
+
 class SlowConsumerError(UsageError):
     """A subscriber read too slowly, so its buffer overflowed and it missed events."""
 

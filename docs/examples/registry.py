@@ -17,10 +17,10 @@ from typing import Any
 from twisted.internet import task
 from twisted.internet.defer import Deferred
 
-from gossipchat import ChangeKind, Cluster, Status
+from gossipchat import ChangeKind, Status, TwistedCluster
 
 
-def find_providers(cluster: Cluster, service: str) -> dict[str, str]:
+def find_providers(cluster: TwistedCluster, service: str) -> dict[str, str]:
     """Return the endpoint of each live member that offers a service, by member name."""
     return {
         member.name: member.tags[service]
@@ -29,7 +29,7 @@ def find_providers(cluster: Cluster, service: str) -> dict[str, str]:
     }
 
 
-async def watch(cluster: Cluster, service: str) -> None:
+async def watch(cluster: TwistedCluster, service: str) -> None:
     """Print a line whenever a provider of a service appears or disappears."""
     # Subscribe before listing the providers, so that no change is missed.
     changes = cluster.changes()
@@ -53,14 +53,13 @@ async def watch(cluster: Cluster, service: str) -> None:
 
 async def run(reactor: Any, options: argparse.Namespace) -> None:
     """Run a member until the lookup has finished or the process is interrupted."""
-    cluster = Cluster(
+    cluster = TwistedCluster(
         options.listen,
         seeds=options.seed,
         name=options.name,
         tags=dict(offer.split("=", 1) for offer in options.offer),
-        reactor=reactor,
     )
-    await cluster.start()
+    await cluster.start(reactor)
     # SIGINT and SIGTERM stop the reactor. Leave the cluster gracefully first.
     reactor.addSystemEventTrigger("before", "shutdown", cluster.leave)
     print(f"{cluster.name} at {cluster.address}", flush=True)

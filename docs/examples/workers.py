@@ -11,19 +11,10 @@ during a network partition every job has an owner on each side.
 
 import asyncio
 import sys
-from hashlib import sha256
 
-from gossipchat import Cluster, Status
+from gossipchat import Cluster
 
 JOBS = [f"job-{number}" for number in range(100)]
-
-
-def owner(job: str, cluster: Cluster) -> str:
-    """Return the name of the worker that owns a job, using rendezvous hashing."""
-    # A suspected worker may still be running its jobs.
-    active = (Status.ALIVE, Status.SUSPECT)
-    workers = [member.name for member in cluster.members() if member.status in active]
-    return max(workers, key=lambda name: sha256(f"{name} {job}".encode()).digest())
 
 
 async def work(name: str, listen: str, *seeds: str) -> None:
@@ -31,9 +22,9 @@ async def work(name: str, listen: str, *seeds: str) -> None:
     async with Cluster(listen, seeds, name) as cluster:
         changes = cluster.changes()
         # Until it has joined, the worker would claim every job.
-        await cluster.joined()
+        await cluster.joined(timeout=None)
         while True:
-            our_jobs = [job for job in JOBS if owner(job, cluster) == cluster.name]
+            our_jobs = [job for job in JOBS if cluster.owns(job)]
             print(*our_jobs, flush=True)
             await anext(changes)
 

@@ -11,10 +11,15 @@ four kinds:
 """
 
 from gossipchat.effects import Notify, WarningCleared, WarningRaised
-from gossipchat.membership.events import Effect
+from gossipchat.membership.events import DeclaredDead, Effect
 from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
+from gossipchat.wire.memberlist import Dead
+
+PREDECESSOR_PERIOD = 10.0
+"""Seconds after this node takes its name during which a member list that shows the name
+as dead is assumed to describe the name's previous owner."""
 
 WARNING_THRESHOLD = 3
 """Number of occurrences of a symptom that trigger a warning. A single one could be due
@@ -98,6 +103,26 @@ def record_valid_packet(state: MembershipState, source: Address) -> list[Effect]
         return []
     state.symptoms.undecryptable.pop(source.host, None)
     return [Notify(WarningCleared(member=name, kind="key"))]
+
+
+def report_own_death(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
+    """
+    Report a verdict about this run of this node, once per incarnation.
+
+    An outdated verdict counts too, because other members have already acted on it.
+    """
+    symptoms = state.symptoms
+    previous_run = state.local_node.counters.get("incarnation", 0)
+    already_known = max(previous_run, symptoms.reported_death)
+    if not already_known < claim.incarnation <= state.local.incarnation:
+        return []
+    # A push/pull does not say who declared the death, so it names the member itself.
+    is_from_member_list = claim.by == claim.node
+    named_at = max(state.serf.started_at, state.names.claimed_at)
+    if is_from_member_list and now - named_at < PREDECESSOR_PERIOD:
+        return []
+    symptoms.reported_death = claim.incarnation
+    return [Notify(DeclaredDead())]
 
 
 def record_own_death(state: MembershipState, now: float) -> list[Effect]:

@@ -431,6 +431,10 @@ class NameChanged(Struct, frozen=True):
     """The name that this node is waiting to reclaim, or None if it just did so."""
 
 
+class DeclaredDead(Struct, frozen=True):
+    """This node learned that others had declared it dead, and has refuted that."""
+
+
 class LeaveDone(Struct, frozen=True):
     """This node has finished announcing its departure and can shut down."""
 

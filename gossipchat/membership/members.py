@@ -151,6 +151,8 @@ class MemberRecord(Struct, eq=False):
     """When the member was last written to disk."""
     crash_confirmed: bool = False
     """Whether the member's process is known to have exited (see ``death``)."""
+    is_our_verdict: bool = False
+    """Whether it was this node that last declared the member dead."""
     must_exceed: int = 0
     """The incarnation that the latest ``Heal`` frame asked the member to exceed."""
     heal_requested_at: float = NEVER

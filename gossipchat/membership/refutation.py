@@ -68,12 +68,15 @@ def refute_suspicion(
     """Refute a suspect or dead message about this node, unless it has left."""
     if state.has_left:
         return []
+    report: list[Effect] = []
+    if isinstance(claim, Dead):
+        report = diagnosis.report_own_death(state, claim, now)
     if claim.incarnation < state.local.incarnation:
-        return _resend_refutation(state, claim.by, now)
+        return _resend_refutation(state, claim.by, now) + report
     effects = _refute(state, claim)
     if isinstance(claim, Dead):
         effects += diagnosis.record_own_death(state, now)
-    return effects
+    return effects + report
 
 
 def change_tags(

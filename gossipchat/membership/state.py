@@ -319,6 +319,8 @@ class Symptoms(Struct):
     """The members that have an active warning about an unknown key, by address."""
     own_death_times: tuple[float, ...] = ()
     """When this node most recently had to refute its own death."""
+    reported_death: int = 0
+    """This node's incarnation in the last verdict that ``DeclaredDead`` reported."""
     address_warning: bool = False
     """Whether the warning that other members cannot reach our address is active."""
     alone_warning: bool = False

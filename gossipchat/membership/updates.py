@@ -31,7 +31,7 @@ from gossipchat.membership.members import (
 from gossipchat.membership.refutation import refute_alive, refute_suspicion
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.suspicion import Suspicion
-from gossipchat.types import NodeName
+from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire.frames import Claims
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn, encode
 from gossipchat.wire.serf import LeaveIntent
@@ -319,6 +319,7 @@ def _mark_alive(
     rerouted = member.tags.get(ROUTE_TAG) != tags.get(ROUTE_TAG)
     should_persist = moved or rerouted or member.key != key or not member.is_live
     should_notify = should_persist or refuted or member.tags != tags
+    verdict = _verdict_to_deliver(state, member, key)
 
     if not member.is_live:
         state.last_addresses.pop(member.name, None)
@@ -335,6 +336,8 @@ def _mark_alive(
     state.members.set_state(member, claim.incarnation, State.ALIVE, now)
 
     effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
+    if verdict is not None:
+        effects.append(member.packet(verdict))
     if was_paused:
         # The pause was flooded, so its end is too. A node that gossip missed would
         # count the member's next pause toward the same limit.
@@ -348,6 +351,24 @@ def _mark_alive(
         reason = _describe_alive(previous_status, moved=moved)
         effects.append(member.notify_changed(previous_status, reason))
     return effects
+
+
+def _verdict_to_deliver(
+    state: MembershipState, member: MemberRecord, key: AuthorKey | None
+) -> Dead | None:
+    """
+    Return our verdict on a returning member, so that it learns that it was dead.
+
+    A member that was unreachable has missed the gossip about its death, and it usually
+    comes back by refuting a mere suspicion. The verdict is out of date by now, so it
+    changes no member list.
+    """
+    if member.state is not State.DEAD or not member.is_our_verdict:
+        return None
+    is_same_process = key is not None and key == member.key
+    if member.crash_confirmed or not is_same_process:
+        return None
+    return state.death_of(member)
 
 
 def _describe_alive(previous_status: Status | None, *, moved: bool) -> str:
@@ -459,6 +480,7 @@ def _mark_dead(
     confirmations = len(member.suspicion.accusers) - 1 if member.suspicion else 0
 
     state.members.set_state(member, claim.incarnation, new_state, now)
+    member.is_our_verdict = claim.by == state.local.name
     if was_live:
         was_leaving = member.serf_status is SerfStatus.LEAVING
         member.serf_status = SerfStatus.LEFT if was_leaving else SerfStatus.FAILED

@@ -2,12 +2,11 @@
 Helpers for callbacks and Deferreds, and the decorator for the library's public API.
 
 ``Watchers`` and ``Signal`` deliver values to several subscribers. ``CoalescedCall``
-merges repeated requests for the same work. ``public_api`` checks argument types and
-makes the result awaitable under both Twisted and asyncio.
+merges repeated requests for the same work. ``public_api`` checks argument types.
 """
 
 import math
-from collections.abc import Callable, Coroutine, Generator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial, wraps
 from inspect import Parameter, Signature, iscoroutinefunction, signature
 from types import NoneType, UnionType
@@ -61,7 +60,8 @@ class Watchers(Generic[T]):
 
         If a watcher raises, the exception is logged and the watcher stays subscribed.
         """
-        for unsubscribe, watcher in list(self._watchers.items()):
+        # Copying is atomic, and the library subscribes from other threads.
+        for unsubscribe, watcher in self._watchers.copy().items():
             if unsubscribe not in self._watchers:
                 continue  # An earlier watcher has just unsubscribed this one.
             try:
@@ -78,6 +78,11 @@ class Signal(Generic[T]):
         self._waiters: list[Deferred[T]] = []
         self._has_fired = False
         self._result: Any = None
+
+    @property
+    def has_fired(self) -> bool:
+        """Whether ``fire`` has been called."""
+        return self._has_fired
 
     @property
     def has_waiters(self) -> bool:
@@ -164,8 +169,7 @@ def public_api(method: Callable[P, T]) -> Callable[P, T]:
     Decorate a method that applications call through the library.
 
     The decorated method raises ``UsageError`` without running if an argument does not
-    match its type annotation. If the method returns a Deferred, the caller gets a
-    ``PortableDeferred``, which asyncio code can also await.
+    match its type annotation.
     """
     method_signature = signature(method)
     name = method.__qualname__.removesuffix(".__init__").rpartition(".")[2]
@@ -180,57 +184,9 @@ def public_api(method: Callable[P, T]) -> Callable[P, T]:
         for parameter, value in _bind_arguments(method_signature, args, kwargs):
             if not _matches_type(value, hints.get(parameter.name, Any)):
                 raise UsageError(f"{name}: {_describe_mismatch(parameter, value)}")
-
-        result = method(*args, **kwargs)
-        if not isinstance(result, Deferred):
-            return result
-        portable: Deferred[Any] = PortableDeferred(lambda _: result.cancel())
-        result.chainDeferred(portable)
-        return portable
+        return method(*args, **kwargs)
 
     return checked
-
-
-class PortableDeferred(Deferred[T]):
-    """A Deferred that both Twisted coroutines and asyncio tasks can await."""
-
-    def __await__(self) -> Generator[Deferred[Any], None, T]:
-        if self.called and not self.paused:
-            return (yield from super().__await__())
-        results: list[T | Failure] = []
-        wakeup = _Wakeup(lambda _: self.cancel())
-        self.addBoth(results.append).addCallback(wakeup.callback)
-        yield wakeup
-        result = results[0]
-        if isinstance(result, Failure):
-            result.raiseException()
-        return result
-
-
-class _Wakeup(Deferred[None]):
-    """
-    The object that a suspended coroutine yields to its event loop.
-
-    Twisted treats it as a Deferred. An asyncio task treats it as a future, because it
-    is "duck-type compatible" as defined by ``asyncio.isfuture``: it has the
-    ``_asyncio_future_blocking`` attribute and the methods below.
-    """
-
-    _asyncio_future_blocking = True
-
-    def get_loop(self) -> Any:
-        import asyncio  # Only asyncio tasks call this method.
-
-        return asyncio.get_running_loop()
-
-    def add_done_callback(self, callback: Any, *, context: Any = None) -> None:
-        loop = self.get_loop()
-        done = loop.create_future()
-        done.set_result(None)
-        self.addBoth(lambda _: loop.call_soon(callback, done, context=context))
-
-    def cancel(self, msg: object = None) -> None:
-        super().cancel()
 
 
 def _bind_arguments(

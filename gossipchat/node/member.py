@@ -6,6 +6,7 @@ application. A standalone node extends it with chat (``chat_node``) and runs it 
 service (``service``).
 """
 
+import ipaddress
 import os
 from collections import Counter, deque
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
@@ -46,6 +47,7 @@ from gossipchat.membership.serf.serf import coordinate_of, estimate_rtt
 from gossipchat.memory import MemoryUsage
 from gossipchat.net.addresses import (
     choose_advertise_address,
+    is_local_address,
     resolve,
     source_address_for,
 )
@@ -165,6 +167,12 @@ class ChangeKind(Enum):
     """The member left gracefully, or was forced to leave."""
     UPDATED = "updated"
     """The member's tags or address changed."""
+    DECLARED_DEAD = "declared-dead"
+    """Others had declared the local member dead, and it is now back. Only the library
+    reports this."""
+    RENAMED = "renamed"
+    """The local member took another name because of a conflict, or got its own name
+    back. Only the library reports this."""
 
 
 class Change(Struct, frozen=True):
@@ -200,6 +208,8 @@ class RunningMember:
     Attributes:
         keyring: The keys in use, or None if the cluster is not encrypted.
         bound: The address that the member listens on, once it is open.
+        joined: Fires when the member first knows another live member and has merged
+            the member lists of the seeds that responded, or has no seed but itself.
         left: Fires when the leave has been announced, or the member has stopped.
     """
 
@@ -214,7 +224,9 @@ class RunningMember:
         self.settings = settings
         self.keyring = keyring
         self.has_chat = not settings.no_chat
+        self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
+        self._other_seeds = set(settings.seeds)
         self._reactor = reactor
         self._on_event = on_event
         self._on_crash = on_crash
@@ -222,7 +234,8 @@ class RunningMember:
         self._closers: list[Callable[[], Any]] = []
         self._started: Signal[None] = Signal()
         self._jobs: list[Deferred[None]] = []
-        self._has_lock = False
+        self.lock_descriptor: int | None = None
+        """The open file that locks the data directory."""
         self._is_leaving = False
         self._event_log = EventLog(reactor.seconds, self._is_offline)
         self._warnings = ActiveWarnings(reactor.seconds)
@@ -248,10 +261,14 @@ class RunningMember:
         Raises:
             StoreError: The directory is in use or unusable.
         """
-        if self.settings.data_dir is not None and not self._has_lock:
-            lock = data_dir.lock_data_dir(self.settings.data)
-            self._closers.append(partial(os.close, lock))
-            self._has_lock = True
+        if self.settings.data_dir is not None and self.lock_descriptor is None:
+            self.lock_descriptor = data_dir.lock_data_dir(self.settings.data)
+            self._closers.append(self._unlock_data_dir)
+
+    def _unlock_data_dir(self) -> None:
+        if self.lock_descriptor is not None:
+            os.close(self.lock_descriptor)
+            self.lock_descriptor = None
 
     def open(
         self,
@@ -361,6 +378,7 @@ class RunningMember:
         """Start the protocol and look for other members, once the reactor runs."""
         self.driver.feed(Started())
         self._started.fire(None)
+        self._check_joined()
 
     @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
@@ -394,6 +412,10 @@ class RunningMember:
         if not joined_count:
             raise RefusedError(f"could not join the cluster: {'; '.join(errors)}")
         return joined_count
+
+    def seed_problems(self) -> list[str]:
+        """Describe the problem with each seed that has not responded."""
+        return self._seeds.problems()
 
     async def first_join_problems(self, max_wait: float) -> list[str]:
         """Wait for the first attempt to join, and describe what went wrong with it."""
@@ -966,6 +988,8 @@ class RunningMember:
             request_join=self._request_join,
             is_live_at=self._has_live_member_at,
             warnings=self._warnings.local,
+            is_own_address=self._is_own_address,
+            on_own_seed=self._own_seed_found,
         )
         self._closers.append(self._seeds.stop)
         for host, port in self.settings.seeds:
@@ -978,6 +1002,29 @@ class RunningMember:
         if self.settings.data_dir is not None:
             remembered += read_first_contacts(self.settings.data_dir)
         self._add_job(self._seeds.try_remembered, remembered)
+
+    def _is_own_address(self, address: Address) -> bool:
+        if address in (self.address, self.bound):
+            return True
+        bound_ip = ipaddress.ip_address(self.bound.host)
+        if address.port != self.bound.port or not bound_ip.is_unspecified:
+            return False
+        is_served = bound_ip.version == 6 or ":" not in address.host
+        return is_served and is_local_address(address.host)
+
+    def _own_seed_found(self, seed: tuple[str, int]) -> None:
+        self._other_seeds.discard(seed)
+        self._check_joined()
+
+    def _check_joined(self, *, has_member_list: bool = False) -> None:
+        """Fire ``joined``, unless a seed's member list may still be on its way."""
+        if self.joined.has_fired:
+            return
+        has_peers = self.peer.membership.state.members.live_count > 1
+        is_complete = has_member_list or not self._seeds.is_joining
+        if not self._other_seeds or (has_peers and is_complete):
+            # Let the owner receive the remaining events of this turn first.
+            self.transport.call_later(0, self.joined.fire, None)
 
     def _has_live_member_at(self, address: Address) -> bool:
         if self.peer.membership.has_live_member_at(address):
@@ -1140,8 +1187,10 @@ class RunningMember:
             case events.Joined(address):
                 self._advertised.member_contacted(address.host)
                 self._seeds.join_finished(address, None)
+                self._check_joined(has_member_list=True)
             case events.JoinFailed(address, reason):
                 self._seeds.join_finished(address, reason)
+                self._check_joined()
             case events.NameChanged(name):
                 self.transport.name = name
             case RosterChanged():
@@ -1163,6 +1212,7 @@ class RunningMember:
             self.driver.counts[f"members.{member.status.value}"] += 1
         if member.status is Status.ALIVE and member.name != self.name:
             self._seeds.unreached.clear()
+            self._check_joined()
         self._update_has_peers()
         self._member_watchers.notify(member)
 

@@ -57,12 +57,21 @@ class Seeds(Struct):
     """Returns whether a live member, including this node, has the given address."""
     warnings: dict[str, str]
     """The node's active warnings. Each unreachable seed has an entry."""
+    is_own_address: Callable[[Address], bool] = lambda address: False
+    """Returns whether a connection to an address would reach this node itself."""
+    on_own_seed: Callable[[tuple[str, int]], None] = lambda seed: None
+    """Called with the host and port of a seed that turns out to be this node."""
     unreached: set[str] = field(default_factory=set)
     """Seeds that have not responded. The owner clears this on seeing another member."""
     _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _has_joined: bool = False
     _is_stopped: bool = False
+
+    @property
+    def is_joining(self) -> bool:
+        """Whether a join is in progress."""
+        return bool(self._pending)
 
     def join(self, address: Address) -> Deferred[str | None]:
         """
@@ -94,7 +103,11 @@ class Seeds(Struct):
         self.unreached.add(seed)
         for delay in self._retry_delays():
             addresses = await self._resolve_seed(seed, host, port)
-            for address in addresses:
+            others = self._without_own(addresses)
+            if addresses and not others:
+                self._update_warning(seed, addresses, error=None)
+                self.on_own_seed((host, port))
+            for address in others:
                 if self.is_live_at(address):
                     self._update_warning(seed, addresses, error=None)
                 else:
@@ -129,6 +142,10 @@ class Seeds(Struct):
             if not self._pending and self.unreached <= self.warnings.keys():
                 break
             await deferLater(self.reactor, FIRST_ATTEMPT_POLL_INTERVAL)
+        return self.problems()
+
+    def problems(self) -> list[str]:
+        """Describe the problem with each seed that has not responded."""
         return [
             self.warnings.get(seed, f"seed {seed} has not responded yet")
             for seed in sorted(self.unreached)
@@ -170,6 +187,14 @@ class Seeds(Struct):
             return ()
         self._resolved[seed] = addresses
         return addresses
+
+    def _without_own(self, addresses: Sequence[Address]) -> Sequence[Address]:
+        """Return those addresses of a seed that may belong to other nodes."""
+        others = [address for address in addresses if not self.is_own_address(address)]
+        if len(others) == len(addresses):
+            return addresses
+        # "localhost" also resolves to ::1, even if this node listens only on 127.0.0.1.
+        return [address for address in others if not is_loopback(address.host)]
 
     def _update_warning(
         self, seed: str, addresses: Sequence[Address], error: str | None

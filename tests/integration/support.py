@@ -10,7 +10,7 @@ from twisted.internet import reactor as global_reactor
 from twisted.internet.task import deferLater
 from twisted.trial.unittest import TestCase
 
-from gossipchat import Cluster, Status
+from gossipchat import Status, TwistedCluster
 
 reactor: Any = global_reactor
 
@@ -31,7 +31,7 @@ async def wait_until(
         await deferLater(reactor, POLL_INTERVAL)
 
 
-def alive_names(cluster: Cluster) -> set[str]:
+def alive_names(cluster: TwistedCluster) -> set[str]:
     """Return the names of the members that a cluster member considers alive."""
     return {
         member.name for member in cluster.members() if member.status is Status.ALIVE
@@ -69,10 +69,10 @@ class IntegrationTestCase(TestCase):
     async def start_member(
         self,
         name: str,
-        *seeds: Cluster,
-        before_start: Callable[[Cluster], object] | None = None,
+        *seeds: TwistedCluster,
+        before_start: Callable[[TwistedCluster], object] | None = None,
         **options: Any,
-    ) -> Cluster:
+    ) -> TwistedCluster:
         """
         Start a cluster member on 127.0.0.1, and stop it after the test.
 
@@ -83,10 +83,10 @@ class IntegrationTestCase(TestCase):
             *seeds: The running members through which to join.
             before_start: Called with the member before it starts, so that a test can
                 subscribe without missing any events.
-            **options: Further arguments for ``Cluster``.
+            **options: Further arguments for ``TwistedCluster``.
         """
         addresses = [str(seed.address) for seed in seeds]
-        member = Cluster(seeds=addresses, name=name, **options)
+        member = TwistedCluster(seeds=addresses, name=name, **options)
         self.addCleanup(member.stop)
         if before_start is not None:
             before_start(member)

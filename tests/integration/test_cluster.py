@@ -11,10 +11,10 @@ from twisted.application.service import MultiService
 from gossipchat import (
     BroadcastMessage,
     ChangeKind,
-    Cluster,
     ClusterService,
     IncomingQuery,
     Status,
+    TwistedCluster,
     UserEvent,
 )
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
@@ -95,7 +95,7 @@ class MembershipTests(IntegrationTestCase):
         self,
     ) -> None:
         alice = await self.start_member("alice")
-        bob = Cluster(seeds=[str(alice.address)], name="bob")
+        bob = TwistedCluster(seeds=[str(alice.address)], name="bob")
         await bob.start()
 
         bob.leave().addErrback(lambda failure: None).cancel()
@@ -166,7 +166,7 @@ class MessagingTests(IntegrationTestCase):
             await member.leave()
             await alice.event("missed", b"")
 
-            member = Cluster(name=name, data=data, replay=replay)
+            member = TwistedCluster(name=name, data=data, replay=replay)
             self.addCleanup(member.stop)
             user_events = member.events()
             await member.start()
@@ -272,7 +272,9 @@ class EncryptionTests(IntegrationTestCase):
     async def test_member_with_a_different_key_cannot_join(self) -> None:
         alice = await self.start_member("alice", keyring=[KEY])
 
-        async with Cluster(seeds=[str(alice.address)], keyring=[OTHER_KEY]) as outsider:
+        async with TwistedCluster(
+            seeds=[str(alice.address)], keyring=[OTHER_KEY]
+        ) as outsider:
             with self.raises(RefusedError, "could not join"):
                 await outsider.join()
             self.assertFalse((await outsider.status()).healthy)
@@ -295,16 +297,19 @@ class LifecycleTests(IntegrationTestCase):
 
         for member, message in [
             (
-                Cluster(str(running.address)),
+                TwistedCluster(str(running.address)),
                 "in use: choose another with listen=HOST:PORT",
             ),
-            (Cluster(advertise="0.0.0.0:1"), "^advertise=0.0.0.0:1: other members"),
             (
-                Cluster(data=data_dir),
+                TwistedCluster(advertise="0.0.0.0:1"),
+                "^advertise=0.0.0.0:1: other members",
+            ),
+            (
+                TwistedCluster(data=data_dir),
                 "leave --data DIR`. or choose another directory with data=DIR",
             ),
             (
-                Cluster("0.0.0.0:0", data=parent / ("x" * 300)),
+                TwistedCluster("0.0.0.0:0", data=parent / ("x" * 300)),
                 "cannot use the data dir",
             ),
         ]:
@@ -335,14 +340,14 @@ class LifecycleTests(IntegrationTestCase):
             await joining
 
     async def test_cluster_service_starts_and_stops_its_member(self) -> None:
-        alice = Cluster(name="alice")
+        alice = TwistedCluster(name="alice")
         parent = MultiService()
         parent.addService(ClusterService(alice))
 
         parent.startService()
         self.assertEqual(alive_names(alice), {"alice"})
 
-        conflicting = ClusterService(Cluster(str(alice.address)))
+        conflicting = ClusterService(TwistedCluster(str(alice.address)))
         conflicting.startService()
         self.assertIn("in use", str(await conflicting.cluster.gone()))
 

@@ -1,23 +1,27 @@
 """Tests for the parts of the library API that need no network."""
 
 import asyncio
+from collections import Counter
 from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
-from gossipchat.cluster import (
-    MAX_CONCURRENT_QUERIES,
-    MAX_UNREAD,
-    Cluster,
-    IncomingQuery,
-    QueryDispatcher,
-    Subscription,
+from gossipchat.cluster import Cluster, IncomingQuery, owner_of
+from gossipchat.cluster.queries import MAX_CONCURRENT_QUERIES, QueryDispatcher
+from gossipchat.cluster.subscriptions import (
+    ITEM_BYTES,
+    MAX_UNREAD_BYTES,
+    CallbackQueue,
+    StopNotice,
+    TwistedSubscription,
 )
 from gossipchat.errors import SlowConsumerError, UsageError
-from gossipchat.node.async_utils import Signal, Watchers, deferred
+from gossipchat.node.async_utils import Watchers, deferred
 from gossipchat.types import NodeName
 from tests.unit.node.builders import logging_failures, outcome
+
+MAX_UNREAD = MAX_UNREAD_BYTES // ITEM_BYTES
 
 # --- Constructor arguments ------------------------------------------------------------
 
@@ -36,7 +40,6 @@ from tests.unit.node.builders import logging_failures, outcome
         ({"discover": True}, "requires a cluster key"),
         ({"overrides": {"membership": {"haste": 1}}}, "unknown setting"),
         ({"overrides": {"kitchen": {}}}, "membership, replication"),
-        ({"reactor": asyncio}, "reactor is"),
     ],
 )
 def test_constructor_rejects_invalid_argument(
@@ -44,6 +47,40 @@ def test_constructor_rejects_invalid_argument(
 ) -> None:
     with pytest.raises(UsageError, match=message):
         Cluster(**arguments)
+
+
+# --- Consistent hashing ---------------------------------------------------------------
+
+WORKERS = ["web-1", "web-2", "web-3", "web-4", "wéb-5"]
+
+
+def test_owners_never_change_between_versions() -> None:
+    """The expected owners were computed independently, with `sha256sum`."""
+    keys: list[str | bytes] = ["", "job-1", "job-2", "job-3", "jöb", b"\xff"]
+
+    owners = [owner_of(key, WORKERS) for key in keys]
+
+    assert owners == ["web-3", "web-2", "web-2", "web-2", "web-1", "web-2"]
+
+
+def test_keys_are_spread_evenly_and_only_those_of_a_removed_name_move() -> None:
+    keys = [f"job-{number}" for number in range(2000)]
+    before = {key: owner_of(key, WORKERS) for key in keys}
+    after = {key: owner_of(key, reversed(WORKERS[1:])) for key in keys}
+
+    assert all(340 < count < 460 for count in Counter(before.values()).values())
+    moved = {key for key in keys if before[key] != after[key]}
+    assert moved == {key for key in keys if before[key] == WORKERS[0]}
+    assert {after[key] for key in moved} == set(WORKERS[1:])
+
+
+@pytest.mark.parametrize(
+    ("key", "names", "message"),
+    [(7, WORKERS, "str or bytes"), ("job", [], "no names"), ("job", "web", "a list")],
+)
+def test_owner_of_rejects_invalid_arguments(key: Any, names: Any, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        owner_of(key, names)
 
 
 # --- Subscriptions --------------------------------------------------------------------
@@ -54,7 +91,7 @@ class Consumer:
 
     def __init__(self, buffered: int = 0) -> None:
         self.source = Watchers[int]()
-        self.subscription = Subscription(self.source, gone=Signal())
+        self.subscription = TwistedSubscription(self.source.add, StopNotice())
         self.received: list[int] = []
         for number in range(buffered):
             self.source.notify(number)
@@ -104,6 +141,25 @@ def test_subscription_rejects_a_second_reader_until_the_first_is_canceled() -> N
     consumer.source.notify(1)
     assert outcome(consumer.read()) == []
     assert consumer.received == [1]
+
+
+def test_callback_that_falls_behind_misses_items_and_then_recovers() -> None:
+    received: list[int] = []
+
+    async def overflow_and_continue() -> None:
+        queue = CallbackQueue(received.append, asyncio.get_running_loop())
+        for number in range(MAX_UNREAD + 5):
+            queue.put(number)
+        await asyncio.sleep(0)
+        queue.put(-1)
+        await asyncio.sleep(0)
+        queue.put(-2)
+        queue.close()
+        await asyncio.sleep(0)
+
+    asyncio.run(overflow_and_continue())
+
+    assert received == [*range(MAX_UNREAD), -1]
 
 
 # --- Query handlers -------------------------------------------------------------------

@@ -449,3 +449,44 @@ def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_addres
     assert str(b.MY_ADDRESS) in warning
     assert "--advertise" in warning
     assert node.advance(180).notified(WarningCleared) == [WarningCleared(ME, "address")]
+
+
+# --- Telling a member that it was declared dead ---------------------------------------
+
+
+def test_own_death_is_reported_once_even_if_a_suspicion_was_refuted_first() -> None:
+    node = b.idle_node()
+    incarnation = node.incarnation(ME) or 0
+    suspected = node.receive(b.suspect(ME, incarnation))
+
+    first = node.receive(b.dead(ME, incarnation))
+    repeated = node.receive(b.dead(ME, incarnation, by=BOB))
+
+    assert not suspected.notified(events.DeclaredDead)
+    assert first.notified(events.DeclaredDead)
+    assert not repeated.notified(events.DeclaredDead)
+
+
+def test_death_of_the_previous_owner_of_our_name_is_not_reported() -> None:
+    node = Harness(b.quiet_config()).start()
+    incarnation = node.incarnation(ME) or 0
+
+    from_member_list = node.receive(b.dead(ME, incarnation, by=ME))
+    from_the_future = node.receive(b.dead(ME, incarnation + 5))
+
+    assert not from_member_list.notified(events.DeclaredDead)
+    assert not from_the_future.notified(events.DeclaredDead)
+
+
+@pytest.mark.parametrize("judge", [ME, EVE])
+def test_only_the_node_that_declared_a_death_tells_the_returning_member(
+    judge: str,
+) -> None:
+    node = b.idle_node().add_nodes(BOB)
+    verdict = b.dead(BOB, by=judge)
+    node.receive(verdict)
+    assert node.status(BOB) is Status.DEAD
+
+    effects = node.receive(b.signed_alive(BOB, incarnation=2))
+
+    assert (verdict in effects.sent(Dead, to=BOB)) == (judge == ME)

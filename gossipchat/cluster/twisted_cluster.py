@@ -1,120 +1,76 @@
-"""
-The library API, which makes a Twisted or asyncio program a member of a cluster.
-
-Example::
-
-    cluster = Cluster("10.0.0.2:7946", seeds=["10.0.0.1:7946"], keyring=[key])
-    await cluster.start()
-    async for change in cluster.changes():
-        print(change.member.name, change.kind.value)
-
-The library does not install signal handlers, print anything or stop the reactor. It
-logs through ``twisted.logger``. See docs/reference/library.md.
-"""
+"""A cluster member that shares the reactor of a Twisted program."""
 
 from __future__ import annotations
 
-import asyncio
 import os
 import re
-import sys
-from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from threading import Thread
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self
 
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.application.service import Service
-from twisted.internet.asyncioreactor import AsyncioSelectorReactor
+from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
-from twisted.internet.posixbase import PosixReactorBase
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-from twisted.python.threadpool import ThreadPool
 
 from gossipchat.chat.events import Broadcast, BroadcastRequest
+from gossipchat.cluster.hashing import owner_of
+from gossipchat.cluster.queries import IncomingQuery, QueryDispatcher, QueryHandler
+from gossipchat.cluster.subscriptions import StopNotice, TwistedSubscription
 from gossipchat.errors import (
     GossipChatError,
+    JoinTimeoutError,
     RefusedError,
-    SlowConsumerError,
     UsageError,
     short_repr,
 )
-from gossipchat.membership.events import Joined, QueryReceived, QueryReply
-from gossipchat.membership.events import Member as Member
-from gossipchat.membership.events import Status as Status
+from gossipchat.membership.events import (
+    DeclaredDead,
+    Member,
+    NameChanged,
+    QueryReceived,
+    QueryReply,
+)
 from gossipchat.net.addresses import resolve
 from gossipchat.node.async_utils import (
-    PortableDeferred,
     Signal,
     Unsubscribe,
     Watchers,
     deferred,
     public_api,
 )
-from gossipchat.node.driver import use_monotonic_clock
-from gossipchat.node.member import Change as Change
-from gossipchat.node.member import ChangeKind as ChangeKind
-from gossipchat.node.member import RunningMember
-from gossipchat.node.member import UserEvent as UserEvent
+from gossipchat.node.member import (
+    LIVE_STATUSES,
+    Change,
+    ChangeKind,
+    RunningMember,
+    UserEvent,
+)
 from gossipchat.node.settings import NodeSettings, is_valid_unicode
-from gossipchat.node.status import NodeStatus as NodeStatus
+from gossipchat.node.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
 
 log = Logger()
 
-T = TypeVar("T")
-
-MAX_UNREAD = 1000
-"""Maximum number of items that a ``Subscription`` buffers for a slow consumer."""
-
-MAX_CONCURRENT_QUERIES = 256
-"""Maximum number of query handlers that can be running at the same time. Further
-queries get no response."""
+JOIN_TIMEOUT = 30.0
+"""Default number of seconds that ``joined`` waits."""
 
 
-class Cluster:
+class TwistedCluster:
     """
-    A cluster member that runs inside this program.
+    A cluster member that runs on the program's Twisted reactor.
 
-    Methods that return a Deferred can be awaited from both Twisted and asyncio. Used as
-    an async context manager, the member starts on entry and leaves on exit.
-
-    Args:
-        listen: The HOST:PORT to listen on for UDP and TCP. Port 0 selects a free port.
-            In every address, the port is 7946 if it is omitted.
-        seeds: The HOST:PORT of existing members to join through. They are retried
-            indefinitely, and host names are resolved again for each attempt.
-        name: The member's name, which must be unique in the cluster. The default is the
-            host name with a short suffix.
-        keyring: The cluster keys in base64, primary key first, or the path of a keyring
-            file, which is updated when keys are rotated. None disables encryption of
-            gossip and lets any node join.
-        tags: Metadata that all members can read, up to about 350 bytes in total.
-        data: A directory in which to persist the member's identity and the known
-            members. Without one, the member has a new identity on every start.
-        chat: Whether to store and replicate the log, which broadcasts need. This
-            requires ``data``.
-        advertise: The HOST:PORT at which other members reach this one, if it differs
-            from ``listen``.
-        reachable: Whether other members can connect to this one: ``yes``, ``no``, or
-            ``auto`` to test it. If they cannot, it uses two of them as relays.
-        discover: Whether to find members on the LAN by multicast. This requires a key.
-        label: The memberlist label, which must be the same on all members.
-        profile: The timing profile: ``lan``, ``wan`` or ``local``.
-        overrides: Individual settings, by table and name. See
-            docs/reference/settings.md.
-        open: Whether to allow listening on a non-loopback address without a key.
-        replay: Whether to also receive recent user events that were sent before this
-            member joined, or while it was down.
-        reactor: The Twisted reactor to use. The default is the global reactor or, in an
-            asyncio program, a reactor on the running event loop.
+    It takes the same arguments as ``Cluster``. Its methods must be called in the
+    reactor thread, and return Deferreds. Used as an async context manager, the member
+    starts on entry and leaves on exit. If the program blocks the reactor for several
+    seconds, the other members declare this one dead.
 
     Raises:
         UsageError: An argument is invalid.
@@ -139,17 +95,11 @@ class Cluster:
         overrides: Mapping[str, Mapping[str, object]] | None = None,
         open: bool = False,
         replay: bool = False,
-        reactor: Any = None,
     ) -> None:
         if data == "":  # This usually comes from an unset environment variable.
             raise UsageError("Cluster: data is empty: specify a directory, or omit it")
         if chat and data is None:
             raise UsageError("Cluster: chat=True requires a data directory: pass data=")
-        if reactor is not None and not IReactorTime.providedBy(reactor):
-            raise UsageError(
-                f"Cluster: reactor is {short_repr(reactor)}, but must be a Twisted"
-                " reactor; omit it in an asyncio program"
-            )
 
         self._settings = NodeSettings(
             data_dir=Path(os.path.expanduser(data)).absolute() if data else None,
@@ -182,13 +132,18 @@ class Cluster:
                 "Cluster: discover=True requires a cluster key: pass keyring="
             )
 
-        self._reactor: Any = reactor
+        self._reactor: Any = None
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
         self._is_started = False
         self._is_stopping = False
         self._failure_reason: str | None = None
+        self._started: Signal[None] = Signal()
         self._joined: Signal[None] = Signal()
+        self._stop_notice = StopNotice()
+        self._live_tags: dict[NodeName, Mapping[str, str]] = {}
+        """The tags of each alive or suspect member. ``Cluster`` reads this from other
+        threads."""
         self._gone: Signal[str | None] = Signal()
         self._changes: Watchers[Change] = Watchers()
         self._events: Watchers[UserEvent] = Watchers()
@@ -197,23 +152,28 @@ class Cluster:
 
     # --- Lifecycle --------------------------------------------------------------------
 
-    @public_api
     @deferred
-    async def start(self) -> None:
+    async def start(self, reactor: Any = None) -> None:
         """
         Start listening and begin to contact the seeds.
 
         This does not wait for a seed to respond. Use ``joined`` for that.
 
+        Args:
+            reactor: The reactor to run on. The default is the global reactor.
+
         Raises:
             GossipChatError: The member could not start, for example because its port or
                 data directory is in use. Nothing is left open.
         """
+        if reactor is not None and not IReactorTime.providedBy(reactor):
+            raise UsageError(
+                f"start: reactor is {short_repr(reactor)}, but must be a reactor"
+            )
         if self._is_started or self._is_stopping:
             raise UsageError("a Cluster can be started only once: create a new one")
         self._is_started = True
-        if self._reactor is None:
-            self._reactor = _default_reactor()
+        self._reactor = reactor or import_module("twisted.internet.reactor")
         try:
             await self._start_member()
         except BaseException as exc:
@@ -222,20 +182,40 @@ class Cluster:
             self._failure_reason = str(exc) or "startup was canceled"
             await self._shut_down(graceful=False)
             raise
-        if not self._seeds:
-            self._joined.fire(None)
+        self._started.fire(None)
 
     @public_api
-    def joined(self) -> Deferred[None]:
+    @deferred
+    async def joined(
+        self,
+        timeout: float | None = JOIN_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
+    ) -> None:
         """
         Wait until this member has joined, so that ``members`` lists the other members.
 
-        A member without seeds has joined as soon as it has started. The Deferred fails
-        with ``RefusedError`` if the member stops before it has joined.
-        """
-        return self._joined.wait()
+        A member that has no seed other than itself has joined once it has started.
 
-    @public_api
+        Args:
+            timeout: Seconds to wait once the member has started, or None for no limit.
+
+        Raises:
+            JoinTimeoutError: No other member was reached in time. The member keeps
+                trying.
+            RefusedError: The member stopped before it had joined.
+        """
+        if timeout is not None and timeout < 0:
+            raise UsageError(f"joined: timeout is {timeout}, but must not be negative")
+        await self._started.wait()
+        joined = self._joined.wait()
+        if timeout is not None and not self._joined.has_fired:
+            joined.addTimeout(timeout, self._reactor)
+        try:
+            await joined
+        except defer.TimeoutError:
+            problems = self.membership.seed_problems() or ["no other member is alive"]
+            message = f"not joined after {timeout:g} s: {'; '.join(problems)}"
+            raise JoinTimeoutError(_options_to_arguments(message)) from None
+
     def gone(self) -> Deferred[str | None]:
         """
         Wait until this member has stopped and released its resources.
@@ -266,7 +246,6 @@ class Cluster:
             raise UsageError("join: no seeds were given")
         return await self.membership.join_any(seeds)
 
-    @public_api
     def leave(self) -> Deferred[None]:
         """
         Leave the cluster gracefully and shut down. Other members see the status "left".
@@ -276,7 +255,6 @@ class Cluster:
         """
         return self._shut_down(graceful=True)
 
-    @public_api
     def stop(self) -> Deferred[None]:
         """Shut down without leaving the cluster, so other members detect a failure."""
         return self._shut_down(graceful=False)
@@ -304,6 +282,7 @@ class Cluster:
             self._keyring,
         )
         self._member.open(listen, advertise)
+        self._member.joined.wait().addCallback(self._joined.fire)
         self._member.start()
 
     def _shut_down(self, *, graceful: bool) -> Deferred[None]:
@@ -325,9 +304,9 @@ class Cluster:
                 self._member = None
             await member.close()
             self._member = None
-        if isinstance(self._reactor, AsyncioLoopReactor):
-            self._reactor.close()
-        self._joined.fire(Failure(RefusedError("this member has stopped")))
+        for signal in (self._started, self._joined):
+            signal.fire(Failure(RefusedError("this member has stopped")))
+        self._stop_notice.give()
         self._gone.fire(self._failure_reason)
 
     def _handle_crash(self) -> None:
@@ -361,10 +340,14 @@ class Cluster:
         Raises:
             UsageError: The member is not running.
         """
-        if self._member is None:
+        return self._require_running()
+
+    def _require_running(self) -> RunningMember:
+        member = self._member
+        if member is None:
             state = "has stopped" if self._is_stopping else "has not been started"
             raise UsageError(f"this Cluster {state}")
-        return self._member
+        return member
 
     def members(self) -> list[Member]:
         """
@@ -373,6 +356,41 @@ class Cluster:
         return self.membership.members()
 
     @public_api
+    def owner(
+        self, key: str | bytes, tags: Mapping[str, str] | None = None
+    ) -> NodeName:
+        """
+        Return the name of the live member that owns a key, by consistent hashing.
+
+        A suspected member keeps its keys, because it may still be working on them.
+
+        Args:
+            key: What to assign, such as the ID of a job.
+            tags: If given, only members that have all of these tags are candidates.
+
+        Raises:
+            RefusedError: No live member has the tags.
+        """
+        self._require_running()
+        required = (tags or {}).items()
+        names = [
+            name
+            for name, member_tags in self._live_tags.copy().items()
+            if required <= member_tags.items()
+        ]
+        if not names:
+            raise RefusedError(f"no live member has the tags {short_repr(tags)}")
+        return owner_of(key, names)
+
+    def owns(self, key: str | bytes, tags: Mapping[str, str] | None = None) -> bool:
+        """Return whether this member is the ``owner`` of a key."""
+        return self.owner(key, tags) == self.name
+
+    @property
+    def lock_descriptor(self) -> int | None:
+        """The descriptor that locks the data directory, while the member has one."""
+        return None if self._member is None else self._member.lock_descriptor
+
     @deferred
     async def status(self) -> NodeStatus:
         """Return this member's health, including warnings and unreachable members."""
@@ -383,7 +401,6 @@ class Cluster:
         )
         return replace(status, warnings=warnings)
 
-    @public_api
     def metrics(self) -> Deferred[str]:
         """
         Return this member's metrics in the Prometheus text format.
@@ -399,16 +416,16 @@ class Cluster:
     @public_api
     def subscribe(self, callback: Callable[[Change], None]) -> Unsubscribe:
         """
-        Call a function whenever a member joins, fails, leaves or is updated.
+        Call a function with every change to the member list, and to this member.
 
         Returns:
             A function that cancels the subscription.
         """
         return self._changes.add(callback)
 
-    def changes(self) -> Subscription[Change]:
+    def changes(self) -> TwistedSubscription[Change]:
         """Return an async iterator over all membership changes from now on."""
-        return Subscription(self._changes, self._gone)
+        return TwistedSubscription(self.subscribe, self._stop_notice)
 
     def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str] = ()
@@ -454,9 +471,9 @@ class Cluster:
         """
         return self._events.add(callback)
 
-    def events(self) -> Subscription[UserEvent]:
+    def events(self) -> TwistedSubscription[UserEvent]:
         """Return an async iterator over all user events from now on."""
-        return Subscription(self._events, self._gone)
+        return TwistedSubscription(self.subscribe_events, self._stop_notice)
 
     # --- Queries ----------------------------------------------------------------------
 
@@ -533,10 +550,9 @@ class Cluster:
         self._require_chat()
         return self._broadcasts.add(callback)
 
-    def broadcasts(self) -> Subscription[BroadcastMessage]:
+    def broadcasts(self) -> TwistedSubscription[BroadcastMessage]:
         """Return an async iterator over all broadcasts that arrive from now on."""
-        self._require_chat()
-        return Subscription(self._broadcasts, self._gone)
+        return TwistedSubscription(self.subscribe_broadcasts, self._stop_notice)
 
     def _require_chat(self) -> None:
         if self._settings.no_chat:
@@ -554,12 +570,15 @@ class Cluster:
         match event:
             case Broadcast():
                 self._handle_broadcast(local, event)
-            case Change(member=member):
-                if member.name != local.name and member.status is Status.ALIVE:
-                    self._joined.fire(None)
-                self._changes.notify(event)
-            case Joined():
-                self._joined.fire(None)
+            case Change():
+                self._handle_change(event)
+            case DeclaredDead():
+                self._report_own_change(local, ChangeKind.DECLARED_DEAD)
+            case NameChanged(previous_name=previous_name):
+                # The member that has this name now, if any, is reported next.
+                self._live_tags[local.name] = local.tags
+                self._live_tags.pop(previous_name, None)
+                self._report_own_change(local, ChangeKind.RENAMED)
             case UserEvent():
                 self._events.notify(event)
             case QueryReceived():
@@ -568,8 +587,20 @@ class Cluster:
                         name=event.name, payload=event.payload, source=event.source
                     ),
                     respond=partial(local.respond, event),
-                    use_asyncio=isinstance(self._reactor, AsyncioLoopReactor),
                 )
+
+    def _handle_change(self, change: Change) -> None:
+        member = change.member
+        if member.status in LIVE_STATUSES:
+            self._live_tags[member.name] = dict(member.tags)
+        else:
+            self._live_tags.pop(member.name, None)
+        self._changes.notify(change)
+
+    def _report_own_change(self, local: RunningMember, kind: ChangeKind) -> None:
+        member = local.member_named(local.name)
+        if member is not None:
+            self._changes.notify(Change(kind=kind, member=member))
 
     def _handle_broadcast(self, local: RunningMember, broadcast: Broadcast) -> None:
         self._broadcasts.notify(
@@ -585,7 +616,7 @@ class Cluster:
 
 class ClusterService(Service):
     """
-    A Twisted service that runs a cluster member.
+    A Twisted service that runs a ``TwistedCluster``, by default on the global reactor.
 
     Example::
 
@@ -596,13 +627,14 @@ class ClusterService(Service):
     """
 
     @public_api
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: TwistedCluster, reactor: Any = None) -> None:
         self.cluster = cluster
+        self._reactor = reactor
 
     def startService(self) -> None:
         """Start the member."""
         super().startService()  # type: ignore[no-untyped-call]
-        self.cluster.start().addErrback(self._log_startup_failure)
+        self.cluster.start(self._reactor).addErrback(self._log_startup_failure)
 
     def stopService(self) -> Deferred[None]:
         """Leave the cluster. The Deferred fires when the member has shut down."""
@@ -634,194 +666,8 @@ class BroadcastMessage(Struct, frozen=True):
         return self.id.author
 
 
-class IncomingQuery(Struct, frozen=True):
-    """A query that this member has received."""
-
-    name: str
-    payload: bytes
-    source: NodeName
-    """The name of the member that sent the query."""
-
-
-QueryHandler = Callable[[IncomingQuery], bytes | Awaitable[bytes | None] | None]
-
-
-class QueryDispatcher:
-    """Route incoming queries to the application's handlers."""
-
-    def __init__(self) -> None:
-        self._handlers: dict[str, QueryHandler] = {}
-        self._running = 0
-
-    def register(self, name: str, handler: QueryHandler) -> Unsubscribe:
-        """Register a handler, and return a function that unregisters it."""
-        if name in self._handlers:
-            raise UsageError(f"query {name!r} already has a handler")
-        if name.startswith("_serf_"):
-            raise UsageError(f"the query name {name!r} is reserved by Serf")
-        self._handlers[name] = handler
-
-        def unregister() -> None:
-            if self._handlers.get(name) is handler:
-                del self._handlers[name]
-
-        return unregister
-
-    @deferred
-    async def dispatch(
-        self,
-        query: IncomingQuery,
-        respond: Callable[[bytes], object],
-        *,
-        use_asyncio: bool = False,
-    ) -> None:
-        """
-        Run the handler for a query, if there is one. Errors are logged, not raised.
-
-        Args:
-            query: The query.
-            respond: Sends the handler's response.
-            use_asyncio: Whether to run an asynchronous handler as an asyncio task.
-        """
-        handler = self._handlers.get(query.name)
-        if handler is None or self._running >= MAX_CONCURRENT_QUERIES:
-            return
-        self._running += 1
-        try:
-            response = handler(query)
-            if isinstance(response, Awaitable):
-                if use_asyncio:
-                    response = Deferred.fromFuture(asyncio.ensure_future(response))
-                response = await response
-            if isinstance(response, bytes):
-                respond(response)
-            elif response is not None:
-                raise UsageError(
-                    f"the handler must return bytes or None, not {short_repr(response)}"
-                )
-        except asyncio.CancelledError:
-            pass  # The event loop is shutting down.
-        except Exception:
-            log.failure("the handler for query {name!r} failed", name=query.name)
-        finally:
-            self._running -= 1
-
-
-class Subscription(Generic[T]):
-    """
-    An async iterator over the items that arrive after it is created, for one consumer.
-
-    Iteration ends when ``stop`` is called or the member shuts down. Up to 1,000 items
-    are buffered. If the buffer overflows, the consumer receives the buffered items and
-    then ``SlowConsumerError``.
-    """
-
-    def __init__(self, source: Watchers[T], gone: Signal[Any]) -> None:
-        self._buffer: deque[T] = deque()
-        self._waiter: Deferred[None] | None = None
-        self._has_overflowed = False
-        self._unsubscribe = source.add(self._append)
-        self._finished = gone.wait()
-        self._finished.addBoth(self._handle_finished)
-
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        if self._waiter is not None:
-            raise UsageError(
-                "another task is already reading this subscription: create one"
-                " subscription per reader"
-            )
-        while not self._buffer:
-            if self._has_overflowed:
-                raise SlowConsumerError(
-                    f"more than {MAX_UNREAD} items were left unread, so some were"
-                    " dropped: subscribe again and reload the current state"
-                )
-            if self._finished.called:
-                raise StopAsyncIteration
-            self._waiter = PortableDeferred()
-            try:
-                await self._waiter
-            finally:
-                self._waiter = None
-        return self._buffer.popleft()
-
-    def stop(self) -> None:
-        """Stop receiving items. Items that are already buffered can still be read."""
-        self._finished.cancel()
-
-    def _append(self, item: T) -> None:
-        if len(self._buffer) < MAX_UNREAD:
-            self._buffer.append(item)
-            self._wake_consumer()
-        else:
-            self._has_overflowed = True
-            self.stop()
-
-    def _handle_finished(self, result: object) -> None:
-        self._unsubscribe()
-        self._wake_consumer()
-
-    def _wake_consumer(self) -> None:
-        if self._waiter is not None and not self._waiter.called:
-            self._waiter.callback(None)
-
-
-class AsyncioLoopReactor(AsyncioSelectorReactor):
-    """A reactor that borrows the running asyncio loop and never starts or stops it."""
-
-    def __init__(self) -> None:
-        self._loop = asyncio.get_running_loop()
-        super().__init__(self._loop)
-        use_monotonic_clock(self)
-        self.startRunning(installSignalHandlers=False)
-
-    def getThreadPool(self) -> ThreadPool:  # noqa: N802
-        """Return a pool of daemon threads, so a program can exit without ``leave``."""
-        pool = super().getThreadPool()
-        pool.threadFactory = partial(Thread, daemon=True)  # type: ignore[assignment]
-        return pool
-
-    def callFromThread(  # type: ignore[override]  # noqa: N802
-        self, function: Callable[..., Any], *args: Any, **kwargs: Any
-    ) -> None:
-        """Schedule a call from another thread, or drop it if the loop has closed."""
-        if not self._loop.is_closed():
-            super().callFromThread(function, *args, **kwargs)  # type: ignore[no-untyped-call]
-
-    def crash(self) -> None:
-        """Stop the reactor. Unlike the base class, leave the asyncio loop running."""
-        PosixReactorBase.crash(self)
-
-    def close(self) -> None:
-        """Release the reactor's sockets and threads."""
-        self.fireSystemEvent("shutdown")
-        self.removeReader(self.waker)  # type: ignore[no-untyped-call]
-        self.waker.connectionLost(None)
-
-
 def _options_to_arguments(message: str) -> str:
     """Rewrite an error message to name ``Cluster`` arguments instead of CLI options."""
     # The suggested command `gossipchat leave --data DIR` must stay as it is.
     option = r"(?<!\S)(?<!`gossipchat leave )--(listen|advertise|data)\b ?"
     return re.sub(option, r"\1=", message).replace("--config FILE", "overrides")
-
-
-def _default_reactor() -> Any:
-    """Return the global reactor, or a new one on the current asyncio task's loop."""
-    try:
-        task = asyncio.current_task()
-    except RuntimeError:  # No asyncio loop is running.
-        task = None
-    if task is not None and not _global_reactor_runs_on(task.get_loop()):
-        return AsyncioLoopReactor()
-    return import_module("twisted.internet.reactor")
-
-
-def _global_reactor_runs_on(loop: asyncio.AbstractEventLoop) -> bool:
-    # Importing the reactor would install one. Twisted also has no public way to get the
-    # loop of an asyncio reactor.
-    installed: Any = sys.modules.get("twisted.internet.reactor")
-    return getattr(installed, "_asyncioEventloop", None) is loop and installed.running

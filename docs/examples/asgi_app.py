@@ -1,0 +1,46 @@
+"""
+An ASGI application whose workers share jobs by consistent hashing.
+
+    SEEDS=127.0.0.1:7946 uvicorn --workers 2 asgi_app:app
+
+The member runs for the lifespan of each worker. In Starlette or FastAPI, put the same
+``async with`` block in the application's ``lifespan`` function.
+"""
+
+import json
+import os
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from gossipchat import Cluster
+
+Message = dict[str, Any]
+Receive = Callable[[], Awaitable[Message]]
+Send = Callable[[Message], Awaitable[None]]
+
+JOBS = [f"job-{number}" for number in range(100)]
+WORKER = {"role": "worker"}
+
+cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
+
+
+async def lifespan(receive: Receive, send: Send) -> None:
+    """Join before the first request, and leave when the server shuts down."""
+    await receive()
+    async with cluster:
+        await cluster.joined()
+        await send({"type": "lifespan.startup.complete"})
+        await receive()
+    await send({"type": "lifespan.shutdown.complete"})
+
+
+async def app(scope: Message, receive: Receive, send: Send) -> None:
+    """Respond to every request with the owner of each job."""
+    if scope["type"] == "lifespan":
+        await lifespan(receive, send)
+        return
+    owners = {job: cluster.owner(job, WORKER) for job in JOBS}
+    body = json.dumps({"worker": cluster.name, "pid": os.getpid(), "owners": owners})
+    headers = [(b"content-type", b"application/json")]
+    await send({"type": "http.response.start", "status": 200, "headers": headers})
+    await send({"type": "http.response.body", "body": body.encode()})

@@ -1,0 +1,38 @@
+"""
+A Django project in one file, whose workers share jobs by consistent hashing.
+
+    SEEDS=127.0.0.1:7946 gunicorn --workers 2 django_app:application
+
+In a real project, create the member in a module that the views import, and start it in
+``wsgi.py``. ``AppConfig.ready`` is the wrong place, because every management command
+runs it. With ``--preload``, start the member in a hook, as ``gunicorn_hooks.py`` does.
+"""
+
+import os
+
+from django.conf import settings
+from django.core.wsgi import get_wsgi_application
+from django.http import HttpRequest, JsonResponse
+from django.urls import path
+
+from gossipchat import Cluster
+
+JOBS = [f"job-{number}" for number in range(100)]
+WORKER = {"role": "worker"}
+
+settings.configure(ROOT_URLCONF=__name__, ALLOWED_HOSTS=["*"])
+cluster = Cluster(seeds=os.environ["SEEDS"].split(","), tags=WORKER)
+
+
+def jobs(request: HttpRequest) -> JsonResponse:
+    """Report the owner of every job, as the worker that got this request sees it."""
+    owners = {job: cluster.owner(job, WORKER) for job in JOBS}
+    return JsonResponse({"worker": cluster.name, "pid": os.getpid(), "owners": owners})
+
+
+urlpatterns = [path("jobs", jobs)]
+
+# These lines belong in wsgi.py.
+application = get_wsgi_application()
+cluster.start()
+cluster.joined(timeout=20)

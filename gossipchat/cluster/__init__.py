@@ -1,0 +1,35 @@
+"""
+The library API, which makes a Python program a member of a cluster.
+
+``TwistedCluster`` runs a member on the program's own reactor. ``Cluster`` runs a
+``TwistedCluster`` on a private thread, for synchronous and asyncio programs. The
+library does not install signal handlers or stop the program's event loop. It logs
+through ``twisted.logger``. See docs/reference/library.md.
+"""
+
+from gossipchat.cluster.hashing import owner_of
+from gossipchat.cluster.queries import IncomingQuery
+from gossipchat.cluster.threaded_cluster import Cluster
+from gossipchat.cluster.twisted_cluster import (
+    BroadcastMessage,
+    ClusterService,
+    TwistedCluster,
+)
+from gossipchat.membership.events import Member, Status
+from gossipchat.node.member import Change, ChangeKind, UserEvent
+from gossipchat.node.status import NodeStatus
+
+__all__ = [
+    "BroadcastMessage",
+    "Change",
+    "ChangeKind",
+    "Cluster",
+    "ClusterService",
+    "IncomingQuery",
+    "Member",
+    "NodeStatus",
+    "Status",
+    "TwistedCluster",
+    "UserEvent",
+    "owner_of",
+]

@@ -1,0 +1,316 @@
+"""
+Run a member on its own thread, with a reactor that nothing else uses.
+
+A program's event loop or request handlers can then block without making the member
+miss its probes. The reactor is never installed, and leaves signal handlers alone.
+
+This module also handles forks. A child process inherits the member's sockets but not
+its thread. If the child kept those sockets open, a crash of the parent would look like
+a pause, and the parent could not be restarted on the same port.
+"""
+
+import atexit
+import math
+import os
+import sys
+from collections.abc import Callable, Iterable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from threading import Event, RLock, Thread, current_thread
+from typing import Any, TypeVar
+from weakref import WeakSet
+
+from twisted.internet.defer import Deferred, maybeDeferred
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from gossipchat.cluster.futures import settle
+from gossipchat.errors import ForkedError, RefusedError
+from gossipchat.node.driver import use_monotonic_clock
+
+# Unlike epoll, these two keep no state in the kernel that a fork would share. Twisted
+# does not support poll on macOS.
+if sys.platform == "darwin" or sys.platform == "win32":
+    from twisted.internet.selectreactor import SelectReactor as BaseReactor
+else:
+    from twisted.internet.pollreactor import PollReactor as BaseReactor
+
+log = Logger()
+
+T = TypeVar("T")
+
+EXIT_TIMEOUT = 10.0
+"""Maximum seconds that the program's exit waits for a member to leave."""
+
+PAUSE_TIMEOUT = 2.0
+"""Maximum seconds that a fork waits for a member's thread to finish its turn."""
+
+
+class MemberThread:
+    """
+    The thread and reactor of one member.
+
+    Args:
+        leave: Makes the member leave, and then calls ``finish``. It is called on the
+            thread if the member is still running when the program exits.
+        open_files: Returns the member's descriptors, other than sockets, that a child
+            process must not keep.
+    """
+
+    def __init__(
+        self, leave: Callable[[], object], open_files: Callable[[], Iterable[int]]
+    ) -> None:
+        self.reactor: Any = None
+        """The reactor, or None before ``start``."""
+        self._leave = leave
+        self._open_files = open_files
+        self._thread: Thread | None = None
+        self._pid: int | None = None
+        # The lock is reentrant because a signal handler may call ``submit``.
+        self._lock = RLock()
+        self._is_running = False
+        self._is_finishing = False
+        self._pending: set[Future[Any]] = set()
+
+    def start(self) -> None:
+        """Start the thread, unless it has already been started or finished."""
+        self.check_process()
+        with _registry.lock, self._lock:
+            if self._thread is not None or self._is_finishing:
+                return
+            self.reactor = PrivateReactor()
+            thread = Thread(target=self._run, name="gossipchat", daemon=True)
+            thread.start()
+            self._thread = thread
+            self._pid = os.getpid()
+            self._is_running = True
+            _registry.threads.add(self)
+
+    def finish(self) -> None:
+        """End the thread after the current reactor turn. Call this on the thread."""
+        self._is_finishing = True
+        if self.reactor is not None:
+            self.reactor.wakeUp()
+
+    @property
+    def is_inherited(self) -> bool:
+        """Whether this is a forked child of the process that started the thread."""
+        return self._pid is not None and self._pid != os.getpid()
+
+    def check_process(self) -> None:
+        """Raise ``ForkedError`` if the thread was started by another process."""
+        if self.is_inherited:
+            raise ForkedError(
+                f"this Cluster was started in process {self._pid}, and cannot be used"
+                f" in its forked child {os.getpid()}: call start() after the fork, for"
+                " example in gunicorn's post_worker_init hook"
+            )
+
+    def submit(self, function: Callable[..., Any], *args: Any) -> Future[Any]:
+        """
+        Call a function on the thread, or right here if the thread is not running.
+
+        Returns:
+            A future for the function's result. If the function returns a Deferred, the
+            future has that Deferred's result, and canceling the future cancels it.
+        """
+        self.check_process()
+        future: Future[Any] = Future()
+        call = partial(self._call, future, partial(function, *args))
+        with self._lock:
+            if self._is_running and current_thread() is not self._thread:
+                self.reactor.callFromThread(call)
+            else:
+                call()
+        return future
+
+    def to_deferred(self, future: Future[T]) -> Deferred[T | None]:
+        """Wrap a future for use on the thread. A canceled future results in None."""
+        result: Deferred[T | None] = Deferred()
+
+        def copy_result() -> None:
+            if future.cancelled():
+                result.callback(None)
+            elif (error := future.exception()) is not None:
+                result.errback(error)
+            else:
+                result.callback(future.result())
+
+        future.add_done_callback(lambda _: self.reactor.callFromThread(copy_result))
+        return result
+
+    # --- Forks and exits --------------------------------------------------------------
+
+    def pause(self, resume: Event) -> None:
+        """Hold the thread between two reactor turns until an event is set."""
+        if not self._is_running or current_thread() is self._thread:
+            return
+        paused = Event()
+
+        def hold() -> None:
+            paused.set()
+            resume.wait()
+
+        self.reactor.callFromThread(hold)
+        paused.wait(PAUSE_TIMEOUT)
+
+    def release_inherited_files(self) -> None:
+        """In a forked child, drop its copies of the member's sockets and locks."""
+        # The inherited objects still know these numbers, and may close them later.
+        # Redirecting them to the null device keeps the numbers from being reused.
+        null = os.open(os.devnull, os.O_RDWR)
+        for descriptor in (*self.reactor.descriptors(), *self._open_files()):
+            os.dup2(null, descriptor, inheritable=False)
+        os.close(null)
+
+    def request_leave(self) -> None:
+        """Make the member begin to leave the cluster."""
+        self.submit(self._leave)
+
+    def join(self, timeout: float) -> None:
+        """Wait up to the given number of seconds for the thread to end."""
+        if self._thread is not None:
+            self._thread.join(timeout)
+
+    # --- On the thread ----------------------------------------------------------------
+
+    def _run(self) -> None:
+        self.reactor.fireSystemEvent("startup")
+        # A member needs a worker to close its database, and Python 3.12 cannot start
+        # one while the program is exiting. The workers inherit the daemon flag.
+        self.reactor.getThreadPool().adjustPoolsize(minthreads=1)
+        while not self._is_finishing:
+            with log.failuresHandled("unexpected error in the member's reactor"):
+                self.reactor.run_turn()
+
+        with self._lock:
+            self._is_running = False
+            self.reactor.runUntilCurrent()
+            # These were waiting for a timer or a DNS lookup.
+            for future in list(self._pending):
+                settle(future.set_exception, RefusedError("this member has stopped"))
+        self.reactor.close()
+        with _registry.lock:
+            _registry.threads.discard(self)
+
+    def _call(self, future: Future[Any], function: Callable[[], Any]) -> None:
+        result: Deferred[Any] = maybeDeferred(function)
+
+        def copy_result(value: object) -> None:
+            self._pending.discard(future)
+            if isinstance(value, Failure):
+                settle(future.set_exception, value.value)
+            else:
+                settle(future.set_result, value)
+
+        def forward_cancellation(_: object) -> None:
+            if future.cancelled() and self.reactor is not None:
+                self.reactor.callFromThread(result.cancel)
+
+        self._pending.add(future)
+        result.addBoth(copy_result)
+        future.add_done_callback(forward_cancellation)
+
+
+class PrivateReactor(BaseReactor):
+    """
+    A reactor that its owner runs one turn at a time.
+
+    ``reactor.run`` is unsuitable, because it registers the calling thread as the
+    process's one reactor thread, which would confuse a program that also uses Twisted.
+    """
+
+    def __init__(self) -> None:
+        self._known_sockets: WeakSet[Any] = WeakSet()
+        self._waker_lock = RLock()
+        self._is_closed = False
+        super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
+        use_monotonic_clock(self)
+
+    def run_turn(self) -> None:
+        """Run the calls that are due, then wait for I/O or the next timer."""
+        self.runUntilCurrent()
+        timeout = self.timeout()
+        if timeout:
+            # Twisted rounds the timeout for poll down to milliseconds, and would spin
+            # for the remainder.
+            timeout = (math.ceil(timeout * 1000) + 0.5) / 1000
+        self.doIteration(timeout)
+
+    def close(self) -> None:
+        """Release the reactor's descriptors and worker threads."""
+        self.fireSystemEvent("shutdown")
+        with self._waker_lock:
+            self._is_closed = True
+            self._known_sockets.clear()
+            self.waker.connectionLost(None)
+
+    def descriptors(self) -> list[int]:
+        """Return the descriptors of all open sockets, including the paused ones."""
+        descriptors = [selectable.fileno() for selectable in self._known_sockets]
+        return [descriptor for descriptor in descriptors if descriptor >= 0]
+
+    def addReader(self, reader: Any) -> None:  # noqa: N802
+        """Start reading from a socket, and remember it for ``descriptors``."""
+        self._known_sockets.add(reader)
+        super().addReader(reader)  # type: ignore[no-untyped-call, unused-ignore]
+
+    def connectTCP(self, *args: Any, **kwargs: Any) -> Any:  # noqa: N802
+        """Open a connection, and remember its socket before it has connected."""
+        connector: Any = super().connectTCP(*args, **kwargs)
+        if connector.transport is not None:
+            self._known_sockets.add(connector.transport)
+        return connector
+
+    def wakeUp(self) -> None:  # noqa: N802
+        """Wake the reactor, unless it is closed. A DNS lookup can outlive it."""
+        with self._waker_lock:
+            if not self._is_closed:
+                super().wakeUp()
+
+
+class _Registry:
+    """The running threads of this process, for the hooks at a fork and at exit."""
+
+    def __init__(self) -> None:
+        self.lock = RLock()
+        self.threads: set[MemberThread] = set()
+        self._fork_done = Event()
+
+    def before_fork(self) -> None:
+        # In the middle of a turn, a thread could have a socket that is not yet known.
+        self.lock.acquire()
+        self._fork_done = Event()
+        for thread in self.threads:
+            thread.pause(self._fork_done)
+
+    def after_fork_in_parent(self) -> None:
+        self._fork_done.set()
+        self.lock.release()
+
+    def after_fork_in_child(self) -> None:
+        inherited = self.threads
+        self.threads = set()
+        self.lock = RLock()
+        for thread in inherited:
+            with suppress(OSError):
+                thread.release_inherited_files()
+
+    def leave_all(self) -> None:
+        with self.lock:
+            threads = list(self.threads)
+        for thread in threads:
+            thread.request_leave()
+        for thread in threads:
+            thread.join(EXIT_TIMEOUT)
+
+
+_registry = _Registry()
+atexit.register(_registry.leave_all)
+if sys.platform != "win32":
+    os.register_at_fork(
+        before=_registry.before_fork,
+        after_in_parent=_registry.after_fork_in_parent,
+        after_in_child=_registry.after_fork_in_child,
+    )

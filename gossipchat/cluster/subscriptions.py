@@ -1,0 +1,285 @@
+"""
+Deliver a member's changes, events and broadcasts to the program.
+
+The member never waits for the program. Items are buffered instead, up to a limit.
+"""
+
+import asyncio
+from collections import deque
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from threading import RLock, Thread
+from typing import Generic, Self, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.logger import Logger
+
+from gossipchat.cluster.futures import running_loop, settle, to_asyncio, wait_for_result
+from gossipchat.errors import SlowConsumerError, UsageError
+from gossipchat.memory import MIB
+from gossipchat.node.async_utils import Unsubscribe, Watchers
+
+log = Logger()
+
+T = TypeVar("T")
+
+MAX_UNREAD_BYTES = 32 * MIB
+"""Maximum size of the items that are buffered for one consumer."""
+
+ITEM_BYTES = 1024
+"""Approximate memory for a buffered item, without its payload."""
+
+
+class Backlog(Generic[T]):
+    """A queue with a limit on the total size of its items. It is not thread-safe."""
+
+    def __init__(self) -> None:
+        self._items: deque[T] = deque()
+        self._size = 0
+
+    def __len__(self) -> int:
+        return len(self._items)
+
+    def add(self, item: T) -> bool:
+        """Append an item, or return False if it does not fit."""
+        size = self._size + _size_of(item)
+        if size > MAX_UNREAD_BYTES:
+            return False
+        self._items.append(item)
+        self._size = size
+        return True
+
+    def take(self) -> T:
+        """Remove and return the oldest item."""
+        item = self._items.popleft()
+        self._size -= _size_of(item)
+        return item
+
+
+class StopNotice:
+    """Tells the subscriptions of a member that it has stopped."""
+
+    def __init__(self) -> None:
+        self._watchers: Watchers[None] = Watchers()
+        self.is_given = False
+
+    def watch(self, watcher: Callable[[], None]) -> Unsubscribe:
+        """Call a watcher when the member stops."""
+        return self._watchers.add(lambda _: watcher())
+
+    def give(self) -> None:
+        """Record that the member has stopped, and call the watchers."""
+        self.is_given = True
+        self._watchers.notify(None)
+
+
+class _Iterator(Generic[T]):
+    """The buffer and the async iterator that both kinds of subscription share."""
+
+    def __init__(
+        self,
+        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        stop_notice: StopNotice,
+    ) -> None:
+        # The lock is reentrant because a signal handler may call ``stop``.
+        self._lock = RLock()
+        self._backlog: Backlog[T] = Backlog()
+        self._waiter: Future[None] | None = None
+        self._has_overflowed = False
+        self._is_stopped = False
+        self._cleanups: list[Unsubscribe] = []
+        with self._lock:
+            self._cleanups += [subscribe(self._append), stop_notice.watch(self.stop)]
+        if stop_notice.is_given:
+            self.stop()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while (waiter := self._waiter_if_empty()) is not None:
+            try:
+                await self._wait(waiter)
+            finally:
+                waiter.cancel()
+        return self._take(StopAsyncIteration)
+
+    def stop(self) -> None:
+        """Stop receiving items. Items that are already buffered can still be read."""
+        with self._lock:
+            self._is_stopped = True
+            for cleanup in self._cleanups:
+                cleanup()
+        self._wake_consumer()
+
+    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
+        raise NotImplementedError
+
+    def _waiter_if_empty(self) -> Future[None] | None:
+        """Return a future to wait for, or None if ``_take`` can be called now."""
+        with self._lock:
+            if self._waiter is not None and not self._waiter.done():
+                raise UsageError(
+                    "another task or thread is already reading this subscription:"
+                    " create one subscription per reader"
+                )
+            if self._backlog or self._is_stopped:
+                return None
+            self._waiter = Future()
+            return self._waiter
+
+    def _take(self, end: type[Exception]) -> T:
+        with self._lock:
+            if self._backlog:
+                return self._backlog.take()
+        if self._has_overflowed:
+            raise SlowConsumerError(
+                "too many items were left unread, so some were dropped: subscribe again"
+                " and reload the current state"
+            )
+        raise end
+
+    def _append(self, item: T) -> None:
+        with self._lock:
+            if self._is_stopped:
+                return
+            self._has_overflowed = not self._backlog.add(item)
+        if self._has_overflowed:
+            self.stop()
+        else:
+            self._wake_consumer()
+
+    def _wake_consumer(self) -> None:
+        waiter = self._waiter
+        if waiter is not None:
+            settle(waiter.set_result, None)
+
+
+class Subscription(_Iterator[T]):
+    """
+    The items that arrive after this object is created, for one consumer.
+
+    Read it with ``for`` in a thread, or with ``async for`` under asyncio. Iteration
+    ends when ``stop`` is called or the member shuts down. If the buffer overflows, the
+    consumer receives the buffered items and then ``SlowConsumerError``.
+    """
+
+    def __init__(
+        self,
+        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        stop_notice: StopNotice,
+        check_process: Callable[[], None],
+    ) -> None:
+        self._check_process = check_process
+        super().__init__(subscribe, stop_notice)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        while (waiter := self._waiter_if_empty()) is not None:
+            wait_for_result(waiter)
+        return self._take(StopIteration)
+
+    def _waiter_if_empty(self) -> Future[None] | None:
+        self._check_process()
+        return super()._waiter_if_empty()
+
+    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
+        loop = running_loop()
+        if loop is None:
+            raise UsageError(
+                "`async for` needs a running asyncio event loop: use a plain `for`, or"
+                " use TwistedCluster in a Twisted program"
+            )
+        return to_asyncio(waiter, loop)
+
+
+class TwistedSubscription(_Iterator[T]):
+    """A ``Subscription`` that a Twisted coroutine reads with ``async for``."""
+
+    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
+        woken: Deferred[None] = Deferred()
+        # Items are appended in the reactor thread, so the callback runs there too.
+        waiter.add_done_callback(lambda _: woken.callback(None))
+        return woken
+
+
+class CallbackQueue(Generic[T]):
+    """
+    Call one of the program's functions with each item, outside the member's thread.
+
+    A callback that blocked the member's thread would get the member declared dead.
+
+    Args:
+        callback: The function. It is called for one item at a time, in order.
+        loop: The event loop to call it on. With None, it is called on a thread that
+            exists for as long as items are waiting.
+    """
+
+    def __init__(
+        self, callback: Callable[[T], object], loop: asyncio.AbstractEventLoop | None
+    ) -> None:
+        self._callback = callback
+        self._name = getattr(callback, "__qualname__", "a callback")
+        self._loop = loop
+        self._lock = RLock()
+        self._backlog: Backlog[T] = Backlog()
+        self._is_scheduled = False
+        self._is_dropping = False
+        self._is_closed = False
+
+    def put(self, item: T) -> None:
+        """Queue an item. If the queue is full, drop the item and log an error."""
+        if self._loop is not None and self._loop.is_closed():
+            return
+        with self._lock:
+            should_log = False
+            if not self._backlog.add(item):
+                should_log = not self._is_dropping
+                self._is_dropping = True
+            self._schedule()
+        if should_log:
+            log.error("{name} is too slow, so it is missing items", name=self._name)
+
+    def close(self) -> None:
+        """Make no further calls, not even for the items that are already queued."""
+        self._is_closed = True
+
+    def _schedule(self) -> None:
+        if self._is_scheduled or not self._backlog:
+            return
+        # The loop may have been closed, or the interpreter may be shutting down.
+        with suppress(RuntimeError):
+            if self._loop is None:
+                name = "gossipchat-callback"
+                Thread(target=self._drain, name=name, daemon=True).start()
+            else:
+                self._loop.call_soon_threadsafe(self._drain)
+            self._is_scheduled = True
+
+    def _drain(self) -> None:
+        try:
+            # Later items wait for the next call, so that an event loop is not starved.
+            for _ in range(len(self._backlog)):
+                with self._lock:
+                    item = self._backlog.take()
+                self._call(item)
+        finally:
+            with self._lock:
+                self._is_scheduled = False
+                if not self._backlog:
+                    self._is_dropping = False
+                self._schedule()
+
+    def _call(self, item: T) -> None:
+        try:
+            if not self._is_closed:
+                self._callback(item)
+        except Exception:
+            log.failure("{name} raised an exception", name=self._name)
+
+
+def _size_of(item: object) -> int:
+    return ITEM_BYTES + len(getattr(item, "payload", b""))

@@ -1,0 +1,204 @@
+"""Tests that run the library's recipes under real gunicorn and uvicorn servers."""
+
+import json
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from gossipchat import Change, ChangeKind, Cluster, Status, owner_of
+from tests.e2e.harness import Lab
+
+pytestmark = pytest.mark.processes
+
+EXAMPLES = Path(__file__).parents[3] / "docs" / "examples"
+HTTP_PORT = 8000
+TIMEOUT = 120.0
+"""Seconds to wait for a server. Several workers start at once on a busy host."""
+
+FLASK_APP_WITH_SLOW_REQUESTS = """
+import time
+from flask_app import app
+
+@app.get("/block")
+def block():
+    time.sleep(8)
+    return {}
+
+@app.get("/spin")
+def spin():
+    deadline = time.monotonic() + 8
+    while time.monotonic() < deadline:
+        pass
+    return {}
+"""
+
+PROGRAM_THAT_WAITS_TO_BE_DECLARED_DEAD = """
+import sys
+from gossipchat import ChangeKind, Cluster
+
+cluster = Cluster(seeds=[sys.argv[1]], name="frozen")
+changes = cluster.changes()
+with cluster:
+    for change in changes:
+        if change.kind is ChangeKind.DECLARED_DEAD:
+            print(change.member.name, change.member.status.value)
+            break
+"""
+
+
+class Site:
+    """A web server whose workers join through a seed that runs in the test process."""
+
+    def __init__(self, lab: Lab, seed: Cluster) -> None:
+        self.lab = lab
+        self.seed = seed
+        self.changes: list[Change] = []
+        self.server_pid: int | None = None
+        seed.subscribe(self.changes.append)
+
+    def serve(self, *command: str) -> None:
+        with (self.lab.home / "server.log").open("wb") as output:
+            seeds = f"SEEDS={self.seed.address}"
+            self.server_pid = self.lab.spawn("env", seeds, *command, output=output).pid
+
+    def get(self, path: str) -> Any:
+        url = f"http://{self.lab.host}:{HTTP_PORT}{path}"
+        with build_opener(ProxyHandler({})).open(url, timeout=TIMEOUT) as response:
+            return json.load(response)
+
+    def names(self, kind: ChangeKind) -> list[str]:
+        """Return the members for which the seed has seen a change of the given kind."""
+        return [change.member.name for change in self.changes if change.kind is kind]
+
+    def wait_for_agreement(self, count: int, without: str = "") -> dict[str, int]:
+        """
+        Wait until every worker assigns the jobs to the same ``count`` workers.
+
+        Returns:
+            The process ID of each worker, by member name.
+        """
+        reports: dict[str, Any] = {}
+
+        def agreed_workers() -> dict[str, int] | None:
+            workers = [
+                member.name
+                for member in self.seed.members()
+                if member.status is Status.ALIVE and member.name != self.seed.name
+            ]
+            if len(workers) != count or without in workers:
+                return None
+            # Concurrent requests make the kernel wake more than one of the workers.
+            with suppress(OSError), ThreadPoolExecutor(count) as pool:
+                for report in pool.map(self.get, ["/jobs"] * 2 * count):
+                    reports[report["worker"]] = report
+            jobs = (f"job-{number}" for number in range(100))
+            expected = {job: owner_of(job, workers) for job in jobs}
+            if any(reports.get(name, {}).get("owners") != expected for name in workers):
+                return None
+            return {name: reports[name]["pid"] for name in workers}
+
+        return self.lab.wait_for(agreed_workers, "the workers agree", TIMEOUT)
+
+    def shut_down(self, workers: dict[str, int]) -> None:
+        """Stop the server gracefully, and wait until its workers have left."""
+        assert self.server_pid is not None
+        os.kill(self.server_pid, signal.SIGTERM)
+        self.lab.wait_for(
+            lambda: set(self.names(ChangeKind.LEFT)) >= set(workers),
+            "the workers leave",
+            TIMEOUT,
+        )
+
+
+@pytest.fixture
+def site(lab: Lab) -> Iterator[Site]:
+    for example in EXAMPLES.glob("*.py"):
+        shutil.copy(example, lab.home)
+    with Cluster(f"{lab.host}:0", name="seed") as seed:
+        site = Site(lab, seed)
+        yield site
+        if site.server_pid is not None:
+            # The lab would kill only the master, and not its workers.
+            with suppress(ProcessLookupError):
+                os.killpg(site.server_pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize("preload", [False, True], ids=["plain", "preload"])
+def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
+    lab: Lab, site: Site, preload: bool
+) -> None:
+    (lab.home / "slow_app.py").write_text(FLASK_APP_WITH_SLOW_REQUESTS)
+    site.serve(
+        *("gunicorn", "-c", "gunicorn_hooks.py", "--workers", "5", "--timeout", "120"),
+        *("--bind", f"{lab.host}:{HTTP_PORT}", "slow_app:app"),
+        *(["--preload"] if preload else []),
+    )
+    workers = site.wait_for_agreement(5)
+
+    # Spinning costs 8 s of CPU time, and does not depend on how the worker was forked.
+    paths = ["/block", "/spin"] if preload else ["/block"]
+    with ThreadPoolExecutor() as pool:
+        assert list(pool.map(site.get, paths)) == [{}] * len(paths)
+    assert site.wait_for_agreement(5) == workers
+    assert site.names(ChangeKind.FAILED) == []
+
+    victim = min(workers)
+    os.kill(workers[victim], signal.SIGKILL)
+    # gunicorn replaces the worker.
+    workers = site.wait_for_agreement(5, without=victim)
+    site.shut_down(workers)
+    assert site.names(ChangeKind.FAILED) == [victim]
+
+
+def test_uvicorn_workers_share_jobs_and_leave_on_shutdown(lab: Lab, site: Site) -> None:
+    site.serve(
+        *("uvicorn", "--workers", "2", "--timeout-worker-healthcheck", "120"),
+        *("--host", lab.host, "--port", str(HTTP_PORT), "asgi_app:app"),
+    )
+
+    site.shut_down(site.wait_for_agreement(2))
+
+
+def test_django_workers_share_jobs_and_leave_on_shutdown(lab: Lab, site: Site) -> None:
+    site.serve(
+        *("gunicorn", "--workers", "2", "--timeout", "120"),
+        *("--bind", f"{lab.host}:{HTTP_PORT}", "django_app:application"),
+    )
+
+    site.shut_down(site.wait_for_agreement(2))
+
+
+def test_frozen_program_is_told_that_it_was_declared_dead(lab: Lab) -> None:
+    impatient = {"membership": {"pause_limit": 0}}
+    options: dict[str, Any] = {"profile": "local", "overrides": impatient}
+    with (
+        Cluster(f"{lab.host}:0", **options) as seed,
+        Cluster(f"{lab.host}:0", [str(seed.address)], **options) as witness,
+        (lab.home / "frozen.log").open("wb") as output,
+    ):
+        script = PROGRAM_THAT_WAITS_TO_BE_DECLARED_DEAD
+        program = lab.spawn("python", "-c", script, str(seed.address), output=output)
+
+        def is_seen_as(status: Status) -> bool:
+            statuses = [
+                member.status
+                for member in (*seed.members(), *witness.members())
+                if member.name == "frozen"
+            ]
+            return statuses == [status, status]
+
+        lab.wait_for(lambda: is_seen_as(Status.ALIVE), "the program joins", TIMEOUT)
+        program.send_signal(signal.SIGSTOP)
+        lab.wait_for(lambda: is_seen_as(Status.DEAD), "it is declared dead", TIMEOUT)
+        program.send_signal(signal.SIGCONT)
+
+        assert program.wait(TIMEOUT) == 0
+    assert (lab.home / "frozen.log").read_text() == "frozen alive\n"

@@ -1,0 +1,380 @@
+"""Tests for ``Cluster`` in synchronous and asyncio programs, and after forks."""
+
+import asyncio
+import os
+import socket
+import subprocess
+import sys
+import threading
+from pathlib import Path
+from queue import Queue
+from typing import Any
+from unittest import skipUnless
+
+from gossipchat import Change, ChangeKind, Cluster, IncomingQuery, Status
+from gossipchat.errors import JoinTimeoutError, RefusedError, UsageError
+from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
+
+EXAMPLES = Path(__file__).resolve().parents[2] / "docs" / "examples"
+
+IGNORE_SPARE_DESCRIPTOR = "ignore:unclosed file <_io.TextIOWrapper name='/dev/null'"
+"""Twisted reserves a file descriptor for handling EMFILE, and never closes it."""
+
+WELL_BEHAVED_PROGRAM = """
+import asyncio, signal, sys
+from twisted.python import threadable
+from gossipchat import ChangeKind, Cluster, IncomingQuery
+from gossipchat.errors import UsageError
+
+async def upper(query: IncomingQuery) -> bytes:
+    await asyncio.sleep(0.01)
+    return query.payload.upper()
+
+async def main() -> None:
+    async with Cluster(name="alice") as alice:
+        changes = alice.changes()
+        bob = Cluster(seeds=[str(alice.address)], name="bob")
+        await bob.start()
+        await asyncio.wait_for(bob.joined(), 60)
+
+        bob.answer("upper", upper)
+        replies = await alice.query("upper", b"abc", timeout=3)
+        print([reply.payload for reply in replies if not reply.ack])
+
+        try:
+            async with asyncio.timeout(0.1):
+                await alice.gone()
+        except TimeoutError:
+            print("still running")
+
+        conflicting = Cluster(listen=str(alice.address))
+        try:
+            await conflicting.start()
+        except UsageError:
+            print("port in use", await conflicting.gone() is not None)
+        await conflicting.leave()
+
+        await bob.leave()
+        async for change in changes:
+            print(change.member.name, change.kind.value)
+            if change.kind is ChangeKind.LEFT:
+                break
+
+def handlers():
+    return [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)]
+
+before = handlers()
+asyncio.run(main())
+asyncio.run(main())
+with Cluster():
+    assert handlers() == before
+    assert "twisted.internet.reactor" not in sys.modules
+    assert threadable.ioThread is None
+"""
+
+PROGRAM_THAT_EXITS_WITHOUT_LEAVING = """
+import asyncio
+from gossipchat import Cluster
+
+async def main():
+    first = Cluster(name="first")
+    await first.start()
+    for _ in range(5):
+        other = Cluster(seeds=[str(first.address)])
+        await other.start()
+        await other.joined()
+    first.answer("slow", lambda query: asyncio.sleep(3600))
+    await first.query("slow", timeout=0.01)
+    raise SystemExit("application error")
+
+asyncio.run(main())
+"""
+
+PROGRAM_THAT_JOINS_AND_EXITS = """
+import sys
+from gossipchat import Cluster
+
+cluster = Cluster(seeds=[sys.argv[1]], name="bob", data=sys.argv[2], chat=True).start()
+cluster.joined()
+cluster.broadcast(b"hello")
+"""
+
+PROGRAM_THAT_FORKS = """
+import os, sys
+from gossipchat import Cluster
+from gossipchat.errors import ForkedError
+
+cluster = Cluster(seeds=[sys.argv[1]], name="parent", data=sys.argv[2]).start()
+cluster.joined()
+address = cluster.address
+changes = cluster.changes()
+unstarted = Cluster(seeds=[sys.argv[1]], name="child")
+
+def is_refused(call):
+    try:
+        call()
+    except ForkedError as error:
+        return "after the fork" in str(error)
+
+if os.fork() == 0:
+    calls = [cluster.members, cluster.start, cluster.joined, cluster.leave]
+    calls += [cluster.changes, changes.__next__, lambda: cluster.owner("job")]
+    print(all(map(is_refused, [*calls, lambda: cluster.name])), flush=True)
+    unstarted.start().joined()
+    sys.exit()
+os.wait()
+
+if os.fork() == 0:
+    print(address, flush=True)
+sys.stdin.read()
+"""
+
+
+def next_change(changes: "Queue[Change]", name: str) -> ChangeKind:
+    """Wait for the next change to the member with the given name."""
+    while True:
+        change = changes.get(timeout=WAIT_TIMEOUT)
+        if change.member.name == name:
+            return change.kind
+
+
+def watch(cluster: Cluster) -> "Queue[Change]":
+    changes: Queue[Change] = Queue()
+    cluster.subscribe(changes.put)
+    return changes
+
+
+def unused_port() -> int:
+    with Cluster() as cluster:
+        return cluster.address.port
+
+
+def run_python(*args: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, *args], capture_output=True, text=True, timeout=120
+    )
+
+
+class ThreadedTestCase(IntegrationTestCase):
+    def start(self, name: str, *seeds: Cluster, **options: Any) -> Cluster:
+        """Start a member on its own thread, and wait until it has joined."""
+        addresses = [str(seed.address) for seed in seeds]
+        cluster = Cluster(seeds=addresses, name=name, **options).start()
+        self.addCleanup(cluster.stop)
+        cluster.joined()
+        return cluster
+
+
+class BlockingTests(ThreadedTestCase):
+    def test_operations_finish_before_they_return(self) -> None:
+        alice = self.start("alice", tags={"role": "seed"})
+        changes = alice.changes()
+        bob = self.start("bob", alice)
+        self.assertEqual([member.name for member in bob.members()], ["alice", "bob"])
+        self.assertIs(next(changes).kind, ChangeKind.JOINED)
+
+        bob.set_tags({"role": "worker"})
+        self.assertIs(next(changes).kind, ChangeKind.UPDATED)
+        jobs = [f"job-{number}" for number in range(20)]
+        for job in jobs:
+            self.assertNotEqual(alice.owns(job), bob.owns(job))
+            self.assertEqual(alice.owner(job, {"role": "worker"}), "bob")
+        with self.raises(RefusedError, "no live member"):
+            alice.owner("job", {"role": "db"})
+        with self.raises(RefusedError, "512"):
+            bob.set_tags({"role": "x" * 600})
+        with self.raises(RefusedError, "only dead members"):
+            alice.forget("bob")
+        with self.raises(UsageError, "in use"):
+            Cluster(str(alice.address)).start()
+
+        bob.leave()
+        self.assertIs(next(changes).kind, ChangeKind.LEFT)
+        self.assertTrue(all(alice.owns(job) for job in jobs))
+        self.assertIsNone(bob.gone().result())
+        with self.raises(UsageError, "has stopped"):
+            bob.members()
+        alice.stop()
+        self.assertEqual(list(changes), [])
+
+    def test_member_keeps_working_while_a_callback_blocks(self) -> None:
+        """The query handler also shows that a handler can use the blocking API."""
+        alice = self.start("alice")
+        is_blocked = threading.Event()
+        release = threading.Event()
+        self.addCleanup(release.set)
+        queries: Queue[int] = Queue()
+
+        def block(change: Change) -> None:
+            is_blocked.set()
+            release.wait()
+
+        def count_members(query: IncomingQuery) -> None:
+            queries.put(alice.status().result().members[Status.ALIVE])
+
+        alice.subscribe(block)
+        alice.answer("count", count_members)
+        bob = self.start("bob", alice)
+        self.assertTrue(is_blocked.wait(WAIT_TIMEOUT))
+
+        self.assertEqual(bob.join().result(), 1)
+        alice.query("count", timeout=0.5)
+        self.assertEqual(queries.get(timeout=WAIT_TIMEOUT), 2)
+
+    def test_member_whose_only_seed_is_itself_has_joined(self) -> None:
+        for listen, seed in [
+            ("127.0.0.1", "127.0.0.1"),
+            ("127.0.0.1", "localhost"),
+            ("0.0.0.0", "127.0.0.1"),  # noqa: S104
+        ]:
+            port = unused_port()
+            with Cluster(
+                f"{listen}:{port}",
+                seeds=[f"{seed}:{port}"],
+                advertise="192.0.2.1:7946",
+                open=True,
+            ) as cluster:
+                cluster.joined()
+
+    def test_joined_times_out_if_only_the_members_own_address_responds(self) -> None:
+        own = unused_port()
+        other = unused_port()
+        seeds = [f"localhost:{own}", f"127.0.0.1:{other}"]
+        with Cluster(f"127.0.0.1:{own}", seeds) as cluster:
+            with self.raises(JoinTimeoutError, f"after 0.5 s: .*127.0.0.1:{other}"):
+                cluster.joined(timeout=0.5)
+
+            self.start("late", listen=f"127.0.0.1:{other}")
+            cluster.joined()
+            self.assertEqual(len(cluster.members()), 2)
+
+    def test_waiting_for_a_member_that_was_never_started_is_an_error(self) -> None:
+        cluster = Cluster()
+        with self.raises(UsageError, "not been started"):
+            cluster.joined()
+
+        cluster.leave()
+
+        with self.raises(UsageError, "only once"):
+            cluster.start()
+
+    def test_member_is_told_when_it_loses_and_regains_its_name(self) -> None:
+        seed = self.start("seed")
+        first = self.start("web", seed)
+        second = Cluster(seeds=[str(seed.address)], name="web")
+        self.addCleanup(second.stop)
+        changes = watch(second)
+
+        def next_name() -> str:
+            while True:
+                change = changes.get(timeout=WAIT_TIMEOUT)
+                if change.kind is ChangeKind.RENAMED:
+                    return change.member.name
+
+        second.start()
+        fallback = next_name()
+        self.assertNotEqual(fallback, "web")
+        self.assertEqual(second.name, fallback)
+
+        first.leave()
+        self.assertEqual(next_name(), "web")
+        second.members()  # Wait for the end of the turn in which the name changed.
+        owners = {second.owner(str(number)) for number in range(100)}
+        self.assertEqual(owners, {"seed", "web"})
+
+    def test_member_leaves_when_its_program_exits(self) -> None:
+        alice = self.start("alice")
+        changes = watch(alice)
+        data = str(self.make_directory())
+
+        result = run_python(
+            "-c", PROGRAM_THAT_JOINS_AND_EXITS, str(alice.address), data
+        )
+
+        self.assertEqual((result.returncode, result.stderr), (0, ""))
+        self.assertIs(next_change(changes, "bob"), ChangeKind.JOINED)
+        self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
+
+    @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
+    def test_forked_child_neither_uses_nor_keeps_nor_stops_the_parents_member(
+        self,
+    ) -> None:
+        """
+        The first child tries to use the parent's member, starts its own, and exits. The
+        second child outlives the parent, which is killed.
+        """
+        alice = self.start("alice")
+        changes = watch(alice)
+        data = self.make_directory()
+        command = [sys.executable, "-c", PROGRAM_THAT_FORKS, str(alice.address), data]
+        with subprocess.Popen(
+            command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        ) as parent:
+            assert parent.stdout is not None
+            self.assertEqual(parent.stdout.readline(), "True\n")
+            host, port = parent.stdout.readline().strip().split(":")
+            self.assertIs(next_change(changes, "child"), ChangeKind.JOINED)
+            self.assertIs(next_change(changes, "child"), ChangeKind.LEFT)
+            self.assertEqual(alice.join(f"{host}:{port}").result(), 1)
+
+            parent.kill()
+            parent.wait()
+
+            with self.assertRaises(ConnectionRefusedError):
+                socket.create_connection((host, int(port))).close()
+            self.assertIs(next_change(changes, "parent"), ChangeKind.FAILED)
+            # The port and the lock on the data directory are free.
+            self.start("parent", listen=f"{host}:{port}", data=data)
+
+
+class AsyncioTests(ThreadedTestCase):
+    def test_canceling_a_wait_loses_nothing_and_does_not_stop_the_member(self) -> None:
+        async def cancel_and_continue() -> None:
+            threads: asyncio.Queue[threading.Thread] = asyncio.Queue()
+            seed = f"127.0.0.1:{port}"
+            async with Cluster(seeds=[seed], name="alice") as alice:
+                events = alice.events()
+                alice.subscribe_events(
+                    lambda event: threads.put_nowait(threading.current_thread())
+                )
+                for waiting in (alice.joined(None), alice.gone(), anext(events)):
+                    with self.assertRaises(TimeoutError):
+                        await asyncio.wait_for(waiting, 0.01)
+
+                await alice.event("deploy")
+                self.assertEqual((await anext(events)).name, "deploy")
+                self.assertIs(await threads.get(), threading.current_thread())
+
+                asyncio.ensure_future(alice.leave()).cancel()
+                self.assertIsNone(await alice.gone())
+                with self.raises(RefusedError, "has stopped"):
+                    await alice.joined()
+
+        port = unused_port()
+        asyncio.run(asyncio.wait_for(cancel_and_continue(), WAIT_TIMEOUT))
+
+    def test_library_works_in_two_successive_event_loops_without_warnings(self) -> None:
+        result = run_python(
+            "-W", "default", "-W", IGNORE_SPARE_DESCRIPTOR, "-c", WELL_BEHAVED_PROGRAM
+        )
+
+        one_run = "[b'ABC']\nstill running\nport in use True\nbob joined\nbob left\n"
+        self.assertEqual(result.stderr, "")
+        self.assertEqual(result.stdout, 2 * one_run)
+        self.assertEqual(result.returncode, 0)
+
+    def test_program_exits_cleanly_even_if_its_members_never_leave(self) -> None:
+        result = run_python("-c", PROGRAM_THAT_EXITS_WITHOUT_LEAVING)
+
+        self.assertEqual(result.stderr, "application error\n")
+        self.assertEqual(result.stdout, "")
+        self.assertEqual(result.returncode, 1)
+
+    def test_documented_example_passes_with_default_pytest_settings(self) -> None:
+        example = str(EXAMPLES / "test_registry.py")
+
+        result = run_python(
+            "-m", "pytest", "-p", "no:cacheprovider", "-c", "/dev/null", example
+        )
+
+        self.assertEqual(result.returncode, 0, result.stdout + result.stderr)
