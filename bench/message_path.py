@@ -7,8 +7,8 @@ The workloads are:
                 without delay. Each is timed from the request on the sender's API socket
                 to its delivery on the other node's socket.
     backfill    A new node joins one that has a generated history, in which 20 authors
-                have signed batches of eight messages. The clock runs from the first
-                entry's arrival until the new node has all of them.
+                have signed batches of eight messages. The clock runs from when the
+                new node has stored its first message until it has stored them all.
 
 The nodes run on the loopback interface. With --with, the versions take turns in sending
 each message, so that other load on the machine affects them equally.
@@ -22,13 +22,13 @@ import shutil
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field
 
 from bench.harness import options
 from bench.harness.cleanup import new_work_dir
 from bench.harness.cluster import ProcessCluster
-from bench.harness.connections import node_status
+from bench.harness.connections import request_from_node
 from bench.harness.history import write_history
 from bench.harness.loopback import LoopbackNetwork
 from bench.harness.members import Member
@@ -46,7 +46,7 @@ WARM_UP_MESSAGES = 10
 """Messages that are not timed. The first ones wait for the link and fill caches."""
 
 POLL_INTERVAL = 0.05
-"""Seconds between two status requests to a node that is starting or backfilling."""
+"""Seconds between two requests to a node that is starting or backfilling."""
 
 TIMEOUT = 120.0
 
@@ -115,15 +115,14 @@ def measure_backfill(version: System, count: int) -> Backfill:
         receiver = Member(network.add_host(), version, work_dir)
         write_history(version, sender.data_dir, count)
         sender.start()
-        total = _wait_for_entries(sender, count)
+        _wait_for_arrival(sender, count)
         receiver.start(sender.address)
 
-        # A new node may have written a few entries of its own.
-        already_fetched = _wait_for_entries(receiver, minimum=10)
+        already_fetched = _wait_for_arrival(receiver, 1)
         started_at = time.monotonic()
         sender_before = sender.host.usage()
         receiver_before = receiver.host.usage()
-        fetched = _wait_for_entries(receiver, total) - already_fetched
+        fetched = _wait_for_arrival(receiver, count) - already_fetched
         elapsed = time.monotonic() - started_at
         sender_cpu = sender.host.usage().since(sender_before).cpu_s
         receiver_cpu = receiver.host.usage().since(receiver_before).cpu_s
@@ -159,18 +158,16 @@ def _time_message(pair: ProcessCluster, number: int) -> tuple[float, float]:
     return acknowledged_at - sent_at, pair.deliveries[0].time - sent_at
 
 
-def _wait_for_entries(node: Member, minimum: int) -> int:
-    """Wait until a node has at least so many entries, and return their number."""
+def _wait_for_arrival(node: Member, minimum: int) -> int:
+    """Wait until a node's latest arrival number reaches a minimum, and return it."""
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
-        try:
-            entries = int(node_status(node.data_dir)["entries"])
-        except OSError:  # The node is still starting.
-            entries = 0
-        if entries >= minimum:
-            return entries
+        with suppress(OSError):  # The node may still be starting.
+            for response in request_from_node(node.data_dir, do="tail", last=1):
+                if "item" in response and response["item"]["n"] >= minimum:
+                    return int(response["item"]["n"])
         time.sleep(POLL_INTERVAL)
-    raise RuntimeError(f"{node.name} lacks {minimum} entries after {TIMEOUT:g} s")
+    raise RuntimeError(f"{node.name} lacks {minimum} messages after {TIMEOUT:g} s")
 
 
 def _format_latencies(results: dict[str, Latencies]) -> str:

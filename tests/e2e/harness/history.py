@@ -10,9 +10,11 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
 
 from gossipchat.chat.events import Persist, Persisted, StoredBatch
 from gossipchat.errors import StoreError
+from gossipchat.log.entry import SALT_BYTES, lock_of
 from gossipchat.log.feed import Author
 from gossipchat.store.store import Store
 from gossipchat.types import RoomName
@@ -87,4 +89,9 @@ def stored_batch(
         )
         for number in numbers
     ]
-    return builders.stored_batch(author.compose(entries))
+    # Real messages can be deleted, which makes them more expensive to store.
+    erasable = [
+        replace(entry, lock=lock_of(number.to_bytes(8)), salt=bytes(SALT_BYTES))
+        for number, entry in zip(numbers, entries, strict=True)
+    ]
+    return builders.stored_batch(author.compose(erasable))
