@@ -176,12 +176,11 @@ class DiskBudget(NamedTuple):
 def batch_cost(stored: StoredBatch) -> int:
     """Estimate the space that a batch and all rows derived from it take up."""
     batch = stored.batch
+    entries = batch.entries()
     # An edit has a row in another table, and an erased entry may get a placeholder.
-    extra_rows = sum(
-        entry.target is not None or entry.is_erased for entry in batch.entries()
-    )
+    extra_rows = sum(entry.target is not None or entry.is_erased for entry in entries)
     # A file record has up to two more rows, each with two indexes.
-    extra_rows += 2 * sum(entry.kind == EntryKind.FILE for entry in batch.entries())
+    extra_rows += 2 * [entry.kind for entry in entries].count(EntryKind.FILE)
     rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
     return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
 
@@ -213,8 +212,8 @@ def _message_cost(message: ChatMessage) -> int:
     body = message.body
     if not isinstance(body, Say) or body.mentions or body.reply_to or body.attachment:
         cost += len(msgpack.encode(body))
-    if message.target is not None or message.reply_to is not None:
-        cost += ROW_BYTES
+        if message.target is not None or message.reply_to is not None:
+            cost += ROW_BYTES
     return cost
 
 

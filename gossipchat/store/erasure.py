@@ -74,6 +74,12 @@ WAL_BYTES_PER_DELETION = 4096
 # Statements therefore take all values for a batch at once, as a JSON array.
 _ITEMS = "(SELECT value FROM json_each(?))"
 
+# This runs for every write. With IN, SQLite would first build a temporary index.
+_SELECT_KEYS = """
+    SELECT deletions.key FROM json_each(?) CROSS JOIN deletions
+    WHERE author = ? AND lock = value
+"""
+
 _ENQUEUE = "INSERT OR IGNORE INTO erasure_queue (n)"
 
 _ENQUEUE_MESSAGES = f"""
@@ -151,6 +157,9 @@ class Eraser:
                 if write_deletions(self._database, device, keys):
                     for author in {device, stored.batch.feed.author}:
                         self._database.execute(_ENQUEUE_EXCERPTS, (author,))
+        # A message rarely arrives after its deletion, so check all batches together.
+        if not self._keys_for(*(stored.batch for stored in batches)):
+            return list(batches)
         return [self._erase_arrival(stored) for stored in batches]
 
     def after_write(self, batches: Iterable[StoredBatch]) -> int:
@@ -188,19 +197,19 @@ class Eraser:
             self.originals.append(stored.batch.encoded)
         return erased
 
-    def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
-        """Return the known keys for the bodies in a batch, by their locks."""
+    def _keys_for(self, *batches: Batch) -> dict[bytes, bytes]:
+        """Return the known keys for the bodies in some batches, by their locks."""
         locks: dict[AuthorKey, list[str]] = {}
-        for entry in batch.whole.entries():
-            if entry.lock is not None and not entry.is_erased:
-                device = lock_owner(entry, batch.feed.author)
-                locks.setdefault(device, []).append(entry.lock.hex())
+        for batch in batches:
+            for entry in batch.whole.entries():
+                if entry.lock is not None and not entry.is_erased:
+                    device = lock_owner(entry, batch.feed.author)
+                    locks.setdefault(device, []).append(entry.lock.hex())
         columns = [
             key
             for device, its_locks in locks.items()
             for (key,) in self._database.execute(
-                f"SELECT key FROM deletions WHERE author = ? AND lock IN {_ITEMS}",
-                (device, json.dumps(its_locks)),
+                _SELECT_KEYS, (json.dumps(its_locks), device)
             )
         ]
         return {lock_of(key): key for key in _parse_keys(columns)}

@@ -61,9 +61,9 @@ def file_record_rows(batch: Batch, first_n: int) -> Iterator[tuple[object, ...]]
     """Yield a ``file_records`` row for each attachment that a batch announces."""
     author = batch.feed.author
     for n, entry in enumerate(batch.entries(), start=first_n):
-        if entry.kind != EntryKind.FILE or entry.lock is None:
-            continue
         if entry.target is None or entry.target.author != author:
+            continue
+        if entry.kind != EntryKind.FILE or entry.lock is None:
             continue
         record = try_decode(entry.body, FileRecord)
         for size, digest in record.files if record else ():

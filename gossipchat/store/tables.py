@@ -36,7 +36,7 @@ from gossipchat.chat.private_rooms import room_of
 from gossipchat.chat.retained_messages import HashChain, HeldSpan, chain_of
 from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS
-from gossipchat.chat.spans import plain_text
+from gossipchat.chat.spans import Spans, plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.identity.statements import PersistPeople
@@ -108,6 +108,17 @@ _ROWS_PER_INSERT = (64, 16, 4, 1)
 GIL, and reacquiring it takes milliseconds when the reactor is busy, so rows are
 inserted in bulk. Using only a few sizes keeps all of the statements in the statement
 cache."""
+
+_REQUIRED_ENTRY_COLUMNS = (
+    "n, feed, seq, hlc, wall, arrived, late, gap, erased, conversation, sender, kind,"
+    " tags, text"
+)
+_OPTIONAL_ENTRY_COLUMNS = "token, target, mentions, body, spans, search_text"
+"""The columns of ``entries`` that are NULL for most messages. The sqlite3 module takes
+ten times as long to bind None as a number, so these are omitted if possible."""
+
+_PLAIN_ENTRIES = f"entries ({_REQUIRED_ENTRY_COLUMNS})"
+_FULL_ENTRIES = f"entries ({_REQUIRED_ENTRY_COLUMNS}, {_OPTIONAL_ENTRY_COLUMNS})"
 
 Row = tuple[object, ...]
 
@@ -214,12 +225,16 @@ class LogTables:
         already_stored: list[int] = []
         has_new_keys = False
         batches = self.eraser.before_write(request.batches)
+        overlapping_feeds = self._overlapping_feeds(batches)
 
         for position, stored in enumerate(batches):
             batch = stored.batch
             feed = self._feed_row(batch.feed, batch.signed.epoch)
             is_repeated = added[batch.feed].within(batch.first, batch.last)
-            if is_repeated or self._overwrite_if_stored(feed, batch):
+            may_be_stored = batch.feed in overlapping_feeds
+            if is_repeated or (
+                may_be_stored and self._overwrite_if_stored(feed, batch)
+            ):
                 already_stored.append(position)
             else:
                 batch_range = span(batch.first, batch.last)
@@ -250,6 +265,38 @@ class LogTables:
         """Do one step of erasing the batches that did not fit into a ``put``."""
         self.written_bytes += self.eraser.step()
 
+    def _overlapping_feeds(self, batches: Sequence[StoredBatch]) -> set[FeedId]:
+        """
+        Return the feeds for which some of the batches may already be stored.
+
+        Backfill writes many consecutive batches into a gap. This rules out all of them
+        with one query per feed.
+        """
+        by_feed: dict[FeedId, list[Batch]] = defaultdict(list)
+        for stored in batches:
+            by_feed[stored.batch.feed].append(stored.batch)
+        overlapping = set()
+        for feed_id, its_batches in by_feed.items():
+            feed = self._feed_row(feed_id, its_batches[0].signed.epoch)
+            first = min(batch.first for batch in its_batches)
+            last = max(batch.last for batch in its_batches)
+            if self._find_overlap(feed, first, last) is not None:
+                overlapping.add(feed_id)
+        return overlapping
+
+    def _find_overlap(
+        self, feed: _FeedRow, first: int, last: int
+    ) -> tuple[int, int, int, bytes] | None:
+        """Return ``n``, the range and the tip of a stored batch within a range."""
+        if first > feed.last:
+            return None
+        row: tuple[int, int, int, bytes] | None = self.database.execute(
+            "SELECT n, first, last, tip FROM runs"
+            " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1",
+            (feed.id, first - MAX_BATCH_ENTRIES + 1, last, first),
+        ).fetchone()
+        return row
+
     def _overwrite_if_stored(self, feed: _FeedRow, batch: Batch) -> bool:
         """
         Return whether a batch is already stored, and if so, overwrite its bytes.
@@ -257,13 +304,7 @@ class LogTables:
         This is how a corrupt batch is repaired after it has been fetched again. If the
         new copy was batched differently, it may replace only the last few entries.
         """
-        if batch.first > feed.last:
-            return False
-        overlapping = self.database.execute(
-            "SELECT n, first, last, tip FROM runs"
-            " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ? LIMIT 1",
-            (feed.id, batch.first - MAX_BATCH_ENTRIES + 1, batch.last, batch.first),
-        ).fetchone()
+        overlapping = self._find_overlap(feed, batch.first, batch.last)
         if overlapping is None:
             return False
         n, first, last, tip = overlapping
@@ -326,10 +367,9 @@ class LogTables:
         for message in stored.messages:
             if message.due_ms is None:
                 n = self.next_n + message.id.seq - batch.first
-                row = self._entry_row(
+                yield self._entry_row(
                     n, feed.id, message, request.arrived_ms, is_local=request.is_local
                 )
-                yield "entries", row
             else:
                 yield "future", _future_row(feed.id, message)
 
@@ -579,8 +619,8 @@ class LogTables:
         """Insert a message from an already stored batch, with a new arrival number."""
         n = self.next_n
         self.next_n += 1
-        row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
-        self._insert("entries", [row])
+        table, row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
+        self._insert(table, [row])
         self.eraser.handle_late_message(message)
         self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
         return message.with_arrival(n, wall_ms)
@@ -662,12 +702,17 @@ class LogTables:
         arrived_ms: int,
         *,
         is_local: bool,
-    ) -> Row:
-        """Build a message's row for ``entries``, and register its conversation."""
+    ) -> tuple[str, Row]:
+        """
+        Build a message's row for ``entries``, and register its conversation.
+
+        Returns:
+            The table with its list of columns, and the values for those columns.
+        """
         is_ours = is_local or message.id.author == self._local_author
         content = content_columns(message)
         target = message.target
-        return (
+        required = (
             n,
             feed_row,
             message.id.seq,
@@ -680,15 +725,20 @@ class LogTables:
             self._conversation_row(message.conversation),
             message.sender,
             message.kind.value,
+            message.tags,
+            content.text,
+        )
+        optional = (
             message.token if is_ours else None,
             pack_reference(target) if target else None,
             content.mentions,
-            message.tags,
             content.body,
-            content.text,
             content.spans,
-            _search_text(message) if content.text else None,
+            _search_text(content.text, message.formatting),
         )
+        if optional.count(None) == len(optional):
+            return _PLAIN_ENTRIES, required
+        return _FULL_ENTRIES, required + optional
 
     def _upsert_feed(self, feed: FeedId, signed_epoch: int) -> _FeedRow:
         """
@@ -737,10 +787,11 @@ def _future_row(feed_row: int, message: ChatMessage) -> Row:
     return feed_row, message.id.seq, message.due_ms, False, msgpack.encode(message)
 
 
-def _search_text(message: ChatMessage) -> str | None:
+def _search_text(text: str, formatting: Spans | None) -> str | None:
     """Return the text to index, or None if that is the text as it was typed."""
-    text = message.text
-    plain = text if message.formatting is None else plain_text(message.formatting)
+    if not text:
+        return None
+    plain = text if formatting is None else plain_text(formatting)
     words = split_words(plain)
     return None if words == text else words
 

@@ -159,6 +159,7 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
     store: BlockingStore, is_same_write: bool
 ) -> None:
     ann = Sender()
+    earlier = ann.send("earlier")
     message = ann.send("kept", SENSITIVE)
     edit = ann.send(Edit(target=last_of(message), text=SENSITIVE))
     deletion = ann.delete(message)
@@ -166,14 +167,14 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
     store.raw.on_erased = reports.append
 
     if is_same_write:
-        result = store.put(message, edit, deletion)
+        result = store.put(earlier, message, edit, deletion)
     else:
         store.put(deletion)
-        result = store.put(message, edit)
+        result = store.put(earlier, message, edit)
     store.flush()
 
     assert not is_in_files(store)
-    assert result.erased == {result.first_n + 1, result.first_n + 2}
+    assert result.erased == {result.first_n + 2, result.first_n + 3}
     assert reports == [BatchesErased((message.encoded, edit.encoded))]
     assert store.message(last_of(message).id).redacted
     assert "kept" in store.texts()
