@@ -31,7 +31,7 @@ Elsewhere in the code, a lowercase *peer* is the node at the other end of a link
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, cast, get_args
 
 from gossipchat import effects
@@ -255,7 +255,7 @@ class Peer:
             case effects.LeaveRequest():
                 # Replication gets the request later, in _route_notification.
                 return self._deliver(event, moment, CHAT, MEMBERSHIP)
-        return self._deliver(event, moment, _owner_of(event))
+        return self._deliver(event, moment, _owner_of(type(event)))
 
     # --- Routing between the state machines -------------------------------------------
 
@@ -557,13 +557,15 @@ class Peer:
         return key
 
 
-def _owner_of(event: Event) -> str:
+# Cached because a check against a large union tries each of its members in turn.
+@cache
+def _owner_of(event_type: type) -> str:
     """Return the state machine that is responsible for this type of event."""
-    if isinstance(event, replication.Event):
+    if issubclass(event_type, replication.Event):
         return REPLICATION
-    if isinstance(event, chat.Event):
+    if issubclass(event_type, chat.Event):
         return CHAT
-    if isinstance(event, team_events.TeamEvent):
+    if issubclass(event_type, team_events.TeamEvent):
         return TEAM
     return MEMBERSHIP
 

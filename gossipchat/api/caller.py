@@ -219,8 +219,11 @@ def refuse_ambiguous_room(
     """
     if text.startswith(NAME_PREFIXES):
         return
+    private_rooms = view.private_rooms()
+    if not private_rooms:
+        return
     bare_name = view.conversation(text).id.removeprefix("#")
-    for room in reversed(view.private_rooms()):
+    for room in reversed(private_rooms):
         name = room.name.removeprefix("&")
         if bare_name not in (name, name.partition("~")[0]):
             continue

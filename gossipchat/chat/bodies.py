@@ -183,6 +183,9 @@ Written = Say | Emote | Notice
 MarkedUp = Written | Edit
 """The messages whose text is parsed into spans."""
 
+WithText = MarkedUp | Topic
+"""The messages that have a ``text`` field, which is indexed for search."""
+
 Amendment = Edit | Reaction | Redaction | Hide
 """The messages that change how another message is shown."""
 
@@ -213,12 +216,8 @@ def attachment_of(body: Body) -> Attachment | None:
 
 def text_of(body: Body) -> str:
     """Return the text, emoji or reason in a body, or an empty string if it has none."""
-    match body:
-        case Say() | Emote() | Notice() | Topic() | Edit():
-            return body.text
-        case Reaction():
-            return body.emoji
-        case Hide() | Kick():
-            return body.reason
-        case _:
-            return ""
+    if isinstance(body, WithText):
+        return body.text
+    if isinstance(body, Reaction):
+        return body.emoji
+    return body.reason if isinstance(body, Hide | Kick) else ""

@@ -54,6 +54,8 @@ def decode_payload(packed: bytes) -> MessagePayload | None:
     body = payload.body
     if len(packed) > MAX_TEXT_BYTES and len(text_of(body).encode()) > MAX_TEXT_BYTES:
         return None
+    if isinstance(body, Written):
+        return payload  # The other checks are for other kinds of body.
     if is_oversized(body):
         return None
     if isinstance(body, Amendment) and not _is_valid_reference(body.target):
@@ -76,12 +78,13 @@ def build_message(
     Without ``sender_of``, the entry can edit or delete only messages that were signed
     by the same device.
     """
-    is_forged = _is_forged(id, payload.body, sender, sender_of)
-    is_valid = is_allowed_in(entry, payload.body) and not is_forged
-    body = clean_body(payload.body) if is_valid else Void()
-    if isinstance(body, Written) and not _can_precede(body.reply_to, entry):
-        # The message is kept, but must not be shown as an answer to a later one.
-        body = replace(body, reply_to=None)
+    body: Body = clean_body(payload.body)
+    if isinstance(body, Written):
+        if body.reply_to is not None and not _can_precede(body.reply_to, entry):
+            # The message is kept, but must not be shown as an answer to a later one.
+            body = replace(body, reply_to=None)
+    elif not is_allowed_in(entry, body) or _is_forged(id, body, sender, sender_of):
+        body = Void()
     return ChatMessage(
         id=id,
         hlc=entry.hlc,
@@ -141,10 +144,8 @@ def _is_forged(
     )
 
 
-def _can_precede(parent: Reference | None, reply: Entry) -> bool:
-    """Return whether a reply's parent, if it has one, is valid and sorts before it."""
-    if parent is None:
-        return True
+def _can_precede(parent: Reference, reply: Entry) -> bool:
+    """Return whether a reply's parent is valid and sorts before it."""
     is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
     return is_earlier and _is_valid_reference(parent)
 

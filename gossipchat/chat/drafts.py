@@ -10,7 +10,7 @@ from collections.abc import Hashable
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, Redaction, Written
+from gossipchat.chat.bodies import MarkedUp, Redaction
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.chat.decoding import RoomOnlyBody, formatting_of
 from gossipchat.chat.deletions import check_target
@@ -124,7 +124,7 @@ class Drafter:
         validate_token_and_tags(request.token, request.tags)
         check_target(request.body)
         body = validate_body(request.body, self._max_text_bytes)
-        if isinstance(body, Written | Edit):
+        if isinstance(body, MarkedUp):
             body = replace(body, mentions=find_mentions(body.text, self._find_person))
         return replace(request, body=body)
 

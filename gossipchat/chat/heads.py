@@ -44,7 +44,7 @@ class Heads:
     def has_newer(self, message: ChatMessage) -> bool:
         """Return whether the message's conversation already has a later message."""
         heads = self._heads.get(message.conversation.id)
-        return heads is not None and position_of(message) < heads[-1]
+        return heads is not None and (message.hlc, *message.id) < heads[-1]
 
     def dependencies_for(
         self, feed: FeedId, conversation: ConversationId

@@ -12,9 +12,9 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import MarkedUp, Void
+from gossipchat.chat.bodies import MarkedUp, Void, attachment_of
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.decoding import (
     MAX_CLOCK_ADVANCE_MS,
     build_direct_message,
@@ -176,7 +176,10 @@ class BatchDecoder:
     def _decode_counting_entry(
         self, current: _PartialBatch, id: EntryId, entry: Entry, ahead_ms: int
     ) -> None:
-        if entry.kind == EntryKind.BROADCAST:
+        if message := self._decode_message(current.incoming.batch, id, entry):
+            self._microseconds_left -= _markup_microseconds(message)
+            current.messages.append(self._mark(message, current.incoming, ahead_ms))
+        elif entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
@@ -187,9 +190,6 @@ class BatchDecoder:
                 self._state.people.apply(statement, id)
         elif entry.kind == EntryKind.INTRODUCTION:
             self._name_device(id.author, entry)
-        elif message := self._decode_message(current.incoming.batch, id, entry):
-            self._microseconds_left -= _markup_microseconds(message)
-            current.messages.append(self._mark(message, current.incoming, ahead_ms))
 
     def _name_device(self, device: AuthorKey, entry: Entry) -> None:
         """Learn the name of a team's device from its log, in case it stays offline."""
@@ -275,10 +275,20 @@ def index_batch(state: ChatState, stored: StoredBatch) -> None:
     """Make the messages of a persisted batch the new heads of their conversations."""
     batch = stored.batch
     entries = batch.entries()
+    # A feed has one head per conversation, so the earlier messages in a batch matter
+    # only if their references replace the heads of other feeds.
+    latest: dict[Conversation, ChatMessage] = {}
     for message in _in_current_feed(stored):
-        if message.due_ms is None and not isinstance(message.body, Void):
-            after = entries[message.id.seq - batch.first].after
+        if message.due_ms is not None or isinstance(message.body, Void):
+            continue
+        after = entries[message.id.seq - batch.first].after
+        if after:
             state.heads.add(message.conversation.id, position_of(message), after)
+            latest.pop(message.conversation, None)
+        else:
+            latest[message.conversation] = message
+    for conversation, message in latest.items():
+        state.heads.add(conversation.id, position_of(message), after=())
 
 
 def messages_of(
@@ -334,7 +344,7 @@ def _markup_microseconds(message: ChatMessage) -> int:
     body = message.body
     if not isinstance(body, MarkedUp):
         return 0
-    cost = 0 if message.attachment is None else ATTACHMENT_MICROSECONDS
+    cost = 0 if attachment_of(body) is None else ATTACHMENT_MICROSECONDS
     if not may_have_markup(body.text, body.mentions):
         return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
     return (

@@ -413,12 +413,14 @@ def _attachment_in(pending: Pending) -> Attachment | None:
 
 
 def _written_in(pending: Pending) -> Written | None:
-    match pending:
-        case (
-            ReadyEntry(content=SendRequest(body=body))
-            | UnencryptedMessage(request=SendRequest(body=body))
-        ) if isinstance(body, Written):
-            return body
+    if isinstance(pending, ReadyEntry):
+        request = pending.content
+    elif isinstance(pending, UnencryptedMessage):
+        request = pending.request
+    else:
+        return None
+    if isinstance(request, SendRequest) and isinstance(request.body, Written):
+        return request.body
     return None
 
 

@@ -87,6 +87,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     excerpt_of: Batch | None = None
     """If this is an excerpt, the batch that the author signed."""
     _entries: tuple[Entry, ...] | None = None
+    _tip: bytes | None = None
 
     def __eq__(self, other: object) -> bool:
         """Compare batches by their encodings."""
@@ -132,10 +133,14 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         """
         return 5 * len(self.encoded) + DECODED_ENTRY_BYTES * (len(self.contents) + 1)
 
-    @cached_property
+    @property
     def tip(self) -> bytes:
-        """The hash of the last entry."""
-        return _compute_hashes(self.signed, self.first, self.prev, self.contents)[-1]
+        """The hash of the last entry. The result is cached."""
+        tip = self._tip
+        if tip is None:
+            tip = _compute_hashes(self.signed, self.first, self.prev, self.contents)[-1]
+            force_setattr(self, "_tip", tip)
+        return tip
 
     @property
     def whole(self) -> Batch:
@@ -286,7 +291,7 @@ def sign_batch(
         header = _HEADER.pack(
             VERSION, feed.author, feed.epoch, first, count, prev, signature
         )
-        return Batch.parse(header + _join_contents(contents))
+        return replace(Batch.parse(header + _join_contents(contents)), _tip=tip)
     except (DecodeError, struct.error) as exc:
         raise UsageError(f"cannot sign an invalid batch: {exc}") from None
 

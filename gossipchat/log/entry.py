@@ -232,7 +232,7 @@ def _decode(content: bytes) -> Entry:
     is_canonical = (
         form in (_INTACT, _ERASED)
         and content[1:_HEADER_OFFSET] == len(header).to_bytes(2)
-        and after == sorted(set(after))
+        and (len(after) < 2 or after == sorted(set(after)))
         and msgspec.msgpack.encode(fields) == header
     )
     if not is_canonical:
@@ -245,7 +245,7 @@ def _decode(content: bytes) -> Entry:
     return Entry(
         hlc=hlc,
         wall_ms=wall_ms,
-        after=tuple(map(EntryId._make, after)),
+        after=tuple(map(EntryId._make, after)) if after else (),
         kind=kind,
         body=body,
         target=None if target is None else EntryId._make(target),

@@ -214,13 +214,18 @@ class ChatNode(RunningMember):
             self.team_admin.roster_changed()
 
     def _handle_event(self, event: object) -> None:
-        if not (self.has_chat and self.file_service.handle_event(event)):
+        if isinstance(event, ChatMessage):
+            self._handle_message(event)
+        elif not (self.has_chat and self.file_service.handle_event(event)):
             self._handle_chat_event(event)
 
+    def _handle_message(self, message: ChatMessage) -> None:
+        self.file_service.follow(message)
+        self._refreshes.mark_changed(message.conversation)
+        self._watching[ChatMessage].notify(message)
+
     def _handle_chat_event(self, event: object) -> None:
-        if isinstance(event, ChatMessage):
-            self._refreshes.mark_changed(event.conversation)
-        elif isinstance(event, RosterChanged) and self.team_admin is not None:
+        if isinstance(event, RosterChanged) and self.team_admin is not None:
             self.team_admin.roster_changed()
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))

@@ -442,9 +442,7 @@ class FileService:
 
     def handle_event(self, event: object) -> bool:
         """Handle a node event, and return True if no other observer needs it."""
-        if isinstance(event, ChatMessage):
-            self.follow(event)
-        elif isinstance(event, DownloadProgress):
+        if isinstance(event, DownloadProgress):
             self._handle_progress(event)
             return True
         elif isinstance(event, events.ReplicasChanged):

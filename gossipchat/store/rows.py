@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Body, Edit, Say, Topic, Written
+from gossipchat.chat.bodies import Body, Say, WithText
 from gossipchat.chat.conversation import (
     Conversation,
     DirectConversation,
@@ -40,9 +40,6 @@ SELECT_MESSAGES = """
     CROSS JOIN conversations ON conversations.id = conversation
 """
 """A query for the columns that ``message_from_row`` takes."""
-
-WithText = Written | Topic | Edit
-"""The bodies whose text is stored in the ``text`` column, and indexed for search."""
 
 _BODY_DECODER: msgpack.Decoder[Body] = msgpack.Decoder(Body)
 _SPANS_DECODER: msgpack.Decoder[Spans] = msgpack.Decoder(Spans)
@@ -74,6 +71,8 @@ def content_columns(message: ChatMessage) -> ContentColumns:
         )
     is_text_only = isinstance(body, Say) and body == Say(text=body.text)
     formatting = message.formatting
+    if is_text_only and formatting is None:
+        return ContentColumns(text=body.text, body=None, spans=None, mentions=None)
     return ContentColumns(
         text=body.text,
         body=None if is_text_only else msgpack.encode(replace(body, text="")),

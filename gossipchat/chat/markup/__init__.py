@@ -8,6 +8,7 @@ work, because any member can send 30 KB of the slowest input that it can find.
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from gossipchat.chat.markup.irc_codes import has_irc_codes, parse_irc_codes
 from gossipchat.chat.markup.links import LINK_START, add_links
@@ -31,11 +32,7 @@ _LIST_MARKER = re.compile(r" *(?:-|[0-9]+[.)]) ")
 
 def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
     """Return False if a text is certainly plain, so that parsing it costs nothing."""
-    if mentions or _MARKUP_CHARACTER.search(text) or _LIST_MARKER.match(text):
-        return True
-    lowercase = text.lower()
-    has_link = "://" in text or "www." in lowercase or "mailto:" in lowercase
-    return has_link or TRACEBACK_HEADING in text
+    return bool(mentions) or _has_syntax(text)
 
 
 def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
@@ -62,3 +59,13 @@ def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
     if mentions or "@" in text:
         spans = add_mentions(spans, mentions, text)
     return None if spans == plain else spans
+
+
+# Cached because the decoder parses a text, and then estimates how long that took.
+@lru_cache(maxsize=1)
+def _has_syntax(text: str) -> bool:
+    if _MARKUP_CHARACTER.search(text) or _LIST_MARKER.match(text):
+        return True
+    lowercase = text.lower()
+    has_link = "://" in text or "www." in lowercase or "mailto:" in lowercase
+    return has_link or TRACEBACK_HEADING in text

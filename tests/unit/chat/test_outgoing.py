@@ -40,6 +40,7 @@ from tests.unit.chat.builders import (
     CARL,
     FakeChatNode,
     key_of,
+    lobby_entry,
     next_batch,
     of_type,
     owner_of,
@@ -257,6 +258,24 @@ def test_only_the_next_local_message_references_a_remote_message() -> None:
     )
     references = [effect.batch.entries()[-1].after for effect in published]
     assert references == [((key_of(BOB), 9, 1),), ()]
+
+
+@pytest.mark.parametrize("position_of_reference", range(3))
+def test_last_message_of_a_batch_replaces_the_heads_that_any_of_them_references(
+    position_of_reference: int,
+) -> None:
+    question = next_batch(Author(CARL, 9), "a question")
+    entries = [lobby_entry(Say(text="an answer"))] * 3
+    entries[position_of_reference] = replace(
+        entries[0], after=(question.feed.entry(1),)
+    )
+    answers = Author(BOB, 9).compose(entries)
+    ann = FakeChatNode()
+    ann.receive(question, answers)
+
+    ann.feed(say("thanks"))
+
+    assert ann.published[-1].entries()[-1].after == (answers.feed.entry(3),)
 
 
 def test_first_message_after_restart_references_the_head_of_each_recent_feed() -> None:
