@@ -97,6 +97,8 @@ class Receipts:
         self._room_nodes = room_nodes
         self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
         """The members that have not left."""
+        self._keys_by_name: dict[NodeName, set[AuthorKey]] = {}
+        """The keys in ``_members`` by name, except for the local one."""
         self._counted = lru_cache(maxsize=256)(self._choose_counted)
         self._reports_to = lru_cache(maxsize=256)(self._is_counted)
         self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
@@ -111,26 +113,39 @@ class Receipts:
         is_gone = member.left or not self._state.people.is_admitted(member.key)
         if is_gone or member.key not in self._members:
             self._clear_caches()
+        self._unindex(member.key)
         if is_gone and member.key != self._local_key:
             self._members.pop(member.key, None)
-        else:
-            self._members[member.key] = _Member(
-                name=member.name, is_reachable=member.reachable
-            )
+            return
+        self._members[member.key] = _Member(
+            name=member.name, is_reachable=member.reachable
+        )
+        if member.key != self._local_key:
+            self._keys_by_name.setdefault(member.name, set()).add(member.key)
 
     def forget(self, name: NodeName) -> None:
         """Stop counting a member that has been forgotten."""
-        for key, member in list(self._members.items()):
-            if member.name == name and key != self._local_key:
-                del self._members[key]
-                self._clear_caches()
+        for key in self._keys_by_name.pop(name, ()):
+            del self._members[key]
+            self._clear_caches()
 
     def forget_removed(self) -> None:
         """Stop counting the devices that are no longer on the team's roster."""
         for key in list(self._members):
             if key != self._local_key and not self._state.people.is_admitted(key):
+                self._unindex(key)
                 del self._members[key]
                 self._clear_caches()
+
+    def _unindex(self, key: AuthorKey) -> None:
+        """Remove a key from ``_keys_by_name``, if it is listed there."""
+        member = self._members.get(key)
+        if member is None or key == self._local_key:
+            return
+        keys = self._keys_by_name[member.name]
+        keys.remove(key)
+        if not keys:
+            del self._keys_by_name[member.name]
 
     def handle_datagram(self, received: DatagramMessage) -> list[Effect]:
         """Respond to a receipt query, or tally a receipt."""

@@ -13,6 +13,8 @@ The overlay consists of the members that accept connections. A relayed member is
 dialed. It dials others in the usual way, and its links have a limit of their own.
 """
 
+from bisect import bisect_left, bisect_right, insort
+
 from msgspec import Struct
 
 from gossipchat.effects import (
@@ -107,6 +109,8 @@ class Overlay:
         self._config = state.config
         self._rng = state.rng
         self.members: dict[AuthorKey, Candidate] = {}
+        # The keys of ``members`` in ascending order.
+        self._ring: list[AuthorKey] = []
         # The peers whose links count toward our target. The value is True if we chose
         # to open the link, which means that we may also close it as a spare.
         self._linked: dict[AuthorKey, bool] = {}
@@ -155,8 +159,10 @@ class Overlay:
             return []
         if address.is_relayed:
             self._backing_off.pop(peer, None)
-            self.members.pop(peer, None)
+            self._remove_member(peer)
             return self._schedule_dial()
+        if peer not in self.members:
+            insort(self._ring, peer)
         self.members[peer] = Candidate(address)
         self._backing_off.pop(peer, None)
         return self._schedule_dial()
@@ -164,7 +170,7 @@ class Overlay:
     def member_down(self, peer: AuthorKey) -> list[Effect]:
         """Stop dialing a member, and dial a replacement if one is needed."""
         self._backing_off.pop(peer, None)
-        member = self.members.pop(peer, None)
+        member = self._remove_member(peer)
         if member is not None:
             neighbor = self._link_to(peer)
             if neighbor is not None:
@@ -221,6 +227,11 @@ class Overlay:
         del self._backing_off[peer]
         self.members[peer].on_request = False
         return self.dial_missing_links()
+
+    def _remove_member(self, peer: AuthorKey) -> Candidate | None:
+        if peer in self.members:
+            del self._ring[bisect_left(self._ring, peer)]
+        return self.members.pop(peer, None)
 
     def _dial_full_mesh(self, excluded: set[AuthorKey]) -> list[Effect]:
         effects: list[Effect] = []
@@ -311,8 +322,8 @@ class Overlay:
 
     def _successor(self) -> AuthorKey:
         """Return the member with the next larger key, wrapping around at the end."""
-        larger = [key for key in self.members if key > self._state.local_key]
-        return min(larger or self.members)
+        index = bisect_right(self._ring, self._state.local_key)
+        return self._ring[index % len(self._ring)]
 
     # --- Accepting links --------------------------------------------------------------
 
