@@ -182,8 +182,6 @@ class Broadcasts:
         self.intents = BroadcastQueue(MAX_QUEUE_LENGTH)
         self.queries = BroadcastQueue(MAX_QUEUE_LENGTH)
         self.events = BroadcastQueue(MAX_QUEUE_LENGTH)
-        self.total_claims = 0
-        """The number of claims ever queued. It grows whenever a member changes."""
         self._queues = (self.claims, self.intents, self.queries, self.events)
 
     def __bool__(self) -> bool:
@@ -211,7 +209,6 @@ class Broadcasts:
         self, claim: Alive | Suspect | Dead, *, urgent: bool = False
     ) -> BroadcastQueued:
         """Queue a claim, replacing any older claim about the same member."""
-        self.total_claims += 1
         self.put(self.claims, encode(claim), about=claim.node)
         return BroadcastQueued(about=claim.node, urgent=urgent)
 

@@ -242,7 +242,7 @@ def _dead_members(state: MembershipState) -> list[MemberRecord]:
     """Return the dead members, except for any whose address this node now uses."""
     return [
         member
-        for member in state.members
+        for member in state.members.not_alive()
         if member.status is Status.DEAD and member.address != state.local.address
     ]
 

@@ -6,7 +6,7 @@ handlers are functions in the other modules that update the shared ``MembershipS
 Timers are not listed here, because each one carries its own callback (see ``after``).
 """
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Hashable, Sequence
 from random import Random
 
@@ -123,9 +123,16 @@ class Membership:
         """Return the sorted names of all known members, including this node."""
         return sorted(member.name for member in self.state.members)
 
-    def statuses(self) -> dict[NodeName, Status]:
-        """Return each member's status, in the order in which the members were added."""
-        return {member.name: member.status for member in self.state.members}
+    def count_by_status(self) -> dict[Status, int]:
+        """Return the number of members with each status, including this node."""
+        counts = Counter(member.status for member in self.state.members.not_alive())
+        counts[Status.ALIVE] = self.state.members.count - counts.total()
+        return {status: counts[status] for status in Status}
+
+    def dead_names(self) -> list[NodeName]:
+        """Return the sorted names of the members that are considered dead."""
+        members = self.state.members.not_alive()
+        return sorted(member.name for member in members if member.status is Status.DEAD)
 
     def member(self, name: NodeName) -> Member | None:
         """Return the member with the given name, or None if it is unknown."""
@@ -135,11 +142,11 @@ class Membership:
     def stats(self) -> dict[str, int]:
         """Return member counts, clocks and queue lengths, named as in ``serf info``."""
         state = self.state
-        statuses = list(self.statuses().values())
+        counts = self.count_by_status()
         return {
-            "members": len(statuses),
-            "failed": statuses.count(Status.DEAD),
-            "left": statuses.count(Status.LEFT),
+            "members": state.members.count,
+            "failed": counts[Status.DEAD],
+            "left": counts[Status.LEFT],
             "health_score": state.health_score,
             "member_time": state.serf.clock.value,
             "event_time": state.serf.event_clock.value,

@@ -59,6 +59,10 @@ LIST_BYTES_PER_MEMBER = 3300
 """The member list may take this much for each of ``max_members``, or the minimum if
 that is more."""
 
+DIGEST_BYTES = 4
+"""Size of the digest of a member list. It need not resist forgery, because a forged
+digest can only delay a push/pull."""
+
 _by_position = attrgetter("position")
 
 
@@ -76,6 +80,12 @@ def ring_position(name: str) -> int:
     """Hash a name to a 64-bit position on the ring. All nodes get the same result."""
     encoded = name.encode("utf-8", "surrogateescape")
     return int.from_bytes(blake2b(encoded, digest_size=8).digest())
+
+
+def digest_term(*values: int | str) -> int:
+    """Hash some values to one of the terms that are XORed to form a digest."""
+    encoded = " ".join(map(str, values)).encode(errors="surrogateescape")
+    return int.from_bytes(blake2b(encoded, digest_size=DIGEST_BYTES).digest())
 
 
 def member_size(name: NodeName, meta: bytes, tags: Mapping[str, str]) -> int:
@@ -159,6 +169,8 @@ class MemberRecord(Struct, eq=False):
     """When the member was last listed in a ``Heal`` frame."""
     position: int = 0
     """The member's position on the ring, derived from its name."""
+    term: int = 0
+    """The member's current term in ``Members.digest``, or 0 if it is not live."""
 
     def __post_init__(self) -> None:
         """Compute the ring position."""
@@ -323,6 +335,7 @@ class Members:
         self._probe_index = 0
         self._ring = [local]
         """The alive members, sorted by position. Suspects are not on the ring."""
+        self._digest_of_others = 0
         self._extra_probes: dict[NodeName, None] = {}
         self._eviction_candidates: list[MemberRecord] = []
         self._candidates_sorted_at = NEVER
@@ -349,9 +362,27 @@ class Members:
         """The number of members that are alive or suspect, including this node."""
         return len(self._ring) + len(self.suspects)
 
+    @property
+    def digest(self) -> int:
+        """
+        A hash of the names and incarnations of the live members, including this node.
+
+        It is the XOR of one term per member, so a change updates it in constant time.
+        """
+        local = self.local
+        local_term = digest_term(local.incarnation, local.name) if local.is_live else 0
+        return self._digest_of_others ^ local_term
+
     def others(self) -> Iterator[MemberRecord]:
         """Iterate over all members except this node."""
         return (member for member in self._by_name.values() if member is not self.local)
+
+    def not_alive(self) -> list[MemberRecord]:
+        """Return the members that are suspect, dead or left, in insertion order."""
+        alive = State.ALIVE  # Looking up an enum member would dominate the loop.
+        return [
+            member for member in self._by_name.values() if member.state is not alive
+        ]
 
     def get(self, name: NodeName) -> MemberRecord | None:
         """Return the member with the given name, or None if it is unknown."""
@@ -408,6 +439,9 @@ class Members:
             insort(self._ring, member, key=_by_position)
         elif member.state is State.SUSPECT:
             self.suspects[member.name] = member
+        if member.is_live and member is not self.local:
+            member.term = digest_term(member.incarnation, member.name)
+            self._digest_of_others ^= member.term
         if not member.in_table:
             self._add_to_probe_order(member)
 
@@ -555,6 +589,8 @@ class Members:
             self._probe_index += 1
 
     def _remove_from_live(self, member: MemberRecord) -> None:
+        self._digest_of_others ^= member.term
+        member.term = 0
         self.suspects.pop(member.name, None)
         index = bisect_left(self._ring, member.position, key=_by_position)
         if index < len(self._ring) and self._ring[index].name == member.name:

@@ -9,7 +9,6 @@ random member periodically, but skips it if digests show that there is nothing t
 from collections.abc import Hashable, Iterator
 from enum import Enum, auto
 from functools import partial
-from hashlib import blake2b
 from itertools import islice
 from math import ceil, log2
 
@@ -20,7 +19,7 @@ from gossipchat.membership import events
 from gossipchat.membership.death import ping_accused
 from gossipchat.membership.events import Effect
 from gossipchat.membership.identity import verified_key
-from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.members import DIGEST_BYTES, MemberRecord, digest_term
 from gossipchat.membership.pacing import Step
 from gossipchat.membership.serf.intents import broadcast_join
 from gossipchat.membership.serf.queries import MIN_VOTER_AGE
@@ -33,7 +32,7 @@ from gossipchat.membership.updates import (
     apply_suspect,
     version_range,
 )
-from gossipchat.memory import cache_small, text_size
+from gossipchat.memory import text_size
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import Alive, Message, NodeState, PushPull, State
@@ -59,12 +58,18 @@ digests match. Some are still needed, because digests do not cover Serf's intent
 FOLLOW_UP_DELAY = 1.0
 """Seconds between a join and the follow-up push/pull."""
 
+MAX_ECHOED_MEMBERS = 64
+"""Largest member list that a lone node gossips about after merging it, as memberlist
+does. The listed members know each other already, so this helps only a node that joins
+two separate clusters at once. With 10,000 members, it would fill every gossip packet
+for half an hour."""
+
+MEMBERS_CHECKED_PER_STEP = 256
+"""Number of unchanged members that take as long to skip as one new member takes to
+add."""
+
 BYTES_PER_NODE = 400
 """Approximate memory for a member in a queued push/pull, without its name and tags."""
-
-DIGEST_BYTES = 4
-"""Size of a digest. It need not resist forgery, because a forged digest can only delay
-a push/pull by ``MAX_SKIPPED`` intervals."""
 
 DIGEST_REFRESH_INTERVAL = 0.5
 """Seconds for which acks reuse the same digest, so that a flood of pings is cheap."""
@@ -261,7 +266,10 @@ def merge(
     effects: list[Effect] = []
     if remote.rejected:
         effects.append(Count("dropped.node_state", amount=remote.rejected))
-    steps = _merge_steps(state, remote, then, is_new_cluster=is_new_cluster)
+    gossip = state.members.live_count > 1 or len(remote.nodes) <= MAX_ECHOED_MEMBERS
+    steps = _merge_steps(
+        state, remote, then, is_new_cluster=is_new_cluster, gossip=gossip
+    )
     return effects + state.work.submit(steps, size, now)
 
 
@@ -302,17 +310,24 @@ def _estimate_size(remote: PushPull) -> int:
 
 
 def _merge_steps(
-    state: MembershipState, remote: PushPull, then: Step | None, *, is_new_cluster: bool
+    state: MembershipState,
+    remote: PushPull,
+    then: Step | None,
+    *,
+    is_new_cluster: bool,
+    gossip: bool,
 ) -> Iterator[Step]:
-    for node in remote.nodes:
+    for number, node in enumerate(remote.nodes, start=1):
+        if number % MEMBERS_CHECKED_PER_STEP == 0:
+            yield _do_nothing
         member = state.members.get(node.name)
-        # Usually nearly every member is unchanged. Skip those without using up a step.
+        # Usually nearly every member is unchanged. Those do not get a step each.
         if (
             member is None
             or member is state.local
             or not member.is_up_to_date_with(node)
         ):
-            yield partial(_merge_node, state, node)
+            yield partial(_merge_node, state, node, gossip=gossip)
     yield from merge_remote_state(
         state, remote.user_state, is_new_cluster=is_new_cluster
     )
@@ -320,7 +335,14 @@ def _merge_steps(
         yield then
 
 
-def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Effect]:
+def _do_nothing(now: float) -> list[Effect]:
+    """Use up a step, so that the slice ends even if no member has changed."""
+    return []
+
+
+def _merge_node(
+    state: MembershipState, node: NodeState, now: float, *, gossip: bool
+) -> list[Effect]:
     """
     Merge one member from a push/pull.
 
@@ -328,7 +350,10 @@ def _merge_node(state: MembershipState, node: NodeState, now: float) -> list[Eff
     pinged or suspected instead, which gives it a chance to refute.
     """
     if node.state is State.ALIVE:
-        return apply_alive(state, _as_alive(node, node.address), now)
+        effects = apply_alive(state, _as_alive(node, node.address), now)
+        if not gossip and node.name != state.local.name:
+            state.broadcasts.claims.drop(node.name)
+        return effects
 
     member = state.members.get(node.name)
     is_local = member is state.local
@@ -429,7 +454,8 @@ def catch_up(state: MembershipState, now: float) -> list[Effect]:
     if push_pull.stable_digest != digest:
         push_pull.stable_digest = digest
         push_pull.stable_since = now
-    if not state.config.catch_up:
+    # Merging thousands of members takes several periods, and may well be all we need.
+    if not state.config.catch_up or state.work.jobs:
         return []
 
     if state.serf.events.is_synced:
@@ -479,25 +505,9 @@ def digest_for(state: MembershipState, recipient: NodeName, now: float) -> bytes
 
 
 def current_digest(state: MembershipState) -> bytes:
-    """
-    Return the digest of the live members and Serf's event clock.
-
-    The digest is the XOR of one cached hash per member, so it needs no sorting and
-    rehashes only the members that have changed.
-    """
-    event_time = state.serf.event_clock.value
-    cache_key = (state.broadcasts.total_claims, state.members.count, event_time)
-    cached_digest, cached_key = state.push_pull.cached_digest
-    if cache_key == cached_key:
-        return cached_digest
-
-    combined = _hash(event_time)
-    for member in state.members:
-        if member.is_live:
-            combined ^= _hash(member.incarnation, member.name)
-    digest = combined.to_bytes(DIGEST_BYTES)
-    state.push_pull.cached_digest = (digest, cache_key)
-    return digest
+    """Return the digest of the live members and Serf's event clock."""
+    combined = state.members.digest ^ digest_term(state.serf.event_clock.value)
+    return combined.to_bytes(DIGEST_BYTES)
 
 
 def _find_member_ahead(
@@ -532,9 +542,3 @@ def _push_pull_interval(state: MembershipState) -> float:
     """Return the push/pull interval, which grows with the cluster to limit traffic."""
     doublings = max(0, ceil(log2(len(state.members) / SCALE_THRESHOLD)))
     return state.config.push_pull_interval * (doublings + 1)
-
-
-@cache_small(10_240, 64, lambda number, name="": text_size(name))
-def _hash(*values: int | str) -> int:
-    encoded = " ".join(map(str, values)).encode(errors="surrogateescape")
-    return int.from_bytes(blake2b(encoded, digest_size=DIGEST_BYTES).digest())

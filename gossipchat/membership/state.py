@@ -238,8 +238,6 @@ class PushPullState(Struct):
     """When this node recently started a push/pull because it had missed an update."""
     follow_up_scheduled: bool = False
     """Whether a timer is running for another push/pull after a join."""
-    cached_digest: tuple[bytes, object] = (b"", None)
-    """Our digest and its cache key, which changes whenever the digest might."""
     advertised_digest: bytes = b""
     """The digest that our acks currently carry."""
     advertised_at: float = NEVER

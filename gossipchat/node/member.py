@@ -474,14 +474,13 @@ class RunningMember:
         """Whether this member is alone, in a team or in a shared-key cluster."""
         if self.peer.team is not None:
             return AdmissionMode.TEAM
-        has_peers = any(
-            member.name != self.name
-            and member.key != self.key
-            and member.status is not Status.LEFT
-            for member in self.members()
-        )
         settings = self.settings
-        if self.keyring is not None or settings.open or settings.seeds or has_peers:
+        if self.keyring is not None or settings.open or settings.seeds:
+            return AdmissionMode.SHARED_KEY
+        if any(
+            member.key != self.key and member.status is not Status.LEFT
+            for member in self.peer.membership.state.members.others()
+        ):
             return AdmissionMode.SHARED_KEY
         return AdmissionMode.ALONE
 
@@ -757,9 +756,6 @@ class RunningMember:
 
         membership = self.peer.membership
         replication = self.peer.replication
-        statuses = membership.statuses()
-        status_counts = Counter(statuses.values())
-        dead = [name for name, status in statuses.items() if status is Status.DEAD]
         linked = [self.peer.name_of(key) for key in replication.links()]
         memory = self._memory_usage()
         team = self.peer.team
@@ -769,8 +765,8 @@ class RunningMember:
             for text in source()
         )
         return NodeStatus(
-            members={status: status_counts[status] for status in Status},
-            unreachable=tuple(sorted(dead)),
+            members=membership.count_by_status(),
+            unreachable=tuple(membership.dead_names()),
             linked=tuple(sorted(name for name in linked if name)),
             warnings=self._warnings.list(
                 *team_warnings(team),

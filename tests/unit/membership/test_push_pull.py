@@ -21,7 +21,13 @@ from gossipchat.membership.pacing import (
     Step,
     WorkQueue,
 )
-from gossipchat.membership.push_pull import MAX_CATCH_UPS, run_periodic_push_pull
+from gossipchat.membership.push_pull import (
+    MAX_CATCH_UPS,
+    MAX_ECHOED_MEMBERS,
+    MEMBERS_CHECKED_PER_STEP,
+    catch_up,
+    run_periodic_push_pull,
+)
 from gossipchat.types import NodeName
 from gossipchat.wire import serf as wire
 from gossipchat.wire.memberlist import (
@@ -78,6 +84,55 @@ def serf_state_of(node: Harness) -> SerfState:
     assert isinstance(state, SerfState)
     slots = tuple(replace(slot, age_ms=0) for slot in state.events if slot.events)
     return replace(state, events=slots, is_gossipchat=False)
+
+
+@pytest.mark.parametrize(
+    ("known_members", "listed_members", "is_gossiped"),
+    [
+        (0, MAX_ECHOED_MEMBERS, True),
+        (0, MAX_ECHOED_MEMBERS + 1, False),
+        (1, MAX_ECHOED_MEMBERS + 1, True),
+    ],
+)
+def test_lone_node_does_not_gossip_a_large_member_list_back_to_the_cluster(
+    known_members: int, listed_members: int, is_gossiped: bool
+) -> None:
+    """A node that already has a cluster must still tell it about the other one."""
+    node = Harness(b.quiet_config(), auto_ack=True).start()
+    if known_members:
+        node.receive(alive(EVE))
+    names = b.numbered_names(listed_members)
+
+    join(node, PushPull(join=True, nodes=tuple(map(b.listed, names))))
+    node.advance(0)
+
+    claims = node.membership.state.broadcasts.claims
+    assert {node.status(name) for name in names} == {Status.ALIVE}
+    assert {claims.has_message_about(name) for name in names} == {is_gossiped}
+    assert claims.has_message_about(ME)
+
+
+def test_unchanged_members_of_a_huge_push_pull_are_checked_in_several_slices() -> None:
+    node = Harness(b.quiet_config(), auto_ack=True).start()
+    node.receive(alive(BOB))
+    unchanged = (b.listed(BOB),) * (STEPS_PER_SLICE * MEMBERS_CHECKED_PER_STEP)
+
+    join(node, PushPull(join=True, nodes=(*unchanged, b.listed(EVE))))
+    assert node.status(EVE) is None
+
+    node.advance(0)
+    assert node.status(EVE) is Status.ALIVE
+
+
+def test_node_starts_no_catch_up_push_pull_while_it_is_still_merging_one() -> None:
+    node = Harness(MembershipConfig(), auto_ack=True).start(synced=False)
+    state = node.membership.state
+    node.receive(alive(BOB))
+    assert catch_up(state, now=0.0)
+
+    join(node, PushPull(join=True, nodes=tuple(map(b.listed, b.numbered_names(24)))))
+
+    assert not catch_up(state, now=0.0)
 
 
 def test_join_is_followed_by_push_pulls_until_no_new_members_appear() -> None:

@@ -11,8 +11,7 @@ from gossipchat.effects import MemberForgotten, WarningCleared
 from gossipchat.membership import events
 from gossipchat.membership.config import DAY, MembershipConfig
 from gossipchat.membership.events import PersistCounter, Status
-from gossipchat.membership.members import MAX_INCARNATION_JUMP, LocalNode
-from gossipchat.membership.push_pull import current_digest
+from gossipchat.membership.members import MAX_INCARNATION_JUMP, LocalNode, digest_term
 from gossipchat.membership.refutation import MAX_INCARNATION
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.memberlist import Alive, Dead, Message, Ping, State, Suspect
@@ -325,9 +324,11 @@ def test_live_members_are_never_forgotten_and_cached_values_stay_correct(
         assert state.members.count <= 6
         live_count = sum(member.is_live for member in state.members)
         assert state.members.live_count == live_count
-        cached_digest = current_digest(state)
-        state.push_pull.cached_digest = (b"", None)
-        assert current_digest(state) == cached_digest
+        digest = 0
+        for member in state.members:
+            if member.is_live:
+                digest ^= digest_term(member.incarnation, member.name)
+        assert state.members.digest == digest
 
 
 # --- Claims about this node -----------------------------------------------------------

@@ -376,7 +376,7 @@ def test_ordinary_member_can_join_after_a_flood_of_members_with_many_tags() -> N
 
     target.handle(packet(alive("honest", meta=encode_tags({"role": "web"}))))
 
-    assert "honest" in target.peer.membership.statuses()
+    assert "honest" in target.peer.membership.names()
     members, gossip, *_ = target.peer.memory_usage()
     assert members.is_exhausted
     assert gossip.used <= gossip.limit
