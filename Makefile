@@ -94,11 +94,10 @@ bench: .venv/benched
 	$(BENCH)/partition_recovery.py --seeds 2
 	$(BENCH)/crash_detection.py --sizes 16
 	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
-	$(BENCH)/scale.py --seeds 1 --seconds 20
+	$(BENCH)/scale.py --sizes 16,64
 	$(BENCH)/broadcast.py --sizes 16 --seeds 2
-	$(REAL)/idle.py --real --minutes 1 --settle 20 $(SERF)
-	$(REAL)/crash_detection.py --real --members 8 --seeds 2
-	$(REAL)/partition_recovery.py --real --members 8 --seeds 1 --durations 15 --shapes half,one
+	$(BENCH)/large_list.py --seconds 10
+	$(REAL)/scale.py --real --members 16 $(SERF) --with kinship
 	$(REAL)/throughput.py --seconds 6 --single-seconds 10 --rates 100,300
 	@$(BENCH)/results_index.py
 
@@ -110,15 +109,16 @@ bench-full: .venv/benched
 	$(BENCH)/crash_detection.py --sizes 16,32,128 --seeds 10
 	$(BENCH)/false_positives.py --members 128 --scenarios stall,crash --seeds 3
 	$(BENCH)/ablation.py
-	$(BENCH)/scale.py --sizes 16,64,256,1000 --seeds 1
+	$(BENCH)/scale.py --sizes 16,64,250,500 --seconds 60
+	$(BENCH)/scale.py --scenarios start --sizes 2000 --name 2000
+	$(BENCH)/large_list.py
 	$(BENCH)/broadcast.py --sizes 16,32,128
 	$(BENCH)/packet_rate.py
 	$(BENCH)/reactor_stalls.py
 	$(BENCH)/startup.py
 	$(BENCH)/message_path.py --messages 300 --history 200000
 	$(BENCH)/irc_load.py
-	$(REAL)/idle.py --real $(SERF) --with kinship --separate
-	$(REAL)/scale.py --real --members 4,8,16,32 --settle 40 $(SERF) --with kinship
+	$(REAL)/scale.py --real --members 16,64,250 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 --faults killed,vanished --satellite one
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 120 --faults frozen8 $(SERF)

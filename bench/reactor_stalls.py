@@ -12,32 +12,29 @@ Example:
 """
 
 import argparse
-import gc
-import json
 import socket
 import subprocess
 import sys
 import time
-from base64 import b64encode
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from functools import partial
-from pathlib import Path
 from random import Random
-from tempfile import TemporaryDirectory
-from typing import Any
-
-from twisted.internet import reactor as global_reactor
-from twisted.internet.defer import Deferred
 
 from bench.harness import options
 from bench.harness.bulk_tasks import BULK_TASKS, PrepareTask
 from bench.harness.charts import draw_bars
+from bench.harness.local_node import (
+    NODE_NAME,
+    STALL_THRESHOLD_MS,
+    iterate,
+    iterate_until,
+    running_node,
+    running_reactor,
+)
 from bench.harness.progress import ProgressBar
 from bench.harness.results import markdown_table, save_results
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.settings import NodeSettings
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import (
     OUR_VSN,
@@ -52,17 +49,11 @@ from gossipchat.wire.memberlist import (
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import UserEventMessage, encode_serf
 
-reactor: Any = global_reactor
-
-STALL_THRESHOLD_MS = 10.0
-
 DISTINCT_DATAGRAMS = 2_000
 """Number of different datagrams that a flood cycles through."""
 
 SETTLE_TIME = 1.0
 """Seconds between preparing a task and starting it."""
-
-NODE_NAME = NodeName("victim")
 
 
 @dataclass(frozen=True)
@@ -128,15 +119,13 @@ def main(argv: Sequence[str] | None = None) -> None:
     for label, prepare in BULK_TASKS.items():
         loads[label] = partial(measure_task, prepare)
 
-    reactor.startRunning(installSignalHandlers=False)
     progress = ProgressBar(stages=len(loads))
     results = {}
-    for label, measure in loads.items():
-        report_progress = progress.start_stage(label)
-        results[label] = measure()
-        report_progress(1, 1)
-    reactor.stop()
-    _iterate()  # The shutdown triggers stop the reactor's threads.
+    with running_reactor():
+        for label, measure in loads.items():
+            report_progress = progress.start_stage(label)
+            results[label] = measure()
+            report_progress(1, 1)
 
     table = _format_table(results)
     data = {label: asdict(stats) for label, stats in results.items()}
@@ -180,15 +169,15 @@ def measure_flood(
     flood: str, seconds: float, *, encrypted: bool = False
 ) -> IterationStats:
     """Flood a new node with unencrypted datagrams for a number of CPU seconds."""
-    with _running_node(encrypted=encrypted) as node:
+    with running_node(encrypted=encrypted) as node:
         flood_options = ["--flood", flood, "--port", str(node.address.port)]
         flooder = subprocess.Popen([sys.executable, __file__, *flood_options])
         try:
             while _datagrams_received(node) < DISTINCT_DATAGRAMS:
-                _iterate()
+                iterate()
             received_before = _datagrams_received(node)
             deadline = time.thread_time() + seconds
-            durations = _iterate_until(lambda: time.thread_time() >= deadline)
+            durations = iterate_until(lambda: time.thread_time() >= deadline)
             received = _datagrams_received(node) - received_before
         finally:
             flooder.kill()
@@ -198,56 +187,13 @@ def measure_flood(
 
 def measure_task(prepare: PrepareTask) -> IterationStats:
     """Prepare a bulk task on a new node, let the node settle and measure the task."""
-    with _running_node(encrypted=False) as node:
+    with running_node() as node:
         start_task = prepare(node)
         settled_at = time.monotonic() + SETTLE_TIME
-        _iterate_until(lambda: time.monotonic() >= settled_at)
+        iterate_until(lambda: time.monotonic() >= settled_at)
         is_finished = start_task()
-        durations = _iterate_until(is_finished)
+        durations = iterate_until(is_finished)
     return _summarize(durations, datagram_rate=None)
-
-
-@contextmanager
-def _running_node(*, encrypted: bool) -> Iterator[ChatNode]:
-    with TemporaryDirectory() as directory:
-        data_dir = Path(directory)
-        if encrypted:
-            key = b64encode(bytes(range(32))).decode()
-            (data_dir / "keyring.json").write_text(json.dumps([key]))
-        node = ChatNode(
-            NodeSettings(data_dir=data_dir, name=NODE_NAME),
-            reactor,
-            on_event=lambda _: None,
-            on_crash=lambda: sys.exit("the node has crashed"),
-        )
-        # Exclude existing objects from garbage collection, as a node does at startup.
-        gc.collect()
-        gc.freeze()
-        node.open(Address("127.0.0.1", 0), advertise=None)
-        node.start()
-        yield node
-        _wait_for(Deferred.fromCoroutine(node.close()))
-
-
-def _iterate() -> float:
-    """Run the due timers, poll the sockets once and return the CPU seconds used."""
-    started_at = time.thread_time()
-    reactor.runUntilCurrent()
-    reactor.doIteration(0.05)
-    return time.thread_time() - started_at
-
-
-def _iterate_until(condition: Callable[[], bool]) -> list[float]:
-    durations = []
-    while not condition():
-        durations.append(_iterate())
-    return durations
-
-
-def _wait_for(deferred: "Deferred[Any]") -> None:
-    results: list[object] = []
-    deferred.addBoth(results.append)
-    _iterate_until(lambda: bool(results))
 
 
 def _datagrams_received(node: ChatNode) -> int:

@@ -1,98 +1,79 @@
 """
-Measure how costs grow with the size of the cluster.
+Measure how joining, failure detection and idle cost grow with the size of the cluster.
 
-By default, the benchmark simulates clusters that have already converged:
+By default, the benchmark simulates two scenarios:
 
-  - Complete gossipchat nodes stay idle. The benchmark reports the datagrams, bytes and
-    links per member, and the CPU time needed to simulate a minute.
-  - The membership layer without links stays idle on a network with 2 ± 1 ms of one-way
-    delay and 1% packet loss. Then one host vanishes, and the benchmark also reports the
-    detection time.
+  idle    Complete gossipchat nodes that have already converged stay idle.
+  start   All members start at the same instant and join through one seed, as in the
+          Rapid paper (Suresh et al., 2018). Once they all list each other, one host
+          vanishes. Only the membership layer runs, on a network with 2 ± 1 ms of
+          one-way delay and 1% packet loss. Every member lists every other, so the
+          simulation's CPU time and memory grow with the square of the size.
 
 Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 
 With --real, each member is a process in its own network namespace. This requires root,
-ip and nft, and can include Serf or kinship in the same run. All members start together
-from one seed, settle and then idle, and finally one host vanishes. Byte counts include
-all headers. Without namespaces, the members run on loopback, where traffic is not
-counted and the member is killed instead.
+ip and nft, and can include Serf and kinship in the same run. Each system's cluster is
+started once per size, and goes through all measurements in turn: joining, idle cost,
+message latency, a partition into halves, a killed process and a vanished host. Byte
+counts include all headers. Without namespaces, the members run on loopback, where
+traffic is not counted and the partition and the vanished host are skipped.
 
 Examples:
     python bench/scale.py --sizes 16,128
-    sudo python bench/scale.py --real --members 4,16 --with serf --with kinship
+    python bench/scale.py --scenarios start --sizes 2000 --seeds 1
+    sudo python bench/scale.py --real --members 16,64,250 --with serf --with kinship
 """
 
+import gc
 import time
 from argparse import Namespace
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from math import inf
 
 from bench.harness import options
-from bench.harness.charts import Curves, draw_scaling
-from bench.harness.protocols import FULL_STACK, MEMBERSHIP_ONLY, PROTOCOLS
-from bench.harness.results import markdown_table, save_results
+from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.sweep import sweep
 from bench.real import scale as real
+from gossipchat.membership.events import MemberChanged, Status
 from simulator.cluster import SimulatedCluster
-from simulator.experiments import LAB_NETWORK, Harness
+from simulator.experiments import DETECTION_TIMEOUT, LAB_NETWORK
 
 DEFAULT_SIZES = [16, 64, 256]
 
-COLUMNS = {
-    "datagrams": ("Datagrams/s", ".2f"),
-    "bytes": ("Bytes/s", ".0f"),
-    "link_bytes": ("Bytes/s over links", ".0f"),
-    "links": ("Links", ".1f"),
-    "first_detection": ("First detection (s)", ".1f"),
-    "last_detection": ("Detected by all (s)", ".2f"),
-    "cpu_per_minute": ("CPU, all members (s/min)", ".1f"),
-    "startup_cpu": ("Startup CPU, all members (s)", ".1f"),
-}
-"""The heading and number format for each field of ``Cost``."""
+JOIN_TIMEOUT = 300.0
+"""Simulated seconds after which a cluster counts as never having converged."""
 
-CHARTED_METRICS = (
-    (FULL_STACK, "datagrams"),
-    (FULL_STACK, "bytes"),
-    (MEMBERSHIP_ONLY, "last_detection"),
-    (FULL_STACK, "cpu_per_minute"),
-)
+POLL_INTERVAL = 0.01
+"""Simulated seconds between two checks of a condition."""
+
+METRICS = {
+    "datagrams": ("Datagrams per member and second", ".2f"),
+    "bytes": ("Bytes per member and second", ".0f"),
+    "links": ("Links per member", ".1f"),
+    "half_joined": ("Half of the members list all members (s)", ".2f"),
+    "joined": ("All members list all members (s)", ".2f"),
+    "join_kilobytes": ("Sent by each member until then (kB)", ",.0f"),
+    "first_detection": ("First member detects the vanished host (s)", ".2f"),
+    "last_detection": ("All members detect it (s)", ".2f"),
+    "false_positives": ("False reports of a death", ".0f"),
+    "cpu": ("CPU time of the simulation (s)", ",.0f"),
+}
+"""The label and number format of each metric."""
+
+Metrics = dict[str, float]
 
 
 @dataclass(frozen=True)
 class Job:
     """The parameters of one simulated run."""
 
-    protocol: str
+    scenario: str
     size: int
     seed: int
-    seconds: float
-
-
-@dataclass(frozen=True)
-class Cost:
-    """The measurements from one simulated run. A field is None if it does not apply."""
-
-    startup_cpu: float | None = None
-    """CPU seconds to start all members."""
-    cpu_per_minute: float | None = None
-    """CPU seconds for all members per simulated minute."""
-    datagrams: float | None = None
-    """Datagrams sent per member and second."""
-    bytes: float | None = None
-    """Bytes sent per member and second, in datagrams, streams and links."""
-    link_bytes: float | None = None
-    """The part of ``bytes`` that was sent over links."""
-    links: float | None = None
-    """The average number of links per member."""
-    first_detection: float | None = None
-    """Seconds from a failure until the first member detected it."""
-    last_detection: float | None = None
-    """Seconds from a failure until the last member detected it."""
-
-
-Results = Sequence[tuple[Job, Cost]]
+    idle_time: float
 
 
 def main(argv: Sequence[str] | None = None) -> None:
@@ -104,118 +85,142 @@ def main(argv: Sequence[str] | None = None) -> None:
         _run_simulated(args)
 
 
-def simulate(job: Job) -> Cost:
-    """Simulate one cluster."""
-    if job.protocol == FULL_STACK:
-        return _simulate_full_stack(job)
-    return _simulate_membership(job)
-
-
-def _simulate_full_stack(job: Job) -> Cost:
+def simulate(job: Job) -> Metrics:
+    """Simulate one cluster, and return the ``METRICS`` that apply to its scenario."""
     cpu_at_start = time.process_time()
+    # Millions of member records live until the end, and each full collection would
+    # visit all of them.
+    gc.disable()
+    try:
+        metrics = SCENARIOS[job.scenario](job)
+    finally:
+        gc.enable()
+    return metrics | {"cpu": time.process_time() - cpu_at_start}
+
+
+def _simulate_idle(job: Job) -> Metrics:
     cluster = SimulatedCluster(job.seed)
     cluster.start_converged(job.size)
     cluster.run(5)  # Let the links open.
-    cpu_after_startup = time.process_time()
 
     traffic_before = cluster.traffic()
-    cluster.run(job.seconds)
-    idle_cpu = time.process_time() - cpu_after_startup
+    cluster.run(job.idle_time)
     traffic = cluster.traffic().since(traffic_before)
 
-    member_seconds = job.size * job.seconds
+    member_seconds = job.size * job.idle_time
     total_bytes = traffic.packet_bytes + traffic.stream_bytes + traffic.link_bytes
-    link_count = sum(
-        len(node.peer.replication.links())
-        for node in cluster.running_nodes
-        if node.peer
+    peers = [node.running_peer for node in cluster.running_nodes]
+    return {
+        "datagrams": traffic.packets / member_seconds,
+        "bytes": total_bytes / member_seconds,
+        "links": sum(len(peer.replication.links()) for peer in peers) / job.size,
+    }
+
+
+def _simulate_start(job: Job) -> Metrics:
+    cluster = SimulatedCluster(job.seed, LAB_NETWORK)
+    cluster.membership_only = True
+    seed = cluster.start("n0")
+    for number in range(1, job.size):
+        cluster.start(f"n{number}", seeds=[seed.name])
+    lists = [
+        node.running_peer.membership.state.members for node in cluster.running_nodes
+    ]
+    log = _DeathLog(cluster)
+
+    def count_complete_lists() -> int:
+        return sum(members.live_count == job.size for members in lists)
+
+    half_joined = log.run_until(
+        lambda: 2 * count_complete_lists() >= job.size, JOIN_TIMEOUT
     )
-    return Cost(
-        startup_cpu=cpu_after_startup - cpu_at_start,
-        cpu_per_minute=idle_cpu * 60 / job.seconds,
-        datagrams=traffic.packets / member_seconds,
-        bytes=total_bytes / member_seconds,
-        link_bytes=traffic.link_bytes / member_seconds,
-        links=link_count / job.size,
+    joined = log.run_until(lambda: count_complete_lists() == job.size, JOIN_TIMEOUT)
+    traffic = cluster.traffic()
+    join_bytes = traffic.packet_bytes + traffic.stream_bytes
+
+    victim = cluster.scheduler.rng.choice(cluster.running_nodes).name
+    failed_at = cluster.scheduler.now
+    cluster.lose_power(victim)
+    first_detected = log.run_until(lambda: victim in log.observers, DETECTION_TIMEOUT)
+    all_detected = log.run_until(
+        lambda: len(log.observers.get(victim, ())) == job.size - 1, DETECTION_TIMEOUT
     )
+    log.observers.pop(victim, None)
+    return {
+        "half_joined": half_joined,
+        "joined": joined,
+        "join_kilobytes": join_bytes / job.size / 1000,
+        "first_detection": first_detected - failed_at,
+        "last_detection": all_detected - failed_at,
+        "false_positives": sum(map(len, log.observers.values())),
+    }
 
 
-def _simulate_membership(job: Job) -> Cost:
-    cpu_at_start = time.process_time()
-    harness = Harness(job.seed, PROTOCOLS[MEMBERSHIP_ONLY], job.size, LAB_NETWORK)
-    cpu_after_startup = time.process_time()
+SCENARIOS = {"idle": _simulate_idle, "start": _simulate_start}
 
-    traffic_before = harness.traffic()
-    harness.run(job.seconds)
-    idle_cpu = time.process_time() - cpu_after_startup
-    traffic = harness.traffic().since(traffic_before)
-    detection = harness.measure_detection(harness.rng.choice(harness.names), "vanished")
 
-    member_seconds = job.size * job.seconds
-    return Cost(
-        startup_cpu=cpu_after_startup - cpu_at_start,
-        cpu_per_minute=idle_cpu * 60 / job.seconds,
-        datagrams=traffic.packets / member_seconds,
-        bytes=(traffic.packet_bytes + traffic.stream_bytes) / member_seconds,
-        first_detection=detection.first or inf,
-        last_detection=detection.last or inf,
-    )
+class _DeathLog:
+    """
+    Run a simulated cluster, and retain only the deaths among its notifications.
+
+    Attributes:
+        observers: For each member, the members that have reported it as dead.
+    """
+
+    def __init__(self, cluster: SimulatedCluster) -> None:
+        self.observers: dict[str, set[str]] = {}
+        self._cluster = cluster
+
+    def run_until(self, condition: Callable[[], bool], timeout: float) -> float:
+        """Return the time at which a condition holds, or infinity after the timeout."""
+        cluster = self._cluster
+        deadline = cluster.scheduler.now + timeout
+        while not condition():
+            if cluster.scheduler.now >= deadline:
+                return inf
+            cluster.run(POLL_INTERVAL)
+            for _, observer, change in cluster.notifications_of(MemberChanged):
+                if change.member.status is Status.DEAD:
+                    self.observers.setdefault(change.member.name, set()).add(observer)
+            cluster.notifications.clear()
+        return cluster.scheduler.now
 
 
 def _run_simulated(args: Namespace) -> None:
-    sizes = args.sizes or DEFAULT_SIZES
-    sizes_by_protocol = {
-        FULL_STACK: args.full_stack_sizes or sizes,
-        MEMBERSHIP_ONLY: sizes,
-    }
+    sizes = sorted(args.sizes or DEFAULT_SIZES)
     jobs = [
-        Job(protocol=protocol, size=size, seed=seed, seconds=args.seconds)
-        for protocol, protocol_sizes in sizes_by_protocol.items()
-        for size in sorted(protocol_sizes)
+        Job(scenario=scenario, size=size, seed=seed, idle_time=args.seconds)
+        for scenario in args.scenarios
+        for size in sizes
         for seed in options.selected_seeds(args)
     ]
-    costs = sweep(simulate, jobs, args.workers, args.dask)
-    results = list(zip(jobs, costs, strict=True))
+    results = list(
+        zip(jobs, sweep(simulate, jobs, args.workers, args.dask), strict=True)
+    )
 
-    name = "scale" + options.name_suffix(args)
-    table = _format_table(results)
-    runs = [asdict(job) | asdict(cost) for job, cost in results]
-    save_results(name, {"runs": runs}, table)
-    draw_scaling(name, title="Scaling with simulated members", curves=_curves(results))
-    print(table, end="")
-
-
-def _group_results(results: Results) -> dict[tuple[str, int], list[tuple[Job, Cost]]]:
-    return group_by(results, lambda pair: (pair[0].protocol, pair[0].size))
+    by_scenario = group_by(results, lambda result: result[0].scenario)
+    report = "\n".join(map(_format_table, by_scenario.values()))
+    runs = [asdict(job) | metrics for job, metrics in results]
+    save_results("scale" + options.name_suffix(args), {"runs": runs}, report)
+    print(report, end="")
 
 
-def _median(results: Results, metric: str) -> float | None:
-    values = [getattr(cost, metric) for _, cost in results]
-    measured = [value for value in values if value is not None]
-    return percentile(measured, 0.5) if measured else None
-
-
-def _format_table(results: Results) -> str:
+def _format_table(results: Sequence[tuple[Job, Metrics]]) -> str:
+    """Format the medians of one scenario, with a column for each size."""
+    by_size = group_by(results, lambda result: result[0].size)
+    first_job, first_metrics = results[0]
     rows = []
-    for (protocol, size), group in _group_results(results).items():
-        row = [f"{protocol}, {size} members"]
-        for metric, (_, number_format) in COLUMNS.items():
-            value = _median(group, metric)
-            row.append("" if value is None else format(value, number_format))
-        rows.append(row)
-    headings = [heading for heading, _ in COLUMNS.values()]
-    return markdown_table(["Median per member", *headings], rows)
-
-
-def _curves(results: Results) -> Curves:
-    curves: dict[str, list[tuple[float, float]]] = {}
-    for (protocol, size), group in _group_results(results).items():
-        for charted_protocol, metric in CHARTED_METRICS:
-            value = _median(group, metric)
-            if protocol == charted_protocol and value is not None and value < inf:
-                heading, _ = COLUMNS[metric]
-                curves.setdefault(f"{protocol}: {heading}", []).append((size, value))
-    return curves
+    for metric in first_metrics:
+        label, number_format = METRICS[metric]
+        medians = [
+            percentile([metrics[metric] for _, metrics in runs], 0.5)
+            for runs in by_size.values()
+        ]
+        rows.append(
+            [label, *(format_finite(value, number_format) for value in medians)]
+        )
+    headings = [f"{size:,} members" for size in by_size]
+    return markdown_table([f"Scenario: {first_job.scenario}", *headings], rows)
 
 
 def _parse_args(argv: Sequence[str] | None) -> Namespace:
@@ -225,42 +230,37 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     parser.add_argument(
         "--seconds",
         type=options.number(1),
-        default=60.0,
-        help="how long the members stay idle (default: %(default)s)",
+        default=15.0,
+        help="how long to measure idle members (default: %(default)s)",
     )
     parser.add_argument(
         "--sizes",
         type=size_list,
         help=f"simulated cluster sizes (default: {','.join(map(str, DEFAULT_SIZES))})",
     )
-    parser.add_argument(
-        "--full-stack-sizes",
-        type=size_list,
-        help="simulated cluster sizes for complete nodes (default: same as --sizes)",
-    )
-    options.add_sweep(parser, default_seeds=None)
+    options.add_list(parser, "--scenarios", SCENARIOS, "the scenarios to simulate")
+    options.add_sweep(parser, default_seeds=1)
     options.add_name(parser)
     parser.add_argument(
         "--members",
         type=size_list,
         help=f"real cluster sizes (default: {','.join(map(str, real.DEFAULT_SIZES))})",
     )
-    parser.add_argument(
-        "--settle",
-        type=options.number(),
-        help="seconds to wait before measuring real members"
-        f" (default: {real.DEFAULT_SETTLE_TIME:g})",
+    options.add_list(
+        parser,
+        "--phases",
+        real.PHASES,
+        "what to measure after real members have joined",
     )
-    options.add_systems(parser)
+    options.add_systems(parser, allow_only=True)
     options.add_network(parser)
 
     args = options.parse(parser, argv)
     options.require_real(parser, args, "--members", is_given=args.members is not None)
-    options.require_real(parser, args, "--settle", is_given=args.settle is not None)
-    if args.real and (args.sizes or args.full_stack_sizes):
-        parser.error("--sizes and --full-stack-sizes cannot be used with --real")
-    if args.seeds is None:
-        args.seeds = 1 if args.real else 3
+    if args.real and args.sizes:
+        parser.error("--sizes cannot be used with --real; use --members")
+    if args.real and args.seeds > 1:
+        parser.error("--seeds cannot be used with --real; each cluster starts once")
     return args
 
 

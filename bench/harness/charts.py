@@ -15,9 +15,6 @@ from bench.harness.results import results_dir
 COLORS = [f"C{index}" for index in range(10)]
 MARKERS = "os^D"
 
-MAX_INSIDE_LEGEND_ENTRIES = 4
-"""A legend with more entries than this is placed next to the plot."""
-
 Curves = Mapping[str, Sequence[tuple[float, float]]]
 """The (x, y) points of each curve, by label."""
 
@@ -86,28 +83,6 @@ def draw_cdf(
         axes.step([0.0, *sorted(values)], fractions, where="post", label=label)
     axes.set_xlim(left=0)
     label_axes(axes, title=title, x_label=x_label, y_label="Fraction of runs")
-    save_figure(figure, name)
-
-
-def draw_scaling(name: str, *, title: str, curves: Curves) -> None:
-    """Draw metrics against the number of members, with both axes logarithmic."""
-    figure = new_figure()
-    if figure is None:
-        return
-    axes = figure.add_subplot()
-    for index, (label, points) in enumerate(curves.items()):
-        color, marker = series_style(index)
-        xs, ys = zip(*points, strict=True)
-        axes.plot(xs, ys, color=color, marker=marker, label=label)
-    axes.set_xscale("log")
-    axes.set_yscale("log")
-    sizes = sorted({x for points in curves.values() for x, _ in points})
-    axes.set_xticks(sizes, [f"{size:,g}" for size in sizes])
-    axes.set_xticks([], minor=True)
-    if len(curves) > MAX_INSIDE_LEGEND_ENTRIES:
-        figure.set_figwidth(11)
-        axes.legend(loc="upper left", bbox_to_anchor=(1, 1))
-    label_axes(axes, title=title, x_label="Members", y_label="See legend for units")
     save_figure(figure, name)
 
 

@@ -3,6 +3,7 @@
 import selectors
 import shutil
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, Self
 
@@ -23,6 +24,12 @@ from bench.harness.systems import System
 
 STARTUP_TIMEOUT = 120.0
 """Seconds to wait for a member to start, or for a new cluster to converge."""
+
+STARTUP_TIMEOUT_PER_MEMBER = 2.5
+"""Seconds per member after which starting a large cluster is abandoned."""
+
+CONNECT_INTERVAL = 0.05
+"""Minimum seconds between two attempts to connect to a member that is starting."""
 
 POLL_INTERVAL = 0.1
 """Maximum seconds between two checks of a condition."""
@@ -58,6 +65,8 @@ class ProcessCluster:
         listeners: The number of members whose message deliveries are recorded.
         settings: The contents of a TOML settings file for gossipchat nodes.
         network: The network that connects the members.
+        max_starting: The number of members that may have been started without having
+            joined yet. By default, all members start at once.
     """
 
     def __init__(
@@ -68,6 +77,7 @@ class ProcessCluster:
         listeners: int = 0,
         settings: str = "",
         network: NetworkConfig = DEFAULT_NETWORK,
+        max_starting: int | None = None,
     ) -> None:
         self.system = system
         self.size = size
@@ -83,6 +93,10 @@ class ProcessCluster:
         self._network_config = network
         self._listeners = listeners
         self._settings = settings
+        self._max_starting = max_starting or size
+        self._status_counts: dict[str, Counter[str]] = {}
+        """For each observer, the number of other members with each status."""
+        self._next_attempt: dict[str, float] = {}
         self._selector = selectors.DefaultSelector()
         self._connections: dict[str, Connection] = {}
 
@@ -159,7 +173,14 @@ class ProcessCluster:
 
     def is_converged(self) -> bool:
         """Return whether every member considers every other member alive."""
-        return self.all_report(self.members, self.members, "alive")
+        return all(
+            self.count_with_status(member, "alive") == self.size - 1
+            for member in self.members
+        )
+
+    def count_with_status(self, observer: Member, status: str) -> int:
+        """Return the number of other members that a member lists with a status."""
+        return self._status_counts[observer.name][status]
 
     def all_report(
         self, observers: Sequence[Member], subjects: Sequence[Member], status: str
@@ -202,42 +223,74 @@ class ProcessCluster:
                 settings=self._settings,
             )
             self.members.append(member)
+        if self._network_config.static_arp and isinstance(
+            self.network, NamespaceNetwork
+        ):
+            for host in self.network.hosts:
+                host.add_neighbors(self.network.hosts)
 
         started_at = time.monotonic()
-        seed, *others = self.members
+        deadline = started_at + max(
+            STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self.size
+        )
+        seed, *waiting = self.members
         seed.start()
-        for member in others:
-            member.start(seed.address)
-        for member in self.members:
-            self._connect(member)
-        self._wait_for(self.is_converged, "the cluster to converge")
+        if self._max_starting < self.size:
+            # Otherwise the first members would hold their places until they retry.
+            self._connect(seed)
+        starting = [seed]
+
+        def start_more() -> bool:
+            starting[:] = [
+                member for member in starting if not self._has_joined(member)
+            ]
+            while waiting and len(starting) < self._max_starting:
+                starting.append(waiting.pop(0))
+                starting[-1].start(seed.address)
+            return not starting and self.is_converged()
+
+        if not self.watch(deadline - time.monotonic(), until=start_more):
+            joined = self.size - len(waiting) - len(starting)
+            raise RuntimeError(
+                f"{self.system.name}: the cluster had not converged after"
+                f" {deadline - started_at:.0f} s, when {joined} members had joined"
+            )
         self.startup_time = time.monotonic() - started_at
 
-    def _connect(self, member: Member) -> None:
-        def try_to_connect() -> bool:
-            connection = member.connect()
-            if connection is None:
-                return False
-            self._disconnect(member.name)
-            self.views[member.name] = {}
-            self._connections[member.name] = connection
-            self._selector.register(connection, selectors.EVENT_READ, member.name)
-            return True
+    def _has_joined(self, member: Member) -> bool:
+        """Connect to a starting member, and return whether it has found another one."""
+        if member.name not in self._connections and not self._try_to_connect(member):
+            return False
+        return self.size == 1 or self.count_with_status(member, "alive") > 0
 
-        self._wait_for(try_to_connect, f"{member.name} to start")
+    def _connect(self, member: Member) -> None:
+        if not self.watch(STARTUP_TIMEOUT, until=lambda: self._try_to_connect(member)):
+            raise RuntimeError(
+                f"{self.system.name}: {member.name} did not start within"
+                f" {STARTUP_TIMEOUT:g} s"
+            )
+
+    def _try_to_connect(self, member: Member) -> bool:
+        # A failed attempt is too expensive to repeat after every event.
+        now = time.monotonic()
+        if now < self._next_attempt.get(member.name, now):
+            return False
+        self._next_attempt[member.name] = now + CONNECT_INTERVAL
+        connection = member.connect()
+        if connection is None:
+            return False
+        self._disconnect(member.name)
+        self.views[member.name] = {}
+        self._status_counts[member.name] = Counter()
+        self._connections[member.name] = connection
+        self._selector.register(connection, selectors.EVENT_READ, member.name)
+        return True
 
     def _disconnect(self, name: str) -> None:
         connection = self._connections.pop(name, None)
         if connection is not None:
             self._selector.unregister(connection)
             connection.close()
-
-    def _wait_for(self, condition: Callable[[], bool], description: str) -> None:
-        if not self.watch(STARTUP_TIMEOUT, until=condition):
-            raise RuntimeError(
-                f"{self.system.name}: timed out after {STARTUP_TIMEOUT:g} s"
-                f" waiting for {description}"
-            )
 
     def _record_events(self, name: str, now: float) -> None:
         events = self._connections[name].read()
@@ -247,15 +300,26 @@ class ProcessCluster:
         for event in events:
             match event:
                 case StatusReported(subject, status):
-                    if self.views[name].get(subject) != status:
-                        self.views[name][subject] = status
-                        self.changes.append(StatusChange(now, name, subject, status))
+                    self._record_status(StatusChange(now, name, subject, status))
                 case SuspicionRaised(subject):
                     self.changes.append(StatusChange(now, name, subject, "suspect"))
                 case MessageDelivered(text):
                     self.deliveries.append(Delivery(now, name, text))
                 case SendCompleted():
                     self.send_results.append(event)
+
+    def _record_status(self, change: StatusChange) -> None:
+        view = self.views[change.observer]
+        previous = view.get(change.subject)
+        if previous == change.status:
+            return
+        view[change.subject] = change.status
+        self.changes.append(change)
+        if change.subject != change.observer:
+            counts = self._status_counts[change.observer]
+            counts[change.status] += 1
+            if previous is not None:
+                counts[previous] -= 1
 
 
 def ip_addresses(members: Sequence[Member]) -> list[str]:

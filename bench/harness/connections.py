@@ -18,6 +18,8 @@ import msgpack
 
 READ_SIZE = 1 << 16
 
+REQUEST_TIMEOUT = 120.0
+
 MEMBERS_REQUEST_ID = 1
 TAIL_REQUEST_ID = 2
 FIRST_SEND_REQUEST_ID = 1000
@@ -167,11 +169,16 @@ class SerfConnection:
 
 
 class KinshipConnection:
-    """A reader for the standard output of a ``kinship_member.py`` process."""
+    """The standard input and output of a ``kinship_member.py`` process."""
 
-    def __init__(self, process: "subprocess.Popen[bytes]") -> None:
+    def __init__(
+        self, process: "subprocess.Popen[bytes]", *, follow_messages: bool = False
+    ) -> None:
+        assert process.stdin is not None
         assert process.stdout is not None
+        self._stdin = process.stdin
         self._stdout = process.stdout
+        self._follows_messages = follow_messages
         self._partial_line = b""
 
     def fileno(self) -> int:
@@ -179,10 +186,9 @@ class KinshipConnection:
         return self._stdout.fileno()
 
     def send_message(self, number: int, text: str) -> None:
-        """
-        Raise an error, because the benchmarks do not send messages through kinship.
-        """
-        raise NotImplementedError
+        """Make the member broadcast a message. kinship reports no outcome."""
+        self._stdin.write(text.encode() + b"\n")
+        self._stdin.flush()
 
     def read(self) -> list[Event] | None:
         """Return the events that have arrived, or None if the process has exited."""
@@ -190,11 +196,17 @@ class KinshipConnection:
         if not data:
             return None
         *lines, self._partial_line = (self._partial_line + data).split(b"\n")
-        rows = [json.loads(line) for line in lines]
-        return [StatusReported(row["name"], row["status"]) for row in rows]
+        events: list[Event] = []
+        for fields in map(json.loads, lines):
+            if "status" in fields:
+                events.append(StatusReported(fields["name"], fields["status"]))
+            elif self._follows_messages:
+                events.append(MessageDelivered(fields["text"]))
+        return events
 
     def close(self) -> None:
-        """Close the pipe."""
+        """Close the pipes."""
+        self._stdin.close()
         self._stdout.close()
 
 
@@ -217,6 +229,7 @@ def request_from_node(data_dir: Path, **fields: object) -> list[dict[str, Any]]:
     request_id = 1
     responses = []
     with _connect_to_node(data_dir) as sock, sock.makefile("rb") as lines:
+        sock.settimeout(REQUEST_TIMEOUT)
         sock.sendall(_encode_request(request_id, fields))
         for line in lines:
             response = json.loads(line)

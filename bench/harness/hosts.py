@@ -6,6 +6,7 @@ import socket
 import subprocess
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
@@ -77,13 +78,14 @@ class Host(ABC):
         command: Sequence[str],
         log: IO[bytes],
         work_dir: Path,
-        stdout: int | None = None,
+        *,
+        with_pipes: bool = False,
     ) -> "subprocess.Popen[bytes]":
-        """Start the host's process. Output goes to the log unless ``stdout`` is set."""
+        """Start the host's process, optionally with pipes as its input and output."""
         self._process = subprocess.Popen(
             [*self._command_prefix, *command],
-            stdin=subprocess.DEVNULL,
-            stdout=log if stdout is None else stdout,
+            stdin=subprocess.PIPE if with_pipes else subprocess.DEVNULL,
+            stdout=subprocess.PIPE if with_pipes else log,
             stderr=log,
             env={"PATH": os.environ.get("PATH", os.defpath), "HOME": str(work_dir)},
             cwd=work_dir,
@@ -130,9 +132,11 @@ class Host(ABC):
 
 def cpu_seconds(pid: int) -> float:
     """Return the CPU time of a process's threads, with nanosecond resolution."""
-    paths = Path(f"/proc/{pid}/task").glob("*/schedstat")
-    nanoseconds = [int(path.read_text(encoding="ascii").split()[0]) for path in paths]
-    return sum(nanoseconds) / 1e9
+    nanoseconds = 0
+    for path in Path(f"/proc/{pid}/task").glob("*/schedstat"):
+        with suppress(FileNotFoundError, ProcessLookupError):  # The thread has exited.
+            nanoseconds += int(path.read_text(encoding="ascii").split()[0])
+    return nanoseconds / 1e9
 
 
 def resident_bytes(pid: int) -> int:

@@ -1,15 +1,17 @@
 """
 Run one member of a kinship cluster and print its view of the other members.
 
-    python bench/harness/kinship_member.py NAME HOST:PORT PRESET KEY [SEED]
+    python bench/harness/kinship_member.py NAME HOST:PORT PRESET [SEED]
 
 The output is one JSON object per line, with the fields ``name`` and ``status``. The
-current members are printed first, followed by every change. KEY is 32 bytes in base64,
-or an empty string to disable encryption.
+current members are printed first, followed by every change. Each line of the input is
+broadcast, and every member prints it as an object with the field ``text``.
 """
 
 import json
+import os
 import sys
+import threading
 from typing import Any
 
 from kinship import Config, EventsLost, State, UserMessage
@@ -25,27 +27,44 @@ STATUS_NAMES = {
 
 def main() -> None:
     """Join the cluster and report status changes until the process is killed."""
-    name, address, preset, key, *seeds = sys.argv[1:]
-    settings: dict[str, Any] = {"name": name, "bind": address, "seeds": seeds}
-    if key:
-        settings["keys"] = [key]
-    else:
-        settings["insecure_plaintext"] = True
+    name, address, preset, *seeds = sys.argv[1:]
+    settings: dict[str, Any] = {
+        "name": name,
+        "bind": address,
+        "seeds": seeds,
+        "insecure_plaintext": True,
+    }
     cluster = Cluster(getattr(Config, preset)(**settings)).start()
 
     events = cluster.events()
+    threading.Thread(target=_broadcast_input, args=(cluster,), daemon=True).start()
     for member in cluster.members():
         _print_status(member.name, member.state)
     for event in events:
         if isinstance(event, EventsLost):
             for member in cluster.members():
                 _print_status(member.name, member.state)
-        elif event is not None and not isinstance(event, UserMessage):
+        elif isinstance(event, UserMessage):
+            _print(text=event.data.decode())
+        elif event is not None:
             _print_status(event.member.name, event.member.state)
 
 
+def _broadcast_input(cluster: Cluster) -> None:
+    for line in sys.stdin:
+        text = line.rstrip("\n")
+        cluster.broadcast(text.encode())
+        # Unlike the other systems, kinship does not deliver a message to its sender.
+        _print(text=text)
+
+
 def _print_status(name: str, state: State) -> None:
-    print(json.dumps({"name": name, "status": STATUS_NAMES[state]}), flush=True)
+    _print(name=name, status=STATUS_NAMES[state])
+
+
+def _print(**fields: str) -> None:
+    # A single write keeps the lines of the two threads apart.
+    os.write(sys.stdout.fileno(), json.dumps(fields).encode() + b"\n")
 
 
 if __name__ == "__main__":

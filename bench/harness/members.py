@@ -1,6 +1,5 @@
 """Start a gossipchat node, a Serf agent or a kinship member, and connect to it."""
 
-import json
 import subprocess
 import sys
 from pathlib import Path
@@ -32,7 +31,6 @@ class Member:
         work_dir: The directory for the member's data, settings and log.
         is_listener: Whether connections to the member also report message deliveries.
         settings: The contents of a TOML settings file. Only gossipchat uses it.
-        key: The cluster key as 32 bytes in base64, or None to disable encryption.
     """
 
     def __init__(
@@ -43,7 +41,6 @@ class Member:
         *,
         is_listener: bool = False,
         settings: str = "",
-        key: str | None = None,
     ) -> None:
         self.host = host
         self.system = system
@@ -53,7 +50,6 @@ class Member:
         self._work_dir = work_dir
         self._log_path = work_dir / f"{self.name}.log"
         self._settings = settings
-        self._key = key
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -68,16 +64,16 @@ class Member:
 
     def start(self, seed: str | None = None) -> None:
         """Start the process without waiting for it, optionally joining a seed."""
-        stdout = None
         if self.system == SERF:
             command = self._serf_command(seed)
         elif self.system == KINSHIP:
             command = self._kinship_command(seed)
-            stdout = subprocess.PIPE
         else:
             command = self._node_command(seed)
         with self._log_path.open("ab") as log:
-            self._process = self.host.start(command, log, self._work_dir, stdout)
+            self._process = self.host.start(
+                command, log, self._work_dir, with_pipes=self.system == KINSHIP
+            )
 
     def connect(self) -> Connection | None:
         """
@@ -91,7 +87,7 @@ class Member:
             log = self._log_path.read_text(errors="replace")
             raise RuntimeError(f"{self.name} exited unexpectedly: {log[-2000:]}")
         if self.system == KINSHIP:
-            return KinshipConnection(self._process)
+            return KinshipConnection(self._process, follow_messages=self.is_listener)
         try:
             if self.system == SERF:
                 sock = self.host.connect(SERF_RPC_PORT)
@@ -101,42 +97,30 @@ class Member:
             return None
 
     def _node_command(self, seed: str | None) -> list[str]:
-        """Write the node's settings and keyring files, and return its command line."""
+        """Write the node's settings file, and return its command line."""
         command = [self.system.executable("gossipchat"), "node"]
         command += ["--name", self.name, "--data", str(self.data_dir)]
         command += ["--listen", f"{self.host.listen_address}:{GOSSIP_PORT}"]
         command += ["--profile", PROFILE]
-        command += ["--irc", "none", "--web", "none"]
+        command += ["--irc", "none", "--web", "none", "--open"]
         if seed:
             command += ["--seed", seed]
         if self._settings:
             settings_path = self._work_dir / f"{self.name}.toml"
             settings_path.write_text(self._settings, encoding="utf-8")
             command += ["--config", str(settings_path)]
-        if self._key:
-            self._write_keyring()
-        else:
-            command.append("--open")
         return command
-
-    def _write_keyring(self) -> None:
-        self.data_dir.mkdir(mode=0o700, exist_ok=True)
-        path = self.data_dir / "keyring.json"
-        path.write_text(json.dumps([self._key]), encoding="ascii")
-        path.chmod(0o600)
 
     def _serf_command(self, seed: str | None) -> list[str]:
         command = ["serf", "agent", f"-node={self.name}", f"-bind={self.address}"]
         command += [f"-rpc-addr={self.rpc_address}", f"-profile={PROFILE}"]
         if seed:
             command += [f"-retry-join={seed}", "-retry-interval=1s"]
-        if self._key:
-            command.append(f"-encrypt={self._key}")
         return command
 
     def _kinship_command(self, seed: str | None) -> list[str]:
         command = [sys.executable, str(KINSHIP_SCRIPT), self.name, self.address]
-        command += [PROFILE, self._key or ""]
+        command += [PROFILE]
         if seed:
             command.append(seed)
         return command

@@ -14,6 +14,7 @@ import shutil
 import socket
 import subprocess
 import sys
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
@@ -83,7 +84,18 @@ class NamespaceHost(Host):
             ip("-n", namespace, "link", "set", "lo", "up")
         pairs.create(self._bridge_port, edge, index)
         self._configure_bridge_port("master", "bridge0", "up")
-        ip("-n", edge, "link", "set", HOST_INTERFACE, "up")
+        self._edge = edge
+        self._mac_address = "02:00:" + socket.inet_aton(self.ip_address).hex(":")
+        ip(
+            "-n",
+            edge,
+            "link",
+            "set",
+            HOST_INTERFACE,
+            "address",
+            self._mac_address,
+            "up",
+        )
         ip("-n", edge, "address", "add", f"{self.ip_address}/16", "dev", HOST_INTERFACE)
         if behind_nat:
             router = Router(edge, uplink=HOST_INTERFACE)
@@ -97,6 +109,17 @@ class NamespaceHost(Host):
             sock = executor.submit(self._enter_and_connect, port).result()
         sock.settimeout(None)
         return sock
+
+    def add_neighbors(self, hosts: Iterable["NamespaceHost"]) -> None:
+        """Add permanent ARP entries, which the limit on the table does not apply to."""
+        commands = "".join(
+            f"neighbor replace {host.ip_address} lladdr {host._mac_address}"
+            f" dev {HOST_INTERFACE} nud permanent\n"
+            for host in hosts
+            if host is not self
+        )
+        batch = ["ip", "-n", self._edge, "-batch", "-"]
+        subprocess.run(batch, input=commands, text=True, check=True)
 
     def unplug(self) -> None:
         """Disconnect the host from the bridge, so that it silently disappears."""

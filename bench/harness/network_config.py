@@ -27,6 +27,10 @@ class NetworkConfig:
     """The index from which each host is behind a masquerading router of its own."""
     loopback: bool = False
     """Whether the members share the loopback interface instead of using namespaces."""
+    static_arp: bool = False
+    """Whether every host knows the others' MAC addresses from the start. The kernel
+    copies each ARP request to every host, which with 250 hosts adds up to 15 million
+    packets, and all hosts share one ARP table."""
 
     @classmethod
     def satellite(cls, *, one_slow_host: bool) -> "NetworkConfig":

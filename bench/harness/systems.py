@@ -33,8 +33,8 @@ class System:
         return self.bin_dir is not None
 
     @property
-    def can_send_messages(self) -> bool:
-        """Whether the harness can send messages through members of this system."""
+    def recovers_messages(self) -> bool:
+        """Whether members fetch the messages that they missed during a partition."""
         return self != KINSHIP
 
     def executable(self, name: str) -> str:

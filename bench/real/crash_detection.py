@@ -108,10 +108,10 @@ def measure_fault(
     started_at = time.monotonic()
     undo = _inject(cluster, fault, victim, peer)
     if fault in FIREWALL_FAULTS:
-        healthy = cluster.names
+        healthy = set(cluster.names)
         cluster.watch(FIREWALL_DURATION)
     else:
-        healthy = [name for name in cluster.names if name != victim.name]
+        healthy = set(cluster.names) - {victim.name}
         cluster.watch(TIMEOUT, lambda: cluster.all_report(others, [victim], "dead"))
 
     suspicion_times = []

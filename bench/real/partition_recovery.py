@@ -102,7 +102,7 @@ def run(args: Namespace) -> None:
             duration=duration,
             seed=seed,
             network=network,
-            send_messages=system.can_send_messages and not args.no_messages,
+            send_messages=system.recovers_messages and not args.no_messages,
         )
         recoveries.append(recovery)
         data = {"network": asdict(network), "runs": list(map(asdict, recoveries))}

@@ -1,203 +1,380 @@
 """
-Measure how startup, idle cost and failure detection scale with real members.
+Compare real clusters of several sizes: joining, idle cost, latency and failures.
 
-Each run uses a new cluster.
+Starting hundreds of processes takes longer than any measurement, so each cluster starts
+once and then goes through all ``PHASES``. Each fault is therefore measured only once.
+``crash_detection`` and ``partition_recovery`` repeat theirs, in smaller clusters.
 """
 
+import os
+import statistics
 import sys
+import time
 from argparse import Namespace
-from collections.abc import Sequence
-from dataclasses import asdict, dataclass
-from math import inf
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field, replace
+from math import inf, isfinite
+from random import Random
 
 from bench.harness import options
-from bench.harness.charts import Curves, draw_scaling
-from bench.harness.cluster import ProcessCluster
+from bench.harness.cluster import ProcessCluster, ip_addresses
+from bench.harness.hosts import Usage
+from bench.harness.loopback import supported_scenarios
 from bench.harness.network_config import NetworkConfig
-from bench.harness.progress import ProgressBar, ProgressCallback
-from bench.harness.results import format_finite, markdown_table, save_results
+from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import System
-from bench.real import idle
+from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
+from simulator.experiments import choose_sides
 
-DEFAULT_SIZES = [4, 8, 16, 32]
-DEFAULT_SETTLE_TIME = 30.0
+DEFAULT_SIZES = [16, 64, 250]
 
-IDLE_METRICS = ("cpu_s", "rss", "bytes_sent", "packets_sent")
+LOOPBACK_PHASES = ("idle", "messages", "kill")
 
-STARTUP_TIME = "Startup (s)"
-STARTUP_CPU = "Startup CPU, all members (s)"
-FIRST_DETECTION = "First detection (s)"
-LAST_DETECTION = "Detected by all (s)"
+MAX_STARTING = 8
+"""Number of members that start at the same time. Hundreds of processes that load at
+once would starve those that are already running, which no real cluster's hosts do."""
 
-CHARTED_COLUMNS = (
-    STARTUP_TIME,
-    idle.METRIC_LABELS["cpu_s"],
-    idle.METRIC_LABELS["bytes_sent"],
-    LAST_DETECTION,
-)
+QUIET_DATAGRAM_RATE = 4.0
+"""Datagrams per member and second below which gossip has stopped. Probes and their acks
+account for two, and gossip for up to fifteen more."""
+
+QUIET_WINDOW = 2.0
+"""Seconds over which the datagram rate is measured."""
+
+TIMEOUT = 60.0
+"""Seconds to wait for a cluster to converge again, or for its gossip to stop."""
+
+MAX_PARTITION_DURATION = 40.0
+
+SENDER_COUNT = 2
+MESSAGE_RATE = 2.0
+"""Messages per second. Every member handles every message on the same few CPUs, so a
+higher rate would measure the host in a large cluster."""
+
+WARM_UP_SECONDS = 2.0
+MESSAGE_SECONDS = 8.0
+
+METRICS = {
+    "startup": ("All members have started and list each other (s)", ".1f"),
+    "startup_cpu": ("CPU time per member until then (s)", ".2f"),
+    "rejoin": ("A restarted member is listed by all (s)", ".2f"),
+    "idle_cpu": ("Idle CPU time per member (s/min)", ".3f"),
+    "idle_memory": ("Idle memory per member (MiB)", ".0f"),
+    "idle_bytes": ("Idle traffic per member (bytes/s)", ".0f"),
+    "idle_packets": ("Idle traffic per member (packets/s)", ".1f"),
+    "latency_median": ("Message latency, median (ms)", ".0f"),
+    "latency_p99": ("Message latency, 99th percentile (ms)", ".0f"),
+    "messages_lost": ("Deliveries missing after 5 s of silence (%)", ".1f"),
+    "killed": ("All members detect a killed process (s)", ".2f"),
+    "vanished": ("All members detect a vanished host (s)", ".2f"),
+    "partition_detected": ("All members detect a partition into halves (s)", ".1f"),
+    "partition_healed": ("All members list each other after it ends (s)", ".1f"),
+    "false_positives": ("False reports of a death, summed over all members", ".0f"),
+}
+"""The label and number format of each metric. Lower is better for all of them."""
+
+NOTES = f"""
+The best figure in each row is bold. All members share the host's CPUs. Members start
+{MAX_STARTING} at a time, and times to start or restart include loading the program.
+Idle figures are means, and traffic includes all headers but no ARP. Each fault was
+injected once. The partition ends when all members have detected it, or after
+{MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
+"""
 
 
-@dataclass(frozen=True)
+@dataclass
 class ScaleResult:
-    """The result of one run. Times are in seconds, or infinite after a timeout."""
+    """The measurements of one cluster, by the names in ``METRICS``."""
 
     system: str
     size: int
-    seed: int
-    startup_time: float
-    """The time from the start of the first member until the cluster converged."""
-    startup_cpu: float
-    """The CPU time that all members used until the cluster converged."""
-    idle_metrics: idle.Metrics
-    """The median idle cost per member."""
-    fault: str
-    """How one member failed: ``vanished``, or ``killed`` on loopback."""
-    first_detection: float
-    last_detection: float
-    false_positives: int
+    metrics: dict[str, float] = field(default_factory=dict)
+    """A timeout is infinity. A metric is missing if it was not measured."""
+    problems: list[str] = field(default_factory=list)
+    """The reasons why metrics are missing or may be inaccurate."""
 
 
 def run(args: Namespace) -> None:
-    """Run the benchmark, saving the results after each run, and print the table."""
+    """Run the benchmark, saving the results after each phase, and print the tables."""
     sizes = args.members or DEFAULT_SIZES
-    network = options.selected_network(args)
-    settle_time = DEFAULT_SETTLE_TIME if args.settle is None else args.settle
-    name = "-".join(["scale-real", *map(str, sizes)])
-    name += network.name_suffix + options.name_suffix(args)
-
-    plan = [
-        (size, system, seed)
-        for size in sizes
-        for system in options.selected_systems(args)
-        for seed in options.selected_seeds(args)
-    ]
-    progress = ProgressBar(stages=len(plan))
+    network = replace(options.selected_network(args), static_arp=True)
+    phases = supported_scenarios(args.phases, network, LOOPBACK_PHASES.__contains__)
+    name = "scale-real" + network.name_suffix + options.name_suffix(args)
     results: list[ScaleResult] = []
-    for size, system, seed in plan:
-        try:
-            result = measure(
-                system,
-                size=size,
-                seed=seed,
-                network=network,
-                settle_time=settle_time,
-                idle_time=args.seconds,
-                report_progress=progress.start_stage(f"{system.name}, {size} members"),
-            )
-        except RuntimeError as exc:
-            print(f"\n{exc}", file=sys.stderr)
-            continue
-        results.append(result)
-        data = {
-            "network": asdict(network),
-            "settle": settle_time,
-            "seconds": args.seconds,
-            "runs": list(map(asdict, results)),
-        }
-        save_results(name, data, format_table(results) + network.footnote)
-        draw_scaling(name, title="Scaling with real members", curves=curves(results))
-    print(format_table(results) + network.footnote, end="")
+    started_at = time.monotonic()
+
+    def save_progress(step: str) -> None:
+        data = {"network": asdict(network), "runs": list(map(asdict, results))}
+        save_results(name, data, format_report(results) + network.footnote)
+        latest = results[-1]
+        elapsed = time.monotonic() - started_at
+        line = f"{elapsed:4.0f} s: {latest.system}, {latest.size} members: {step}"
+        print(line, file=sys.stderr)
+
+    with _high_priority():
+        for size in sizes:
+            # gossipchat takes longest to start. It goes last, so that a run that has to
+            # be interrupted still has the other systems' results.
+            for system in reversed(options.selected_systems(args)):
+                results.append(ScaleResult(system=system.name, size=size))
+                trial = Trial(
+                    system, results[-1], network, args.seconds, args.first_seed
+                )
+                trial.run(phases, save_progress)
+    print(format_report(results) + network.footnote, end="")
 
 
-def measure(
-    system: System,
-    *,
-    size: int,
-    seed: int,
-    network: NetworkConfig,
-    settle_time: float,
-    idle_time: float,
-    report_progress: ProgressCallback,
-) -> ScaleResult:
+class Trial:
     """
-    Start a cluster, let it idle and then make one member fail.
+    One cluster's way through the phases of the benchmark.
 
-    Raises:
-        RuntimeError: The cluster did not start, or it lost a member while idle.
+    Args:
+        system: The program that the members run.
+        result: Gives the size of the cluster, and receives the measurements.
+        network: The network that connects the members.
+        idle_time: The seconds for which the idle cost is measured.
+        seed: The random seed that chooses senders, victims and sides.
     """
-    with ProcessCluster(system, size, network=network) as cluster:
-        startup_cpu = sum(member.host.usage().cpu_s for member in cluster.members)
-        cluster.watch(settle_time)
-        usage = idle.measure_usage(
-            cluster.members,
-            idle_time,
-            counts_traffic=cluster.network.counts_traffic,
-            report_progress=report_progress,
-            wait=cluster.watch,
+
+    def __init__(
+        self,
+        system: System,
+        result: ScaleResult,
+        network: NetworkConfig,
+        idle_time: float,
+        seed: int,
+    ) -> None:
+        self._cluster = ProcessCluster(
+            system,
+            result.size,
+            listeners=result.size,
+            network=network,
+            max_starting=MAX_STARTING,
         )
-        if not cluster.is_converged():
-            raise RuntimeError(
-                f"{system.name}: an idle cluster of {size} lost a member"
+        self._metrics = result.metrics
+        self._problems = result.problems
+        self._idle_time = idle_time
+        self._rng = Random(seed)
+
+    def run(self, phases: Sequence[str], report: Callable[[str], None]) -> None:
+        """
+        Start the cluster and run the phases, calling ``report`` after each step.
+
+        An error ends the trial and is recorded in the result instead of being raised.
+        """
+        step = "start"
+        try:
+            with self._cluster as cluster:
+                self._metrics["startup"] = cluster.startup_time
+                cpu_times = [usage.cpu_s for usage in self._usage()]
+                self._metrics["startup_cpu"] = statistics.mean(cpu_times)
+                self._add_false_positives(
+                    cluster.count_death_reports(0, set(cluster.names))
+                )
+                report(step)
+                for step in phases:
+                    self._settle(step)
+                    PHASES[step](self)
+                    report(step)
+        except Exception as exc:
+            # An overloaded host can fail in many ways, but other trials can follow.
+            reason = " ".join(str(exc).split()) or type(exc).__name__
+            self._problems.append(f'failed in the step "{step}": {reason}')
+            report(self._problems[-1])
+
+    def measure_idle(self) -> None:
+        """
+        Measure the resources that members use while no messages are sent.
+
+        The figures are means, because a median would miss rare work such as push/pulls.
+        """
+        started_at = time.monotonic()
+        used = self._usage_during(self._idle_time)
+        member_seconds = len(used) * self._idle_time
+        metrics = self._metrics
+        metrics["idle_cpu"] = 60 * sum(usage.cpu_s for usage in used) / member_seconds
+        metrics["idle_memory"] = statistics.mean(usage.rss for usage in used) / (
+            1 << 20
+        )
+        if self._cluster.network.counts_traffic:
+            bytes_sent = sum(usage.bytes_sent for usage in used)
+            packets_sent = sum(usage.packets_sent for usage in used)
+            metrics["idle_bytes"] = bytes_sent / member_seconds
+            metrics["idle_packets"] = packets_sent / member_seconds
+        self._count_all_deaths_since(started_at)
+
+    def measure_messages(self) -> None:
+        """Measure the time from sending a message until each member delivers it."""
+        started_at = time.monotonic()
+        senders = self._rng.sample(self._cluster.members, SENDER_COUNT)
+        # The first round lets gossipchat's broadcast trees form.
+        for seconds in (WARM_UP_SECONDS, MESSAGE_SECONDS):
+            workload = run_workload(
+                self._cluster,
+                self._rng,
+                senders=senders,
+                rate=MESSAGE_RATE,
+                seconds=seconds,
             )
-        fault = "killed" if network.loopback else "vanished"
-        crash, _ = measure_fault(cluster, fault, seed)
+        if workload.rejected:
+            self._problems.append(f"rejected {workload.rejected} messages")
+        expected = workload.sent * workload.listeners
+        self._metrics["latency_median"] = 1000 * percentile(workload.latencies, 0.5)
+        self._metrics["latency_p99"] = 1000 * percentile(workload.latencies, 0.99)
+        self._metrics["messages_lost"] = 100 * workload.lost / expected
+        self._count_all_deaths_since(started_at)
 
-    return ScaleResult(
-        system=system.name,
-        size=size,
-        seed=seed,
-        startup_time=cluster.startup_time,
-        startup_cpu=startup_cpu,
-        idle_metrics=idle.median_metrics(usage),
-        fault=fault,
-        first_detection=crash.first_detection,
-        last_detection=crash.last_detection,
-        false_positives=crash.false_positives,
-    )
+    def measure_kill(self) -> None:
+        """Kill a member's process, and restart it once all members have noticed."""
+        restart = self._measure_detection("killed")
+        restarted_at = time.monotonic()
+        restart()
+        self._metrics["rejoin"] = self._time_until(
+            self._cluster.is_converged, restarted_at, TIMEOUT
+        )
+
+    def measure_vanish(self) -> None:
+        """Disconnect a member's host, and reconnect it once all have noticed."""
+        reconnect = self._measure_detection("vanished")
+        reconnect()
+
+    def measure_partition(self) -> None:
+        """Split the cluster into halves, and time the detection and the recovery."""
+        cluster = self._cluster
+        left, right = choose_sides(self._rng, cluster.members, "half")
+
+        def is_detected() -> bool:
+            # Counting is much cheaper than looking at every pair of members.
+            counts = (
+                cluster.count_with_status(member, "dead") for member in cluster.members
+            )
+            if min(counts) < len(right):
+                return False
+            return cluster.all_report(left, right, "dead") and cluster.all_report(
+                right, left, "dead"
+            )
+
+        cluster.packet_filter.partition([ip_addresses(left), ip_addresses(right)])
+        started_at = time.monotonic()
+        self._metrics["partition_detected"] = self._time_until(
+            is_detected, started_at, MAX_PARTITION_DURATION
+        )
+        cluster.packet_filter.clear()
+        self._metrics["partition_healed"] = self._time_until(
+            cluster.is_converged, time.monotonic(), TIMEOUT
+        )
+        # Late reports about the other side are not false, so count within each side.
+        for side in (left, right):
+            names = {member.name for member in side}
+            self._add_false_positives(cluster.count_death_reports(started_at, names))
+
+    def _measure_detection(self, fault: str) -> Callable[[], None]:
+        crash, undo = measure_fault(self._cluster, fault, self._rng.getrandbits(32))
+        self._metrics[fault] = crash.last_detection
+        self._add_false_positives(crash.false_positives)
+        return undo
+
+    def _settle(self, phase: str) -> None:
+        """Wait until the cluster has converged and its gossip has stopped."""
+        cluster = self._cluster
+        deadline = time.monotonic() + TIMEOUT
+        while time.monotonic() < deadline:
+            datagrams = [usage.udp_sent for usage in self._usage_during(QUIET_WINDOW)]
+            is_quiet = statistics.mean(datagrams) < QUIET_DATAGRAM_RATE * QUIET_WINDOW
+            if is_quiet and cluster.is_converged():
+                return
+        if not cluster.is_converged():
+            raise RuntimeError(f"the cluster had not converged after {TIMEOUT:g} s")
+        self._problems.append(f'was still gossiping at the start of the step "{phase}"')
+
+    def _time_until(
+        self, condition: Callable[[], bool], start: float, timeout: float
+    ) -> float:
+        is_met = self._cluster.watch(timeout, until=condition)
+        return time.monotonic() - start if is_met else inf
+
+    def _count_all_deaths_since(self, start: float) -> None:
+        names = set(self._cluster.names)
+        self._add_false_positives(self._cluster.count_death_reports(start, names))
+
+    def _add_false_positives(self, count: int) -> None:
+        self._metrics["false_positives"] = (
+            self._metrics.get("false_positives", 0) + count
+        )
+
+    def _usage(self) -> list[Usage]:
+        return [member.host.usage() for member in self._cluster.members]
+
+    def _usage_during(self, seconds: float) -> list[Usage]:
+        """Return what each member uses in the next seconds."""
+        # Reading hundreds of members takes a while, but equally long both times.
+        deadline = time.monotonic() + seconds
+        before = self._usage()
+        self._cluster.watch(deadline - time.monotonic())
+        pairs = zip(self._usage(), before, strict=True)
+        return [after.since(earlier) for after, earlier in pairs]
 
 
-def format_table(results: Sequence[ScaleResult]) -> str:
-    """Format one row for each system and size, with medians over the runs."""
-    if not results:
-        return ""
-    rows = []
-    for runs in _group_runs(results):
-        cells = [format_finite(value, ".3g") for value in _medians(runs).values()]
-        false_positives = sum(run.false_positives for run in runs)
-        label = f"{runs[0].system}, {runs[0].size} members"
-        rows.append([label, *cells, str(false_positives)])
-    header = [
-        f"System (fault: {results[0].fault})",
-        *_columns(results[0]),
-        "False positives",
+PHASES = {
+    "idle": Trial.measure_idle,
+    "messages": Trial.measure_messages,
+    "kill": Trial.measure_kill,
+    "vanish": Trial.measure_vanish,
+    "partition": Trial.measure_partition,
+}
+"""The measurements after the start. Those that may break a cluster come last."""
+
+
+def format_report(results: Sequence[ScaleResult]) -> str:
+    """Format a table for each size, with a column for each system, and any problems."""
+    by_size = group_by(results, lambda result: result.size)
+    tables = [_format_table(size_results[::-1]) for size_results in by_size.values()]
+    problems = [
+        f"- With {result.size} members, {result.system} {problem}\n"
+        for result in results
+        for problem in result.problems
     ]
+    return "\n".join(tables) + NOTES + ("\n" if problems else "") + "".join(problems)
+
+
+def _format_table(results: Sequence[ScaleResult]) -> str:
+    rows = []
+    for metric, (label, number_format) in METRICS.items():
+        values = [result.metrics.get(metric) for result in results]
+        measured = [value for value in values if value is not None]
+        if measured:
+            cells = [_format_cell(value, measured, number_format) for value in values]
+            rows.append([label, *cells])
+    header = [f"{results[0].size} members", *(result.system for result in results)]
     return markdown_table(header, rows)
 
 
-def curves(results: Sequence[ScaleResult]) -> Curves:
-    """Return the main metrics by cluster size, omitting missing and infinite values."""
-    points: dict[str, list[tuple[float, float]]] = {}
-    for column in CHARTED_COLUMNS:
-        for runs in _group_runs(results):
-            value = _medians(runs).get(column, 0.0)
-            if 0 < value < inf:
-                label = f"{runs[0].system}: {column}"
-                points.setdefault(label, []).append((runs[0].size, value))
-    return points
+def _format_cell(value: float | None, row: Sequence[float], number_format: str) -> str:
+    if value is None:
+        return "-"
+    if not isfinite(value):
+        return "timeout"
+    text = format(value, number_format)
+    is_best = len(row) > 1 and text == format(min(row), number_format)
+    return f"**{text}**" if is_best else text
 
 
-def _group_runs(results: Sequence[ScaleResult]) -> list[list[ScaleResult]]:
-    """Group the runs by system and then by size."""
-    return [
-        runs
-        for system_runs in group_by(results, lambda run: run.system).values()
-        for runs in group_by(system_runs, lambda run: run.size).values()
-    ]
+@contextmanager
+def _high_priority() -> Iterator[None]:
+    """
+    Run this process, but not its children, at a high priority if that is permitted.
 
-
-def _columns(result: ScaleResult) -> dict[str, float]:
-    """Return the measurements of one run, keyed by column heading."""
-    columns = {STARTUP_TIME: result.startup_time, STARTUP_CPU: result.startup_cpu}
-    for metric in IDLE_METRICS:
-        if metric in result.idle_metrics:
-            columns[idle.METRIC_LABELS[metric]] = result.idle_metrics[metric]
-    columns[FIRST_DETECTION] = result.first_detection
-    columns[LAST_DETECTION] = result.last_detection
-    return columns
-
-
-def _medians(runs: Sequence[ScaleResult]) -> dict[str, float]:
-    rows = [_columns(run) for run in runs]
-    return {name: percentile([row[name] for row in rows], 0.5) for name in rows[0]}
+    Otherwise it would wait behind hundreds of busy members, and record events late.
+    """
+    niceness = os.getpriority(os.PRIO_PROCESS, 0)
+    with suppress(PermissionError):
+        policy = os.SCHED_OTHER | os.SCHED_RESET_ON_FORK
+        os.sched_setscheduler(0, policy, os.sched_param(0))
+        os.setpriority(os.PRIO_PROCESS, 0, min(niceness, -15))
+    try:
+        yield
+    finally:
+        os.setpriority(os.PRIO_PROCESS, 0, niceness)

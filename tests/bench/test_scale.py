@@ -1,109 +1,95 @@
-"""Tests for the real-process mode of the scaling benchmark."""
+"""Tests for the benchmarks that measure how costs grow with the cluster."""
 
 import json
-from dataclasses import replace
+import os
+import subprocess
+import sys
 from math import inf
 from pathlib import Path
 
 import pytest
 
 from bench import scale
-from bench.real.scale import ScaleResult, curves, format_table
-
-LOOPBACK_METRICS = {"cpu_s": 0.1, "rss": 61.0}
-TRAFFIC_METRICS = {"bytes_sent": 400.0, "packets_sent": 2.5, "udp_sent": 2.0}
-
-
-def make_result(system: str, size: int, last_detection: float) -> ScaleResult:
-    """Build the result for a cluster that took 0.1 s per member to start."""
-    return ScaleResult(
-        system=system,
-        size=size,
-        seed=0,
-        startup_time=size / 10,
-        startup_cpu=float(size),
-        idle_metrics=LOOPBACK_METRICS | TRAFFIC_METRICS,
-        fault="vanished",
-        first_detection=2.0,
-        last_detection=last_detection,
-        false_positives=0,
-    )
+from bench.harness.network_config import NetworkConfig
+from bench.harness.systems import REPOSITORY_ROOT, System
+from bench.real.scale import ScaleResult, Trial, format_report
 
 
-def test_table_has_a_row_per_size_grouped_by_system() -> None:
+def test_report_marks_the_best_system_and_shows_timeouts_gaps_and_problems() -> None:
     results = [
-        make_result(system, size, last_detection=size / 4)
-        for size in (4, 16)
-        for system in ("gossipchat", "serf")
+        ScaleResult("serf", 16, {"idle_memory": 15.0, "killed": inf}),
+        ScaleResult("gossipchat", 16, {"idle_memory": 62.0, "killed": 0.25}),
+        ScaleResult("serf", 64, {"killed": 7.0}),
+        ScaleResult("gossipchat", 64, problems=["did not start"]),
     ]
 
-    header, _, *rows = format_table(results).splitlines()
+    lines = format_report(results).splitlines()
 
-    assert "fault: vanished" in header
-    assert "| Sent (bytes/s) |" in header
-    assert "| First detection (s) | Detected by all (s) | False positives |" in header
-    assert [row.split(" | ")[0] for row in rows] == [
-        "| gossipchat, 4 members",
-        "| gossipchat, 16 members",
-        "| serf, 4 members",
-        "| serf, 16 members",
-    ]
-    assert rows[0].endswith(" members | 0.4 | 4 | 0.1 | 61 | 400 | 2.5 | 2 | 1 | 0 |")
+    assert "| 16 members | gossipchat | serf |" in lines
+    assert "| Idle memory per member (MiB) | 62 | **15** |" in lines
+    assert "| All members detect a killed process (s) | **0.25** | timeout |" in lines
+    assert "| All members detect a killed process (s) | - | 7.00 |" in lines
+    assert "- With 64 members, gossipchat did not start" in lines
+    assert not any("bytes/s" in line for line in lines)
 
 
-def test_table_for_a_loopback_run_names_the_fault_and_omits_traffic() -> None:
-    result = make_result("gossipchat", 3, last_detection=0.2)
+def test_simulated_start_converges_and_then_detects_the_vanished_host() -> None:
+    metrics = scale.simulate(scale.Job(scenario="start", size=12, seed=0, idle_time=1))
 
-    table = format_table(
-        [replace(result, idle_metrics=LOOPBACK_METRICS, fault="killed")]
-    )
-
-    assert "fault: killed" in table
-    assert "bytes" not in table
-
-
-def test_table_shows_median_detection_time_and_total_false_positives() -> None:
-    """A run that timed out counts as slower than any other run."""
-    results = [
-        replace(make_result("gossipchat", 4, time), seed=seed, false_positives=seed)
-        for seed, time in enumerate((2.5, inf, 2.2))
-    ]
-
-    assert format_table(results).endswith("| 2 | 2.5 | 3 |\n")
-    assert format_table(results[1:2]).endswith("| 2 | never | 1 |\n")
-
-
-def test_chart_omits_timeouts_and_metrics_that_were_not_measured() -> None:
-    results = [
-        make_result("gossipchat", 4, last_detection=2.5),
-        make_result("gossipchat", 16, last_detection=inf),
-        replace(
-            make_result("serf", 4, last_detection=6.5), idle_metrics=LOOPBACK_METRICS
-        ),
-    ]
-
-    points = curves(results)
-
-    assert points["gossipchat: Detected by all (s)"] == [(4, 2.5)]
-    assert points["gossipchat: Startup (s)"] == [(4, 0.4), (16, 1.6)]
-    assert points["gossipchat: Sent (bytes/s)"] == [(4, 400.0), (16, 400.0)]
-    assert "serf: Sent (bytes/s)" not in points
-    assert points["serf: Detected by all (s)"] == [(4, 6.5)]
+    assert 0 < metrics["half_joined"] <= metrics["joined"] < inf
+    assert 0 < metrics["first_detection"] <= metrics["last_detection"] < inf
+    assert metrics["false_positives"] == 0
 
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_loopback_benchmark_saves_all_metrics_except_traffic(
+def test_cluster_that_fails_to_start_is_recorded_instead_of_ending_the_run(
+    tmp_path: Path,
+) -> None:
+    program = tmp_path / "gossipchat"
+    program.write_text("#!/bin/sh\necho out of memory >&2\n", encoding="ascii")
+    program.chmod(0o755)
+    result = ScaleResult("broken", size=4)
+    system = System(name="broken", bin_dir=tmp_path)
+    trial = Trial(system, result, NetworkConfig(loopback=True), idle_time=1, seed=0)
+
+    trial.run(["idle"], report=lambda step: None)
+
+    (problem,) = result.problems
+    assert problem.startswith('failed in the step "start"')
+    assert problem.endswith("out of memory")
+    assert not result.metrics
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_loopback_benchmark_saves_its_metrics_without_traffic(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("BENCH_RESULTS", str(tmp_path))
 
-    scale.main(["--real", "--loopback", "--members=3", "--settle=0", "--seconds=1"])
+    scale.main(
+        ["--real", "--loopback", "--members=3", "--phases=idle,kill", "--seconds=1"]
+    )
 
-    path = tmp_path / "scale-real-3-loopback.json"
+    path = tmp_path / "scale-real-loopback.json"
     (run,) = json.loads(path.read_text("utf-8"))["runs"]
-    assert run["fault"] == "killed"
-    assert 0 < run["first_detection"] <= run["last_detection"]
-    assert run["startup_time"] > 0
-    assert run["startup_cpu"] > 0
-    assert set(run["idle_metrics"]) == set(LOOPBACK_METRICS)
+    assert run["problems"] == []
+    assert "idle_bytes" not in run["metrics"]
+    for metric in ("startup", "startup_cpu", "idle_memory", "killed", "rejoin"):
+        assert run["metrics"][metric] > 0
+
+
+@pytest.mark.processes
+def test_large_list_benchmark_completes_every_task(tmp_path: Path) -> None:
+    # The benchmark drives the global reactor, so it needs a process of its own.
+    subprocess.run(
+        [sys.executable, "-m", "bench.large_list", "--members=30", "--seconds=1"],
+        cwd=REPOSITORY_ROOT,
+        env={**os.environ, "BENCH_RESULTS": str(tmp_path)},
+        check=True,
+    )
+
+    tasks = json.loads((tmp_path / "large_list.json").read_text("utf-8"))["tasks"]
+    assert tasks[-1]["task"] == "They return"
+    assert all(task["cpu_s"] > 0 for task in tasks)
