@@ -25,8 +25,8 @@ from twisted.internet.defer import Deferred
 from gossipchat.frontends.metrics import MetricsFrontend
 from gossipchat.node.api import NodeStatus
 from tests.e2e.harness import Lab, NodeProcess, pause
+from tests.e2e.harness.disks import fill, small_disk
 from tests.e2e.harness.namespaces import OPEN, NamespaceLab
-from tests.e2e.storage.test_disks import fill, small_disk
 from tests.fakes import FakeNode
 
 pytestmark = [

@@ -4,6 +4,7 @@ The harness for end-to-end tests, which run real node processes.
 This package exports the most commonly used names. Import the rest from these modules:
 
 - ``browser``: drives the web UI.
+- ``disks``: mounts small disks and fills them.
 - ``history``: generates a large message history.
 - ``irc``: a minimal IRC client.
 - ``irc_clients``: runs third-party IRC clients.

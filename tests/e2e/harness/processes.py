@@ -3,6 +3,7 @@
 import os
 import shutil
 import sys
+from collections.abc import Sequence
 from pathlib import Path
 from typing import TextIO
 
@@ -51,16 +52,19 @@ def open_fifo_for_writing(path: Path) -> TextIO | None:
         return None
 
 
-def skewed_clock_prefix(offset_file: Path, seconds: int) -> tuple[str, ...]:
+def skewed_clock_prefix(
+    offset_file: Path, seconds: int, python_path: Sequence[Path] = ()
+) -> tuple[str, ...]:
     """
     Return a command prefix that runs a Python program with its clock ``seconds`` ahead.
 
     The offset is stored in ``offset_file``. Use ``set_clock_offset`` to change it while
-    the program is running.
+    the program is running. The program imports modules from ``python_path`` first.
     """
     set_clock_offset(offset_file, seconds)
     shim = Path(__file__).with_name("wrong_clock")
-    return ("env", f"PYTHONPATH={shim}", f"CLOCK_OFF_FILE={offset_file}")
+    search_path = os.pathsep.join(map(str, [shim, *python_path]))
+    return ("env", f"PYTHONPATH={search_path}", f"CLOCK_OFF_FILE={offset_file}")
 
 
 def set_clock_offset(offset_file: Path, seconds: int) -> None:

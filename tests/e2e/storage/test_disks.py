@@ -10,31 +10,18 @@ import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
 
 from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.disks import fill, small_disk
 
 pytestmark = [
     pytest.mark.processes,
     pytest.mark.skipif(os.geteuid() != 0, reason="mounting needs root: make test"),
 ]
-
-
-@contextmanager
-def small_disk(directory: Path, size: str) -> Iterator[None]:
-    """Mount a temporary tmpfs of the given size on a new directory."""
-    directory.mkdir()
-    mount = "mount", "-t", "tmpfs", "-o", f"size={size},mode=700", "none", directory
-    result = subprocess.run(mount, capture_output=True, text=True, check=False)
-    if result.returncode:
-        pytest.skip(f"cannot mount a tmpfs: {result.stderr.strip()}")
-    try:
-        yield
-    finally:
-        subprocess.run(["umount", "--lazy", str(directory)], check=True)
 
 
 @contextmanager
@@ -56,17 +43,6 @@ def failing_syscalls(
     finally:
         tracer.send_signal(signal.SIGINT)
         tracer.wait()
-
-
-def fill(directory: Path) -> Path:
-    """Create a file that uses all remaining disk space, and return its path."""
-    filler = directory / "filler"
-    with filler.open("wb", buffering=0) as file:
-        for size in (1 << 16, 1 << 12, 1):
-            with suppress(OSError):
-                while True:
-                    file.write(bytes(size))
-    return filler
 
 
 def try_send(node: NodeProcess, acked_ids: list[str], text: str = "x" * 4000) -> str:

@@ -1,0 +1,75 @@
+"""Check a history against the rules, and summarize it."""
+
+from collections import Counter
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from tests.e2e.soak.facts import Facts
+from tests.e2e.soak.history import Checkpoint, DeviceAdded, Event, Fault, Write
+from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
+
+MAX_EXAMPLES = 5
+"""Number of violations of each rule that a report shows."""
+
+
+class Violation(NamedTuple):
+    rule: str
+    description: str
+
+
+def check(events: Sequence[Event]) -> list[Violation]:
+    """Return every violation of a rule in a history."""
+    facts = Facts(events)
+    violations = [
+        Violation(rule.__name__, description)
+        for rule in SAFETY_RULES
+        for description in rule(facts)
+    ]
+    violations += [
+        Violation(rule.__name__, f"at {checkpoint.at:.0f} s, {description}")
+        for checkpoint in facts.all(Checkpoint)
+        for rule in RECOVERY_RULES
+        for description in rule(facts, checkpoint)
+    ]
+    return list(dict.fromkeys(violations))
+
+
+def is_worth_waiting(events: Sequence[Event], checkpoint: Checkpoint) -> bool:
+    """Return whether a candidate checkpoint has only violations that time can cure."""
+    facts = Facts([*events, checkpoint])
+    if not any(any(rule(facts, checkpoint)) for rule in RECOVERY_RULES):
+        return False
+    return not any(any(rule(facts)) for rule in SAFETY_RULES)
+
+
+def count_events(events: Sequence[Event]) -> Counter[str]:
+    """Count what a run has done, since an idle run would violate no rule."""
+    counts: Counter[str] = Counter()
+    people = set()
+    for event in events:
+        match event:
+            case Write():
+                counts[f"{event.kind}, {event.outcome}"] += 1
+            case Fault():
+                counts[f"fault: {event.kind}"] += 1
+            case DeviceAdded():
+                is_linked = event.person in people
+                counts["device linked" if is_linked else "person added"] += 1
+                people.add(event.person)
+            case _:
+                counts[type(event).__name__] += 1
+    return counts
+
+
+def format_report(events: Sequence[Event], violations: Sequence[Violation]) -> str:
+    """Describe what a run has done, and the first violations of each rule."""
+    lines = [
+        f"{count:8} {name}" for name, count in sorted(count_events(events).items())
+    ]
+    for rule, count in Counter(violation.rule for violation in violations).items():
+        lines.append(f"VIOLATED: {rule} ({count})")
+        examples = [text for name, text in violations if name == rule]
+        lines += [f"    {text}" for text in examples[:MAX_EXAMPLES]]
+    if not violations:
+        lines.append(f"All {len(SAFETY_RULES) + len(RECOVERY_RULES)} rules hold.")
+    return "\n".join(lines)

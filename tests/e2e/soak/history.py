@@ -1,0 +1,265 @@
+"""
+The record of a soak run, which is a file with one JSON event per line.
+
+Times are seconds since the start of the run, on the test's own monotonic clock. Devices
+are identified by name, and people and conversations by the IDs that the API uses.
+
+Every text that a user writes contains a unique *marker*, so the text can be recognized
+wherever it appears, even in the raw bytes of a database.
+"""
+
+import re
+import threading
+import time
+from enum import StrEnum
+from pathlib import Path
+
+import msgspec
+from msgspec import Struct
+
+MARKER_PATTERN = r"mk\d{7}x"
+
+
+def format_marker(number: int) -> str:
+    return f"mk{number:07}x"
+
+
+def marker_in(text: str) -> str:
+    """Return the marker in a text, or an empty string if it has none."""
+    match = re.search(MARKER_PATTERN, text)
+    return match[0] if match else ""
+
+
+class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The base class of everything in a history."""
+
+
+class Row(Record, frozen=True, kw_only=True):
+    """A message, as a node shows it."""
+
+    id: str
+    conversation: str
+    sender: str
+    sort_key: str
+    text: str
+    reply_to: str | None = None
+    is_deleted: bool = False
+
+
+class Snapshot(Record, frozen=True, kw_only=True):
+    """Everything that one device shows and stores at a checkpoint."""
+
+    device: str
+    rows: tuple[Row, ...] = ()
+    """The history of each conversation, in the order in which the node lists it."""
+    members: dict[str, str] = {}
+    """The status of each member."""
+    room_members: dict[str, tuple[str, ...]] = {}
+    """The people in each private room that the device's person has joined."""
+    is_removed: bool = False
+    roster: str = ""
+    cluster_key: str = ""
+    """Fingerprints, from the node's status."""
+    receipt: tuple[str, ...] | None = None
+    """The members that are said to have the latest public message, if there is one."""
+    downloads: dict[str, str] = {}
+    """For a sample of the files, by marker: the hash of the content, or an error."""
+    safe_files: tuple[str, ...] = ()
+    """The markers of the device's uploads that it shows as safe."""
+    stored_markers: tuple[str, ...] = ()
+    """The markers in the raw bytes of the data directory."""
+    logged_markers: tuple[str, ...] = ()
+    memory_bytes: int = 0
+
+
+class Event(Record, frozen=True, kw_only=True, tag=True):
+    """A line of the history."""
+
+    at: float
+    """The time of the event. For a request, this is when the response arrived."""
+
+
+class RunStarted(Event, frozen=True, kw_only=True):
+    seed: int
+
+
+class DeviceAdded(Event, frozen=True, kw_only=True):
+    """A founding device has started, a person has joined, or a device was linked."""
+
+    device: str
+    person: str
+    is_behind_nat: bool = False
+
+
+class DevicesRemoved(Event, frozen=True, kw_only=True):
+    """A person and their devices, or one linked device, were removed from the team."""
+
+    started: float
+    by: str
+    devices: tuple[str, ...]
+
+
+class RoomInvitation(Event, frozen=True, kw_only=True):
+    """A person has created a private room or was invited to it, at most once each."""
+
+    started: float
+    room: str
+    person: str
+    with_history: bool = False
+
+
+class RoomKick(Event, frozen=True, kw_only=True):
+    started: float
+    by: str
+    room: str
+    person: str
+
+
+class WriteKind(StrEnum):
+    SAY = "say"
+    REPLY = "reply"
+    FILE = "file"
+    EDIT = "edit"
+    DELETE = "delete"
+
+
+class Outcome(StrEnum):
+    ACKNOWLEDGED = "acknowledged"
+    REFUSED = "refused"
+    UNKNOWN = "unknown"
+    """The connection broke, so the request may or may not have taken effect."""
+
+
+class Write(Event, frozen=True, kw_only=True):
+    """A user's attempt to send something, including any retries with the same token."""
+
+    started: float
+    device: str
+    kind: WriteKind
+    conversation: str
+    marker: str
+    text: str = ""
+    target: str = ""
+    """The marker of the acknowledged message that is answered, edited or deleted."""
+    digest: str = ""
+    """The hash of the attached file."""
+    room_members: tuple[str, ...] = ()
+    """In a private room, the people that the device listed just before the attempt."""
+    outcome: Outcome
+    id: str = ""
+    error: str = ""
+
+
+class Shown(Event, frozen=True, kw_only=True):
+    """A message has appeared in a device's ``tail``, which resumes after restarts."""
+
+    device: str
+    row: Row
+    is_flagged: bool = False
+    """Whether the node said that the message's context may be missing."""
+
+
+class Downloaded(Event, frozen=True, kw_only=True):
+    device: str
+    marker: str
+    digest: str
+
+
+class ReceiptChecked(Event, frozen=True, kw_only=True):
+    """A device has reported who has a message, and the test has asked those members."""
+
+    device: str
+    marker: str
+    claimed: tuple[str, ...]
+    lacking: tuple[str, ...] = ()
+    """The members in ``claimed`` that did not have the message afterward."""
+
+
+class MembersListed(Event, frozen=True, kw_only=True):
+    started: float
+    device: str
+    alive: tuple[str, ...]
+
+
+class FaultKind(StrEnum):
+    KILL = "kill"
+    STOP = "stop"
+    PAUSE = "pause"
+    PARTITION = "partition"
+    FULL_DISK = "full disk"
+    CLOCK_JUMP = "clock jump"
+    ROUTER_REBOOT = "router reboot"
+
+
+class Fault(Event, frozen=True, kw_only=True):
+    """A fault that was in effect from ``started`` until ``at``."""
+
+    started: float
+    kind: FaultKind
+    device: str = ""
+    groups: tuple[tuple[str, ...], ...] = ()
+    """The sides of a partition."""
+    detail: str = ""
+
+
+class Malfunction(Event, frozen=True, kw_only=True):
+    """A node has exited, logged a traceback, or failed to do something in time."""
+
+    device: str
+    description: str
+
+
+class Checkpoint(Event, frozen=True, kw_only=True):
+    """The state of the team once the faults are repaired and it had time to recover."""
+
+    snapshots: tuple[Snapshot, ...]
+
+
+AnyEvent = (
+    RunStarted
+    | DeviceAdded
+    | DevicesRemoved
+    | RoomInvitation
+    | RoomKick
+    | Write
+    | Shown
+    | Downloaded
+    | ReceiptChecked
+    | MembersListed
+    | Fault
+    | Malfunction
+    | Checkpoint
+)
+
+
+class Recorder:
+    """Append events to a history file, from any thread."""
+
+    def __init__(self, path: Path) -> None:
+        self._file = path.open("wb")
+        self._lock = threading.Lock()
+        self._events: list[Event] = []
+        self._started = time.monotonic()
+
+    def now(self) -> float:
+        return round(time.monotonic() - self._started, 4)
+
+    def record(self, event: Event) -> None:
+        with self._lock:
+            self._events.append(event)
+            self._file.write(msgspec.json.encode(event) + b"\n")
+            self._file.flush()
+
+    def events(self) -> list[Event]:
+        """Return the events that have been recorded so far."""
+        with self._lock:
+            return list(self._events)
+
+    def close(self) -> None:
+        self._file.close()
+
+
+def load_history(path: Path) -> list[Event]:
+    decoder = msgspec.json.Decoder(AnyEvent)
+    with path.open("rb") as file:
+        return [decoder.decode(line) for line in file]

@@ -1,0 +1,120 @@
+"""
+Bugs that the soak test must catch, as edits to a temporary copy of the product.
+
+If a refactoring changes one of the lines below, update the edit, and confirm with
+``make soak PYTEST_ARGS="-k NAME"`` that the bug is still caught.
+"""
+
+import shutil
+from pathlib import Path
+from typing import NamedTuple
+
+import gossipchat
+
+PACKAGE_DIR = Path(gossipchat.__file__).parent
+
+
+class SourceEdit(NamedTuple):
+    """A replacement for a piece of text that occurs once in a file of the package."""
+
+    path: str
+    old: str
+    new: str
+
+    def apply(self, package_dir: Path) -> str:
+        """Return the edited source code."""
+        source = (package_dir / self.path).read_text(encoding="utf-8")
+        assert source.count(self.old) == 1, f"{self.path} has changed: {self.old!r}"
+        return source.replace(self.old, self.new)
+
+
+class PlantedBug(NamedTuple):
+    edit: SourceEdit
+    caught_by: tuple[str, ...]
+    """The rules of which at least one must be violated."""
+
+
+PLANTED_BUGS = {
+    "acknowledges_before_persisting": PlantedBug(
+        SourceEdit(
+            "chat/outgoing.py",
+            "        return _stored_batch(batch, ready), rejections",
+            "        completions = self.handle_write_done(batch)\n"
+            "        self._writing = [replace(e, request_id=None) for e in ready]\n"
+            "        return _stored_batch(batch, ready), rejections + completions",
+        ),
+        caught_by=("no_message_is_lost", "messages_have_one_id"),
+    ),
+    "loses_some_received_batches": PlantedBug(
+        SourceEdit(
+            "chat/incoming.py",
+            "messages=tuple(self.messages),",
+            "messages=tuple(self.messages) if self.next_seq % 16 else (),",
+        ),
+        caught_by=("no_message_is_lost",),
+    ),
+    "repeats_a_message_after_a_restart": PlantedBug(
+        SourceEdit(
+            "api/streams.py",
+            "self._cursor = since or 0",
+            "self._cursor = since - 1 if since else 0",
+        ),
+        caught_by=("messages_appear_once",),
+    ),
+    "ignores_received_removals": PlantedBug(
+        SourceEdit(
+            "team/machine.py",
+            "if result.snapshot.digest != self._snapshot.digest:",
+            "if result.snapshot.digest != self._snapshot.digest and set("
+            "self.roster.devices) <= set(result.snapshot.roster.devices):",
+        ),
+        caught_by=("removals_take_effect",),
+    ),
+    "keeps_the_cluster_key_after_a_removal": PlantedBug(
+        SourceEdit(
+            "identity/roster/evaluation.py", "join(sorted(changes))", "join([])"
+        ),
+        caught_by=("removals_take_effect",),
+    ),
+    "sends_private_rooms_unencrypted": PlantedBug(
+        SourceEdit(
+            "chat/encryption.py",
+            "        self._cipher = ChaCha20Poly1305(key)\n",
+            "        from types import SimpleNamespace\n"
+            "        copy = lambda nonce, data, associated_data: data\n"
+            "        self._cipher = SimpleNamespace(encrypt=copy, decrypt=copy)\n",
+        ),
+        caught_by=("private_text_stays_private",),
+    ),
+    "corrupts_large_files": PlantedBug(
+        SourceEdit(
+            "files/format.py",
+            "decrypt(_nonce(number), chunk, _CHUNK_PURPOSE)",
+            "decrypt(_nonce(number), chunk, _CHUNK_PURPOSE)[:: -1 if number else 1]",
+        ),
+        caught_by=("files_are_intact",),
+    ),
+    "lies_in_receipts": PlantedBug(
+        SourceEdit(
+            "chat/receipts.py",
+            "have = filter(tally.has.get, counted)",
+            "have = counted",
+        ),
+        caught_by=("receipts_are_honest",),
+    ),
+    "leaves_deleted_text_on_disk": PlantedBug(
+        SourceEdit(
+            "store/store.py",
+            "quiet_at = self._last_unerased_at + ERASE_DELAY\n",
+            "return False\n",
+        ),
+        caught_by=("deleted_text_is_erased",),
+    ),
+}
+
+
+def plant(bug: PlantedBug, directory: Path) -> None:
+    """Copy the package into a directory, and add the bug to the copy."""
+    copy = directory / PACKAGE_DIR.name
+    shutil.copytree(PACKAGE_DIR, copy)
+    (copy / bug.edit.path).write_text(bug.edit.apply(copy), encoding="utf-8")

@@ -1,0 +1,196 @@
+"""
+Run the soak test.
+
+A run consists of rounds. During a round, the users and the administration work while
+faults are injected. Then the faults are repaired, and the team gets time to recover.
+The round ends with a *checkpoint*: a snapshot of every device.
+"""
+
+import shutil
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from dataclasses import dataclass
+from math import ceil
+from pathlib import Path
+from random import Random
+
+from gossipchat.errors import GossipChatError
+from tests.e2e.harness import pause
+from tests.e2e.harness.nat import NatLab
+from tests.e2e.soak.administration import Administration, ChangeFailedError
+from tests.e2e.soak.checker import check, is_worth_waiting
+from tests.e2e.soak.faults import FaultSchedule
+from tests.e2e.soak.history import Checkpoint, Recorder, RunStarted
+from tests.e2e.soak.snapshots import take_snapshot
+from tests.e2e.soak.team import FOUNDERS, Device, SoakTeam
+from tests.e2e.soak.users import Outbox, User
+
+HISTORY_NAME = "history.jsonl"
+
+MAX_THREADS = 64
+
+SNAPSHOT_INTERVAL = 2.0
+"""Seconds between attempts at a checkpoint."""
+
+
+@dataclass(frozen=True, kw_only=True)
+class SoakOptions:
+    """The parameters of a run."""
+
+    output: Path
+    """A directory for the history and the logs, and for the data of a failed run."""
+    seed: int
+    """Determines the random choices, but not the timing of the real processes."""
+    seconds: float
+    """The total duration of the faults. Starting up and checkpoints come on top."""
+    round_seconds: float = 90.0
+    patience: float = 180.0
+    """Seconds that the team may take to recover once the faults are repaired."""
+    product: Path | None = None
+    """A directory with a ``gossipchat`` package to run instead of the installed one."""
+
+
+def run_soak(options: SoakOptions) -> Path:
+    """Run until the time is up or a rule is violated, and return the history's path."""
+    options.output.mkdir(parents=True, exist_ok=True)
+    path = options.output / HISTORY_NAME
+    with ExitStack() as stack:
+        recorder = stack.enter_context(closing(Recorder(path)))
+        # The threads end once the lab has ended the processes that they wait for.
+        threads = stack.enter_context(ThreadPoolExecutor(MAX_THREADS))
+        lab = stack.enter_context(closing(NatLab(lambda description, value: None)))
+        team = stack.enter_context(closing(SoakTeam(lab, recorder, options.product)))
+        run = stack.enter_context(closing(_Run(team, threads, options)))
+        run.run()
+    return path
+
+
+class _Run:
+    def __init__(
+        self, team: SoakTeam, threads: ThreadPoolExecutor, options: SoakOptions
+    ) -> None:
+        self._team = team
+        self._recorder = team.recorder
+        self._threads = threads
+        self._options = options
+        self._outbox = Outbox()
+        self._users: dict[Device, User] = {}
+        self._faults = FaultSchedule(team, self._rng("faults"))
+        self._administration = Administration(
+            team, self._rng("administration"), options.patience, self._add_user
+        )
+        self._run_over = threading.Event()
+        self._round_over = threading.Event()
+        self._round_over.set()
+        self._workers: list[Future[None]] = []
+        self._has_passed = False
+
+    def run(self) -> None:
+        self._recorder.record(RunStarted(at=0, seed=self._options.seed))
+        round_count = ceil(self._options.seconds / self._options.round_seconds)
+        steps = [self._set_up, *[lambda: self._play_round(round_count)] * round_count]
+        for number, step in enumerate(steps):
+            if not self._complete(step):
+                return
+            now = self._recorder.now()
+            print(f"{now:.0f} s: round {number} of {round_count} passed", flush=True)
+        self._has_passed = True
+
+    def close(self) -> None:
+        """Stop the threads, and save what is needed to investigate a failure."""
+        self._round_over.set()
+        self._run_over.set()
+        output = self._options.output
+        for log in self._team.lab.home.glob("*.log"):
+            shutil.copy(log, output)
+        for device in () if self._has_passed else self._team.devices:
+            device.node.kill()
+            ignore = shutil.ignore_patterns("*.sock", "filler")
+            data_dir = device.node.data_dir
+            shutil.copytree(
+                data_dir, output / device.name, ignore=ignore, dirs_exist_ok=True
+            )
+
+    def _rng(self, purpose: str) -> Random:
+        return Random(f"{self._options.seed} {purpose}")
+
+    def _complete(self, step: Callable[[], None]) -> bool:
+        """Take a step and a checkpoint, and return whether all rules still hold."""
+        try:
+            step()
+            self._take_checkpoint()
+        except (AssertionError, ChangeFailedError, GossipChatError) as exc:
+            # The harness asserts that processes start and stop in time.
+            self._team.report_malfunction("", repr(exc))
+        for traceback in self._team.lab.tracebacks():
+            self._team.report_malfunction("", traceback)
+        return not check(self._recorder.events())
+
+    def _set_up(self) -> None:
+        self._team.start()
+        for device in self._team.devices:
+            self._add_user(device)
+        self._team.lab.wait_for_each(
+            self._team.devices,
+            lambda device: len(device.node.names("alive")) == len(FOUNDERS),
+            "the founders have met",
+            self._options.patience,
+        )
+        self._administration.create_room()
+        self._administration.create_room()
+
+    def _add_user(self, device: Device) -> None:
+        user = User(self._team, device, self._outbox, self._rng(device.name))
+        self._users[device] = user
+        self._threads.submit(user.follow, self._run_over)
+        self._workers.append(self._threads.submit(user.work, self._round_over))
+
+    def _play_round(self, round_count: int) -> None:
+        # A removed device stays for one more round, in which it must learn nothing.
+        for device in self._team.devices:
+            if device.is_removed and device not in self._users:
+                self._team.retire(device)
+        self._round_over = threading.Event()
+        self._workers = [
+            self._threads.submit(user.work, self._round_over)
+            for user in self._users.values()
+        ]
+        self._users = {d: user for d, user in self._users.items() if not d.is_removed}
+        changes = self._threads.submit(self._administration.work, self._round_over)
+
+        self._faults.run(self._options.seconds / round_count)
+
+        self._round_over.set()
+        changes.result()
+        for worker in self._workers:
+            worker.result()
+
+    def _take_checkpoint(self) -> None:
+        """Take snapshots until the team has recovered or time is up. Keep the last."""
+        for device in self._team.devices:
+            device.wait_until_up()
+        started = self._recorder.now()
+        while True:
+            pause(SNAPSHOT_INTERVAL)
+            self._assert_all_running()
+            is_last = self._recorder.now() > started + self._options.patience
+            try:
+                snapshots = tuple(
+                    take_snapshot(device, self._outbox, seed=started)
+                    for device in self._team.devices
+                )
+            except GossipChatError:
+                if is_last:
+                    raise
+                continue
+            checkpoint = Checkpoint(at=self._recorder.now(), snapshots=snapshots)
+            if is_last or not is_worth_waiting(self._recorder.events(), checkpoint):
+                self._recorder.record(checkpoint)
+                return
+
+    def _assert_all_running(self) -> None:
+        for device in self._team.devices:
+            status = device.node.process.poll()
+            assert status is None, f"{device.name} has exited with status {status}"

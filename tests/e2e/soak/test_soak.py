@@ -1,0 +1,85 @@
+"""
+Run the soak test on the product, and on copies that have a planted bug.
+
+``SOAK_SEED`` and ``SOAK_MINUTES`` in the environment set the seed and the duration of
+the long run. The history, the logs and a failed run's data are in the test's temporary
+directory, whose name is printed.
+"""
+
+import os
+from pathlib import Path
+from random import SystemRandom
+
+import pytest
+
+from tests.e2e.harness.nat import nat_unavailable_reason
+from tests.e2e.soak.checker import Violation, check, count_events, format_report
+from tests.e2e.soak.history import Event, load_history
+from tests.e2e.soak.planted_bugs import PLANTED_BUGS, plant
+from tests.e2e.soak.run import SoakOptions, run_soak
+
+pytestmark = pytest.mark.processes
+
+
+@pytest.fixture
+def seed() -> int:
+    if reason := nat_unavailable_reason():
+        pytest.skip(reason)
+    return int(os.environ.get("SOAK_SEED", SystemRandom().randrange(1 << 32)))
+
+
+def run_and_check(options: SoakOptions) -> tuple[list[Event], list[Violation]]:
+    print(f"SOAK_SEED={options.seed}, recording to {options.output}")
+    events = load_history(run_soak(options))
+    violations = check(events)
+    print(format_report(events, violations))
+    return events, violations
+
+
+@pytest.mark.minute
+def test_team_keeps_every_promise_through_a_short_round_of_faults(
+    tmp_path: Path, seed: int
+) -> None:
+    events, violations = run_and_check(
+        SoakOptions(output=tmp_path, seed=seed, seconds=25)
+    )
+
+    assert not violations
+    assert count_events(events)["say, acknowledged"]
+
+
+@pytest.mark.soak
+def test_team_keeps_every_promise_through_thirty_minutes_of_faults(
+    tmp_path: Path, seed: int
+) -> None:
+    minutes = float(os.environ.get("SOAK_MINUTES", 30))
+
+    events, violations = run_and_check(
+        SoakOptions(output=tmp_path, seed=seed, seconds=minutes * 60)
+    )
+
+    assert not violations
+    counts = count_events(events)
+    for name in ("device linked", "DevicesRemoved", "RoomKick", "Downloaded"):
+        assert counts[name], f"the run was too short to include {name}"
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", PLANTED_BUGS)
+def test_soak_test_catches_a_planted_bug(tmp_path: Path, seed: int, name: str) -> None:
+    """A run ends at its first violation, which is usually in the first round."""
+    bug = PLANTED_BUGS[name]
+    plant(bug, tmp_path)
+
+    _, violations = run_and_check(
+        SoakOptions(
+            output=tmp_path / "run",
+            seed=seed,
+            seconds=400,
+            round_seconds=40,
+            patience=60,
+            product=tmp_path,
+        )
+    )
+
+    assert {violation.rule for violation in violations} & set(bug.caught_by)
