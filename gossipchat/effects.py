@@ -74,6 +74,8 @@ class RequestRejected(Struct, frozen=True):
     """An explanation that can be shown to the user."""
     retry_after: float | None = None
     """Seconds after which a retry would be accepted, if that is known."""
+    is_disk_failure: bool = False
+    """Whether the request was valid, but could not be written to disk."""
 
 
 class Count(Struct, frozen=True):

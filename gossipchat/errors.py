@@ -177,6 +177,10 @@ class StoreError(GossipChatError):
     """The disk is full or failing, or the database is locked or too new to read."""
 
 
+class NotPersistedError(StoreError, RefusedError):
+    """A request was refused because its entry could not be written to disk."""
+
+
 class StoreCorruptError(StoreError):
     """The database is corrupt."""
 

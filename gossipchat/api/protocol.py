@@ -30,9 +30,9 @@ ERROR_KINDS: dict[str, type[GossipChatError]] = {
     "no_reachable_member": NoReachableMemberError,
     "no_team": NoTeamError,
     "confirmation_needed": ConfirmationNeededError,
+    "store": StoreError,
     "refused": RefusedError,
     "usage": UsageError,
-    "store": StoreError,
     "internal": GossipChatError,
 }
 """The exception class for each ``kind`` of error response. The node uses the first

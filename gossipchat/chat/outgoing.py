@@ -236,7 +236,7 @@ class LocalFeed:
         self._waiting.clear()
         self._waiting_bytes = 0
         return [
-            RequestRejected(pending.request_id, reason)
+            RequestRejected(pending.request_id, reason, is_disk_failure=True)
             for pending in abandoned
             if pending.request_id is not None
         ]

@@ -24,7 +24,12 @@ from gossipchat import effects
 from gossipchat.admission.events import DialSeed, TrustLink
 from gossipchat.chat import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
-from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
+from gossipchat.errors import (
+    GossipChatError,
+    NotPersistedError,
+    RateLimitError,
+    RefusedError,
+)
 from gossipchat.files import events as files
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
@@ -406,6 +411,8 @@ class Driver:
         error = RefusedError(rejected.reason)
         if rejected.retry_after:
             error = RateLimitError(rejected.reason, rejected.retry_after)
+        elif rejected.is_disk_failure:
+            error = NotPersistedError(rejected.reason)
         self._finish_request(rejected.request_id, error)
 
     def _finish_request(self, request_id: Hashable, result: object) -> None:

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.errors import StoreError
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.disks import fill, small_disk
 
@@ -96,6 +97,8 @@ def test_node_with_full_disk_rejects_messages_and_recovers_when_space_is_freed(
     assert not sick.names("dead")
     assert set(acked_ids) <= set(sick.ids()), "stored messages must stay readable"
     assert "is full" in try_send(sick, [], "again")
+    with pytest.raises(StoreError, match="is full"):
+        sick.say("again")
 
     filler.unlink()
     wait_for_recovery(lab, sick, [ben, cleo])

@@ -86,7 +86,8 @@ def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     write = ann.begin_write(say("one"))
     ann.feed(say("two"))
     assert ann.fail_write(write) == [
-        RequestRejected(request_id, "full") for request_id in ("one", "two")
+        RequestRejected(request_id, "full", is_disk_failure=True)
+        for request_id in ("one", "two")
     ]
     assert ann.feed(say("three")) and completed_seqs(ann) == {"three": 2}
 
