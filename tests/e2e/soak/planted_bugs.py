@@ -64,9 +64,11 @@ PLANTED_BUGS = {
     "ignores_received_removals": PlantedBug(
         SourceEdit(
             "team/machine.py",
-            "if result.snapshot.digest != self._snapshot.digest:",
-            "if result.snapshot.digest != self._snapshot.digest and set("
-            "self.roster.devices) <= set(result.snapshot.roster.devices):",
+            "        self._overflows += result.dropped\n",
+            "        devices = result.snapshot.roster.devices\n"
+            "        if any(key not in devices for key in self.roster.devices):\n"
+            "            return self._pause(_Pause.VERIFYING, 1.0)\n"
+            "        self._overflows += result.dropped\n",
         ),
         caught_by=("removals_take_effect",),
     ),
