@@ -18,14 +18,15 @@ from gossipchat.errors import (
 from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
 from gossipchat.platforms import restrict_to_owner, sync_directory
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
+from gossipchat.store.migrations import FIRST_VERSION, MIGRATIONS, migrate
 from gossipchat.types import Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
 
-SCHEMA_VERSION = 25
-"""The value of ``PRAGMA user_version``. Increment it whenever the schema changes. There
-are no migrations: a node refuses to open a database with another version."""
+SCHEMA_VERSION = FIRST_VERSION + len(MIGRATIONS)
+"""The value of ``PRAGMA user_version``. A change to the schema, or to the encoding of a
+column, needs a migration, which increments it."""
 
 MIN_SQLITE_VERSION = (3, 37)
 """The first version of SQLite that supports STRICT tables."""
@@ -378,19 +379,21 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
     Check the schema version, enable WAL mode, and create the tables if there are none.
 
     Raises:
-        StoreError: The database has another schema version or belongs to another
+        StoreError: The database is from a newer release or belongs to another
             application, or the SQLite library or the file system is not supported.
         sqlite3.Error: The database cannot be read or written.
     """
     check_sqlite_version(sqlite3.sqlite_version_info)
     application_id = fetch_value(database, "PRAGMA application_id")
+    if application_id == APPLICATION_ID:
+        # This comes before any query. SQLite reports a schema that it cannot parse as
+        # corrupt, and a newer release's database must not be repaired.
+        _check_schema_version(fetch_value(database, "PRAGMA user_version"), path)
     has_tables = fetch_value(database, "SELECT count(*) FROM sqlite_schema") > 0
     is_blank = not application_id and not has_tables
     if application_id != APPLICATION_ID and not is_blank:
         raise StoreError(ERROR_MESSAGES[sqlite3.SQLITE_NOTADB].format(path=path))
-    if has_tables:
-        _check_schema_version(fetch_value(database, "PRAGMA user_version"), path)
-    else:
+    if not has_tables:
         # This allows the file to shrink. It must be set before the first write.
         database.execute("PRAGMA auto_vacuum = INCREMENTAL")
 
@@ -406,19 +409,38 @@ def prepare(database: sqlite3.Connection, path: Path) -> None:
         )
 
 
-def _check_schema_version(version: int, path: Path) -> None:
-    if version < SCHEMA_VERSION:
+def upgrade(database: sqlite3.Connection, path: Path) -> None:
+    """
+    Migrate a database from an earlier release to the current schema, if necessary.
+
+    Raises:
+        StoreError: The upgrade failed, and the database is unchanged.
+    """
+    try:
+        migrate(database, MIGRATIONS)
+    except Exception as exc:
+        # This is never reported as corruption. A bug in a migration would otherwise
+        # make the node replace a database that the earlier release can still use.
+        code = error_code(exc)
+        reason = to_store_error(exc, path) if code in ERROR_MESSAGES else repr(exc)
         raise StoreError(
-            f"{path} was written by an older gossipchat release (schema version"
-            f" {version}; this release uses {SCHEMA_VERSION}) and has been left"
-            " unchanged: read it with that release, or choose another directory with"
-            " --data DIR"
+            f"cannot upgrade {path} to schema version {SCHEMA_VERSION}, so it is"
+            f" unchanged and the previous release can still open it: {reason}"
+        ) from exc
+
+
+def _check_schema_version(version: int, path: Path) -> None:
+    if version < FIRST_VERSION:
+        raise StoreError(
+            f"{path} was written by a development version of gossipchat (schema version"
+            f" {version}), which cannot be upgraded, and has been left unchanged:"
+            " choose another directory with --data DIR"
         )
     if version > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat release (schema version"
-            f" {version}; this release uses {SCHEMA_VERSION}): upgrade gossipchat, or"
-            " choose another directory with --data DIR"
+            f" {version}; this release uses {SCHEMA_VERSION}) and has been left"
+            " unchanged: upgrade gossipchat, or restore an earlier backup"
         )
 
 

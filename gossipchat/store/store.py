@@ -218,8 +218,8 @@ class Store:
         """
         Create or check the database, load its state and start the threads.
 
-        This blocks, and can be called only once. A corrupt database is moved aside
-        and replaced with a new one.
+        This blocks, and can be called only once. An earlier release's database is
+        upgraded. A corrupt database is moved aside and replaced with a new one.
 
         Args:
             wall_ms: The current time in milliseconds since the Unix epoch. The default
@@ -301,6 +301,7 @@ class Store:
         connection = self._connection
         database.prepare(connection, self.path)
         repair.check_file(connection, self.path)
+        database.upgrade(connection, self.path)
         trim_members(connection, DiskBudget.of(max_bytes=0).members)
         next_n = startup.resume_arrival_numbers(connection)
         state = startup.read_state(

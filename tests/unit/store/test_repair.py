@@ -14,6 +14,7 @@ from gossipchat.log.feed import Segment
 from gossipchat.membership.events import PersistCounter
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.store.database import SCHEMA_VERSION, get_mark
+from gossipchat.store.migrations import FIRST_VERSION
 from gossipchat.store.repair import salvage, verify_batches
 from tests.unit.store.builders import (
     LOBBY,
@@ -156,13 +157,13 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> 
     assert store.restart().salvage_from is None
 
 
-def test_database_with_an_older_schema_is_refused_and_left_unchanged(
+def test_database_of_a_development_version_is_refused_and_left_unchanged(
     store: BlockingStore,
 ) -> None:
     store.write("1")
 
-    with pytest.raises(StoreError, match=r"older gossipchat.*left unchanged"):
-        store.restart(f"PRAGMA user_version = {SCHEMA_VERSION - 1}")
+    with pytest.raises(StoreError, match=r"development version.*left unchanged"):
+        store.restart(f"PRAGMA user_version = {FIRST_VERSION - 1}")
 
     assert list(store.path.parent.glob("chat.db*")) == [store.path]
     store.restart(f"PRAGMA user_version = {SCHEMA_VERSION}")
