@@ -181,10 +181,17 @@ class NodeStatus(Struct, frozen=True):
 
 
 def team_warnings(team: TeamMachine | None) -> list[str]:
-    """Return warnings if this device was removed or cannot save the team's state."""
+    """Return warnings if this device was removed, or cannot read or save the roster."""
     warnings = []
     if team is not None and team.is_removed:
         warnings.append(REMOVED_WARNING)
+    if team is not None and team.unreadable_signers:
+        signer = min(team.unreadable_signers).hex()[:8]
+        warnings.append(
+            f"the key {signer} has signed a change to the team that this version of"
+            " gossipchat cannot read, so this device may still admit people who were"
+            " removed; upgrade gossipchat"
+        )
     if team is not None and team.write_error:
         warnings.append(
             f"{team.write_error}; until this is fixed, this device cannot change the"

@@ -120,6 +120,7 @@ class TeamMachine:
         self._inbox = StatementInbox()
         self._paused: set[_Pause] = set()
         self._overflows = 0
+        self._unreadable_signers: frozenset[AuthorKey] = frozenset()
 
         self._task: VerificationTask | None = None
         self._task_started_at = 0.0
@@ -162,6 +163,21 @@ class TeamMachine:
         This can become false again, if a later statement invalidates the removal.
         """
         return self.device not in self.roster.devices
+
+    @property
+    def unreadable_signers(self) -> frozenset[AuthorKey]:
+        """
+        The keys that have signed a roster statement that this version cannot read.
+
+        Only the recovery key and current devices are included, so a removed device
+        cannot make the roster appear out of date.
+        """
+        roster = self.roster
+        return frozenset(
+            key
+            for key in self._unreadable_signers
+            if key in roster.devices or key in roster.team.root_keys
+        )
 
     @property
     def keys(self) -> tuple[bytes, ...]:
@@ -328,6 +344,11 @@ class TeamMachine:
         if result.snapshot.digest != self._snapshot.digest:
             self._is_dirty = True
             effects += self._adopt(result, now)
+        if result.unreadable_signers:
+            effects.append(Count("dropped.unreadable_statement"))
+            # Former devices are dropped here, which limits the size of the set.
+            known = self.unreadable_signers
+            self._unreadable_signers = known | result.unreadable_signers
         effects += [
             RequestCompleted(received.request_id, None)
             for received in task.received

@@ -13,7 +13,12 @@ from collections.abc import Hashable, Iterable
 from msgspec import Struct
 
 from gossipchat.errors import DecodeError
-from gossipchat.identity.roster.statements import RosterStatement, Team
+from gossipchat.identity.roster.statements import (
+    RosterStatement,
+    Team,
+    UnreadableStatementError,
+    statement_signer,
+)
 from gossipchat.team.budgets import StatementLimits, evaluate_within
 from gossipchat.team.snapshot import RosterSnapshot
 from gossipchat.types import AuthorKey
@@ -49,6 +54,8 @@ class VerificationResult(Struct, frozen=True, kw_only=True):
     """The inputs that contained a malformed or forged statement."""
     dropped: int
     """The number of statements that did not fit the budgets."""
+    unreadable_signers: frozenset[AuthorKey]
+    """The signers of the statements that were skipped as a later version's."""
 
 
 class VerificationTask(Struct, frozen=True, kw_only=True):
@@ -67,12 +74,15 @@ class VerificationTask(Struct, frozen=True, kw_only=True):
         valid = list(self.received)
         invalid = []
         verified: dict[bytes, RosterStatement] = {}
+        unreadable: set[bytes] = set()
         new = list(self.signed)
         dropped = 0
         for _ in range(MAX_ROUNDS):
             for received in list(valid):
                 try:
-                    new += _verify_wanted(snapshot, received.statements, verified)
+                    new += _verify_wanted(
+                        snapshot, received.statements, verified, unreadable
+                    )
                 except DecodeError:
                     valid.remove(received)
                     invalid.append(received)
@@ -96,6 +106,7 @@ class VerificationTask(Struct, frozen=True, kw_only=True):
             added=tuple(item for item in after.values() if item.id not in before),
             invalid=tuple(invalid),
             dropped=dropped,
+            unreadable_signers=frozenset(map(statement_signer, unreadable)),
         )
 
 
@@ -116,12 +127,21 @@ def _verify_wanted(
     snapshot: RosterSnapshot,
     statements: Iterable[bytes],
     verified: dict[bytes, RosterStatement],
+    unreadable: set[bytes],
 ) -> list[RosterStatement]:
-    """Verify the new statements from known signers, and add them to ``verified``."""
-    new = {
-        encoded: RosterStatement.parse(snapshot.roster.team, encoded)
-        for encoded in dict.fromkeys(statements)
-        if encoded not in verified and snapshot.wants(encoded)
-    }
+    """
+    Verify the new statements from known signers, and add them to ``verified``.
+
+    A statement that may be from a later version is added to ``unreadable`` instead. It
+    must not invalidate the others, which can include a removal.
+    """
+    new = {}
+    for encoded in dict.fromkeys(statements):
+        if encoded in verified or encoded in unreadable or not snapshot.wants(encoded):
+            continue
+        try:
+            new[encoded] = RosterStatement.parse(snapshot.roster.team, encoded)
+        except UnreadableStatementError:
+            unreadable.add(encoded)
     verified.update(new)
     return list(new.values())

@@ -28,6 +28,7 @@ MAX_FEED_TIPS = 1024
 MAX_KEPT = 2048
 MAX_NUMBER = 2**53
 MAX_NAME_CHARACTERS = 64
+MAX_EXTENSION_BYTES = 1024
 
 StatementId = NewType("StatementId", bytes)
 """The hash of a statement, including its signature."""
@@ -43,6 +44,15 @@ _ROOM_DOMAIN = b"gossipchat roster room 1\0"
 _STATEMENT_DOMAIN = b"gossipchat roster statement 1\0"
 _ENDORSEMENT_DOMAIN = b"gossipchat roster endorsement 1\0"
 _CONSENT_DOMAIN = b"gossipchat roster consent 1\0"
+
+
+class UnreadableStatementError(DecodeError):
+    """
+    A statement has a valid signature, but a kind or layout that this version lacks.
+
+    Either a later version wrote the statement, or its signer is malicious. The peer
+    that forwarded it is not at fault.
+    """
 
 
 class TeamRank(IntEnum):
@@ -154,6 +164,9 @@ class _Change(Struct, frozen=True, array_like=True, kw_only=True):
     former: Annotated[
         tuple[FormerDevice, ...], Meta(max_length=MAX_FORMER_DEVICES)
     ] = ()
+    extension: Annotated[bytes, Meta(max_length=MAX_EXTENSION_BYTES)] = b""
+    """Reserved for later versions. This version stores and forwards it, but ignores it,
+    so it must never affect who is on the roster or with which role."""
 
 
 class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
@@ -205,6 +218,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
         Raises:
             DecodeError: The statement is malformed, exceeds a limit, or was not signed
                 for this team.
+            UnreadableStatementError: The statement may be from a later version.
         """
         if len(encoded) > MAX_STATEMENT_BYTES:
             expected = f"at most {MAX_STATEMENT_BYTES} bytes"
@@ -216,13 +230,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
         message = _STATEMENT_DOMAIN + team.id + signer + payload
         if not is_valid_signature(signer, signature, message):
             raise DecodeError("statement.signature", signature, "a valid signature")
-        try:
-            body = _DECODER.decode(payload)
-        except (msgspec.DecodeError, ValueError, RecursionError) as exc:
-            raise DecodeError("statement", str(exc), "a roster statement") from None
-        # The decoder skips unknown fields, but only to a depth that varies by node.
-        if msgpack.encode(body) != payload:
-            raise DecodeError("statement", payload, "the canonical encoding")
+        body = _decode_body(payload)
         if isinstance(body, RosterGrant):
             _check_ranks(body)
             _check_admission(team, body)
@@ -310,6 +318,20 @@ def endorse_device(
 
 def _claim(domain: bytes, team_id: bytes, person: PersonId, device: AuthorKey) -> bytes:
     return domain + team_id + person.encode() + device
+
+
+def _decode_body(payload: bytes) -> RosterGrant | DeviceList:
+    try:
+        body = _DECODER.decode(payload)
+    except (msgspec.DecodeError, ValueError, RecursionError) as exc:
+        raise UnreadableStatementError(
+            "statement", str(exc), "a roster statement"
+        ) from None
+    # The decoder skips unknown fields, but only to a depth that varies by node. Such a
+    # field could also restrict a grant, which must then not apply without it.
+    if msgpack.encode(body) != payload:
+        raise UnreadableStatementError("statement", payload, "the canonical encoding")
+    return body
 
 
 def _check_ranks(grant: RosterGrant) -> None:

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.effects import CloseLink, Count, SendOverLinks
@@ -15,6 +16,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     prove_first_device,
 )
+from gossipchat.node.status import team_warnings
 from gossipchat.team.budgets import (
     DEFAULT_LIMITS,
     StatementClass,
@@ -285,6 +287,55 @@ def test_forged_statement_closes_the_link_without_losing_other_input() -> None:
 
     assert CloseLink(team.device("anna"), "error") in bert.effects
     assert bert.has(invitation)
+
+
+def sign_unreadable(team: TeamBuilder, signer: str, body: list[object]) -> bytes:
+    """Sign a statement whose body only a later version could have written."""
+    payload = msgpack.encode(body)
+    key = team.device(signer)
+    message = b"gossipchat roster statement 1\0" + team.team.id + key + payload
+    return key + team.identities[signer].sign(message) + payload
+
+
+@pytest.mark.parametrize("addition", ["kind", "field"])
+def test_later_versions_statement_is_reported_and_does_not_block_a_removal(
+    addition: str,
+) -> None:
+    """A grant with an unknown field does not apply, since the field may restrict it."""
+    team = TeamBuilder.of("anna", "bert", "carl")
+    network, anna, bert = linked_pair(team)
+    removal = team.remove("carl")
+    grant = msgpack.decode(msgpack.encode(team.invite("dora").body))
+    body = [99, *grant[1:]] if addition == "kind" else [*grant, "expires tomorrow"]
+    unreadable = sign_unreadable(team, "anna", body)
+
+    bert.receive(anna, RosterStatements(statements=(unreadable, removal.encoded)))
+    network.settle()
+
+    assert set(bert.machine.roster.devices) == {
+        team.device("anna"),
+        team.device("bert"),
+    }
+    assert bert.peers == [anna]
+    (warning,) = team_warnings(bert.machine)
+    assert team.device("anna").hex()[:8] in warning
+    assert "upgrade gossipchat" in warning
+
+
+def test_warning_of_an_unreadable_statement_ends_when_its_signer_is_removed() -> None:
+    team = TeamBuilder.of("anna", "bert", "carl")
+    network, anna, bert = linked_pair(team)
+    unreadable = sign_unreadable(team, "carl", [99])
+    bert.offer([unreadable])
+    network.settle()
+    assert team_warnings(bert.machine)
+
+    anna.add(team.remove("carl"))
+    network.settle()
+    bert.offer([unreadable])
+    network.settle()
+
+    assert not team_warnings(bert.machine)
 
 
 def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -> None:
