@@ -15,7 +15,7 @@ from enum import StrEnum
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import Meta, Raw, Struct, msgpack
 
 from gossipchat.chat.encryption import KEY_BYTES, Envelope, NodeCipher
 from gossipchat.chat.entries import EntryDraft, EntryKind, Unsigned, try_decode
@@ -112,7 +112,9 @@ class HeldItem(NamedTuple):
 class _Note(Struct, frozen=True):
     """The plaintext of a log entry that shares keys and preferences among devices."""
 
-    items: Annotated[list[SharedItem], Meta(max_length=MAX_ITEMS_PER_ENTRY)]
+    items: Annotated[list[Raw], Meta(max_length=MAX_ITEMS_PER_ENTRY)]
+    """Each is a ``SharedItem``. They are decoded one at a time, so that an item of a
+    kind that a later version adds does not invalidate the others."""
 
 
 def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:
@@ -155,10 +157,11 @@ def write_handover(
 
     The entry is encrypted for all of the owner's current devices, including this one.
     """
+    note = _Note(items=[Raw(msgpack.encode(item)) for item in items])
     _, envelope = cipher.make_envelope(
         _context(people),
         to=people.devices_of(people.owner),
-        note=msgpack.encode(_Note(list(items))),
+        note=msgpack.encode(note),
         pad=_PADDING,
     )
     return EntryDraft(EntryKind.HANDOVER, msgpack.encode(envelope))
@@ -182,14 +185,22 @@ def read_handover(
     if envelope is None:
         return []
     _, plaintext = cipher.open_envelope(_context(people), author, envelope)
-    note = try_decode(plaintext, _Note)
-    items = [] if note is None else note.items
+    items = decode_items(plaintext)
     if author not in current:
         # A replaced laptop's keys are still needed, and a wrong key decrypts nothing.
         # Its preferences, however, may be a thief's.
         items = [item for item in items if item.kind is not ItemKind.PREFERENCE]
     holders = frozenset(device for device in current if device in envelope.keys)
     return [HeldItem(item, holders) for item in items if _is_valid(item, now_ms)]
+
+
+def decode_items(plaintext: bytes) -> list[SharedItem]:
+    """Decode a decrypted handover, skipping items that are malformed or unknown."""
+    note = try_decode(plaintext, _Note)
+    if note is None:
+        return []
+    items = [try_decode(bytes(encoded), SharedItem) for encoded in note.items]
+    return [item for item in items if item is not None]
 
 
 def _context(people: People) -> bytes:

@@ -5,6 +5,7 @@ from functools import reduce
 from itertools import permutations
 
 import pytest
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.encryption import NodeCipher
@@ -13,6 +14,7 @@ from gossipchat.chat.shared_items import (
     HeldItem,
     ItemKind,
     SharedItem,
+    decode_items,
     deletion_secret_item,
     message_key_item,
     read_handover,
@@ -107,3 +109,9 @@ def test_shared_preference_merges_to_the_same_value_in_any_arrival_order() -> No
 
 def test_key_does_not_appear_when_an_item_is_logged() -> None:
     assert repr(KEY)[2:-1] not in repr(HeldItem(KEYS[0], frozenset()))
+
+
+def test_item_of_an_unknown_kind_does_not_invalidate_the_rest_of_a_handover() -> None:
+    note = {"items": [["sticker", b"name", b"value", 0], *KEYS], "later": True}
+
+    assert decode_items(msgpack.encode(note)) == KEYS
