@@ -413,7 +413,14 @@ class TransferChannels:
             self._path_found(hop, now)
 
         for data in connection.reassemble(segment):
-            match decode_message(data):
+            try:
+                decoded = decode_message(data)
+            except DecodeError:
+                # This may be a later version's message. Closing the connection would
+                # also interrupt the transfers that this version understands.
+                self._effects.append(Count("dropped.transfer_unreadable"))
+                continue
+            match decoded:
                 case RelayedMessage() as relayed:
                     self._handle_relayed(hop, relayed, now)
                 case RelayFailure(target):

@@ -40,7 +40,7 @@ class Holding(IntEnum):
     KEPT = 4
 
 
-class _Message(Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
+class _Message(Struct, frozen=True, array_like=True):
     pass
 
 
@@ -128,13 +128,13 @@ def encode_message(message: TransferMessage) -> bytes:
 
 def decode_message(data: bytes) -> TransferMessage:
     """
-    Decode a message.
+    Decode a message, ignoring any fields that a later version appends.
 
     Raises:
-        DecodeError: The message is malformed.
+        DecodeError: The message is malformed, or its type is unknown.
     """
     try:
         message: TransferMessage = _decoder.decode(data)
-    except (msgspec.DecodeError, UnicodeError) as exc:
+    except (msgspec.DecodeError, UnicodeError, RecursionError) as exc:
         raise DecodeError("transfer", str(exc), "a valid message") from None
     return message
