@@ -77,6 +77,10 @@ from gossipchat.wire.frames import (
 LINK_VERSION = 3
 """The version of the link protocol, which is sent in the hello frame."""
 
+MIN_LINK_VERSION = 3
+"""The version of the first release. Logs are exchanged with a peer that has this
+version or any later one, so it must not change when ``LINK_VERSION`` does."""
+
 HANDSHAKE_CHUNK_BYTES = 2048
 """Size of the chunks in which data is passed to TLS until the peer is authenticated."""
 
@@ -530,9 +534,10 @@ class Link(TcpConnection):
         is_team = self.net.team_id is not None
         problem = MISMATCHES[_mismatch(is_team=hello.is_team, is_peer_team=is_team)]
         if hello.version != LINK_VERSION:
-            problem = (
-                f"uses link protocol version {hello.version}, but this node uses"
-                f" version {LINK_VERSION}: run the same release on both"
+            # Versions may differ during an upgrade, so this is rarely the cause.
+            problem += (
+                f" (it uses link protocol version {hello.version}, and this node uses"
+                f" version {LINK_VERSION})"
             )
         self.settle(Failure(PeerError(f"{self.address} {problem}")))
         self.end(_mismatch(is_team=is_team, is_peer_team=hello.is_team))
@@ -563,9 +568,9 @@ class Link(TcpConnection):
         self.settle(None)
         self.transport.registerProducer(self, streaming=True)
         self._manager.add(self)
-        # Older versions have another format for batches. The link still carries
+        # Development versions have another format for batches. The link still carries
         # membership's frames, and the node tells its user to upgrade the peer.
-        is_older = hello.version < LINK_VERSION
+        is_older = hello.version < MIN_LINK_VERSION
         opened = events.LinkOpened(
             link=self.number,
             peer=self.peer,
