@@ -1,0 +1,1 @@
+"""Tests that this version works with the data and the nodes of other releases."""

@@ -1,0 +1,119 @@
+"""Build the messages that nodes send only after faults, or only in some runs."""
+
+from collections.abc import Iterator
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
+
+from gossipchat.chat.entries import BroadcastPayload, EntryKind
+from gossipchat.files import messages as files
+from gossipchat.files.reference import FileRef
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.net.connections import team_key
+from gossipchat.net.discovery import Beacon
+from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.wire import datagrams, frames, memberlist
+from gossipchat.wire.keyring import KeyRing
+from gossipchat.wire.packets import PacketCodec
+from gossipchat.wire.streams import encode_stream
+from tests.compat.captures import Capture
+
+# Fields have different values, so that a test notices if two of them change places.
+ANNA = AuthorKey(b"a" * 32)
+BERT = AuthorKey(b"b" * 32)
+KEY = b"public test key!"
+NAME = NodeName("anna")
+OTHER_NAME = NodeName("bert")
+ADDRESS = Address("192.0.2.1", 7946)
+FEED = FeedId(ANNA, 7)
+RANGES = frames.FeedRanges.of(FEED, ((3, 5), (8, 9)), floor=2, tip=b"t" * 8, signed=6)
+SUSPECT = memberlist.Suspect(incarnation=3, node=NAME, by=OTHER_NAME)
+FILE = FileRef(uploader=ANNA, size=70_000, digest=b"d" * 32)
+
+HOPS: list[frames.HopMessage] = [
+    frames.Routed(
+        origin=ANNA,
+        target=BERT,
+        serial=1,
+        parts=(memberlist.encode(SUSPECT),),
+        address_hash=2,
+    ),
+    frames.LinkQuery(nonce=1, target=ANNA),
+    frames.LinkReport(nonce=1, is_acknowledged=True),
+]
+
+FRAMES: list[frames.Frame] = [
+    *HOPS,
+    frames.Close(reason="removed"),
+    frames.LinkAck(received_bytes=1000),
+    frames.Verdict(is_admitted=False, is_removed=True),
+    frames.Evidence(statements=(b"statement",)),
+    frames.Have(feeds=(RANGES,), fresh=True),
+    frames.Want(feeds=(RANGES,), urgent=True),
+    frames.Lack(feeds=(RANGES,)),
+    frames.Batches(batches=(b"batch",), branch=8),
+    frames.Graft(authors=(ANNA,)),
+    frames.Prune(authors=(ANNA,)),
+    frames.Heal(members=((NAME, 3),)),
+    frames.Claims(messages=(memberlist.encode(SUSPECT),)),
+    frames.Verify(nonce=b"n" * 8, name=NAME, incarnation=3),
+    frames.Verified(nonce=b"n" * 8, gone=True),
+    frames.Keepalive(is_response=True),
+    frames.StartPushPull(),
+    frames.AddressQuery(target=ANNA, address_hash=2, is_confirmed=True),
+    frames.RosterQuery(after=b"0" * 32, through=b"2" * 32, held=b"1" * 32),
+    frames.InviteQuery(inviter=b"i" * 16, payload=b"box", ticket=4, is_forwarded=True),
+    frames.InviteReply(delivery=frames.InviteDelivery.BUSY, ticket=4),
+]
+
+DATAGRAMS: list[datagrams.Datagram] = [
+    *HOPS,
+    datagrams.DigestDatagram(digest=b"d" * 32, is_response=True),
+    datagrams.DialBack(requester=ANNA, target=BERT),
+    datagrams.ReceiptDatagram(feed=FEED, end=5),
+    datagrams.ReceiptQueryDatagram(feed=FEED, seq=5),
+    datagrams.TypingDatagram(box=b"box"),
+    datagrams.TransferCall(hop=ANNA),
+]
+
+PACKETS: list[memberlist.Message] = [
+    SUSPECT,
+    memberlist.Dead(incarnation=3, node=NAME, by=OTHER_NAME),
+    memberlist.IndirectPing(seq_no=1, target=ADDRESS, node=NAME, nack=True),
+    memberlist.Nack(seq_no=1),
+    *(datagrams.DatagramMessage(BERT, datagram) for datagram in DATAGRAMS),
+]
+
+TRANSFERS: list[files.TransferMessage] = [
+    files.FileQuery(file=FILE, keep=True),
+    files.PathReady(),
+    files.RelayedMessage(origin=ANNA, target=BERT, message=files.PathReady()),
+    files.RelayFailure(target=BERT),
+]
+
+
+def build_samples() -> Iterator[Capture]:
+    """Encode the sample messages with this version's code."""
+    keyring = KeyRing([KEY])
+    for frame in FRAMES:
+        yield Capture.of("frame", frames.encode_frame(frame))
+    for message in PACKETS:
+        packet = PacketCodec(keyring).pack([memberlist.encode(message)])
+        yield Capture.of("packet", packet, key=KEY)
+    for transfer in TRANSFERS:
+        yield Capture.of("transfer", files.encode_message(transfer))
+
+    error = encode_stream(memberlist.Err(error="invalid message"), keyring)
+    yield Capture.of("stream", error, key=KEY)
+
+    team_id = b"t" * 32
+    beacon_keys = KeyRing([team_key(team_id, b"beacon")])
+    beacon = Beacon(key=ANNA, address=ADDRESS).encrypt(beacon_keys, label=b"")
+    yield Capture.of("beacon", beacon, team_id=team_id)
+
+    body = msgpack.encode(BroadcastPayload(topic="deploys", payload=b"v2"))
+    entry = Entry(hlc=2, wall_ms=1, after=(), kind=EntryKind.BROADCAST, body=body)
+    author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
+    batch = author.compose([entry, entry, entry])
+    yield Capture.of("batch", batch.excerpt(2, 2).encoded)

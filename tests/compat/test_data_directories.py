@@ -1,0 +1,184 @@
+"""Start this version on copies of the data directories that each release wrote."""
+
+import shutil
+import time
+from contextlib import closing
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from msgspec import msgpack
+from msgspec.structs import replace
+
+from gossipchat.store.database import connect
+from gossipchat.store.migrations import MIGRATIONS, migrate
+from gossipchat.team.join_code import JoinCode
+from gossipchat.types import Address
+from tests.compat import later_features
+from tests.compat.contents import read_contents, read_files, read_messages
+from tests.compat.releases import RELEASES, Release, project
+from tests.compat.scenario import FRONTENDS
+from tests.compat.versions import build_later_version, use_version
+from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.invites import start_alone
+from tests.e2e.harness.irc import Irc, sasl
+from tests.e2e.harness.processes import skewed_clock_prefix
+from tests.e2e.storage.test_disks import fill, small_disk
+from tests.unit.frontends.web.clients import WebSocketClient
+
+pytestmark = pytest.mark.processes
+
+HOUR = 3600
+YEAR = 365 * 24 * HOUR
+
+
+def set_clocks(lab: Lab, release: Release, age: int, *names: str) -> None:
+    """
+    Make nodes believe that a release was recorded ``age`` seconds ago.
+
+    Sessions and invites expire, so the tests must not depend on today's date.
+    """
+    offset = release.contents()["recorded_at"] + age - int(time.time())
+    prefix = skewed_clock_prefix(lab.home / "clock-offset", offset)
+    lab.command_prefixes.update(dict.fromkeys(names, prefix))
+
+
+def start_copy(lab: Lab, release: Release, name: str, *options: str) -> NodeProcess:
+    release.unpack(name, lab.home)
+    return lab.start(name, *options)
+
+
+def assert_recorded_contents(node: NodeProcess, release: Release) -> None:
+    recorded = release.contents()["nodes"][node.name]
+    assert project(read_contents(node), recorded) == recorded
+    assert not list(node.data_dir.glob("*.damaged-*"))
+
+
+def read_all_files(directory: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_team_has_its_contents_and_keeps_working(lab: Lab, release: Release) -> None:
+    set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")
+    # Each node is checked while it is alone, so that it cannot fetch what it has lost.
+    anna = start_copy(lab, release, "anna", *FRONTENDS)
+    bert = start_copy(lab, release, "bert")
+    cara = start_copy(lab, release, "cara")
+    assert_recorded_contents(anna, release)
+    assert_recorded_contents(bert, release)
+    assert cara.stream("team")[0]["is_removed"]
+    assert "it opens at nine" in bert.texts()
+    assert "a deleted password" not in bert.texts()
+
+    secrets = release.contents()["public_test_secrets"]
+    with closing(Irc(anna, "dora", *sasl("dora", secrets["password"]))) as dora:
+        dora.wait_for(" 001 dora ")
+    web_port = urlsplit(anna.status()["frontends"]["web"]).port
+    with closing(WebSocketClient(web_port)) as browser:
+        assert browser.sign_in(token=secrets["web_token"])["nick"] == "anna"
+
+    bert.request("join_cluster", seeds=[anna.address])
+    bert.say("a new message", "&plans")
+    lab.wait_for(lambda: "a new message" in anna.texts("&plans"))
+
+    # Only the key that the release derived can erase one of its messages.
+    (old,) = (row for row in bert.history() if row["text"] == "it opens at nine")
+    bert.request("redact", target=old["id"])
+    lab.wait_for(lambda: "it opens at nine" not in anna.texts())
+
+    erik = start_alone(lab, "erik", "--nick=erik")
+    code = JoinCode.parse(secrets["invite_code"])
+    erik.accept(replace(code, addresses=(Address(*anna.socket_address),)).format())
+    lab.wait_for(lambda: erik.ids() == anna.ids())
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_linked_device_fetches_and_decrypts_the_history_after_losing_it(
+    lab: Lab, release: Release
+) -> None:
+    """A database holds decrypted messages, so only this tests their encryption."""
+    set_clocks(lab, release, HOUR, "anna", "desktop")
+    desktop = start_copy(lab, release, "desktop")
+    assert_recorded_contents(desktop, release)
+    assert desktop.stop() == 0
+    shutil.rmtree(desktop.data_dir / "files")
+    for path in desktop.data_dir.glob("gossipchat.db*"):
+        path.unlink()
+
+    anna = start_copy(lab, release, "anna")
+    desktop.restart()
+    desktop.request("join_cluster", seeds=[anna.address])
+
+    recorded = release.contents()["nodes"]["desktop"]
+    messages = recorded["messages"]
+    assert messages.keys() >= {"#lobby", "&plans", "@bert"}
+    lab.wait_for(lambda: project(read_messages(desktop), messages) == messages)
+    assert project(read_files(desktop), recorded["files"]) == recorded["files"]
+
+
+@pytest.mark.parametrize("release", RELEASES, ids=str)
+def test_shared_key_cluster_has_its_contents_after_twenty_years(
+    lab: Lab, release: Release
+) -> None:
+    set_clocks(lab, release, 20 * YEAR, "sam", "agent")
+    sam = start_copy(lab, release, "sam")
+    agent = start_copy(lab, release, "agent", "--no-chat")
+
+    assert_recorded_contents(sam, release)
+    assert "a private message" in sam.texts("&family")
+    agent.request("join_cluster", seeds=[sam.address])
+    lab.wait_for_all_alive([sam, agent])
+    assert not agent.log_lines("cannot read")
+
+
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [
+        ("gossipchat.db", "was written by a newer gossipchat release"),
+        ("team/state.msgpack", "has format 99"),
+    ],
+)
+def test_data_directory_of_a_newer_release_is_refused_and_left_unchanged(
+    lab: Lab, name: str, message: str
+) -> None:
+    data_dir = RELEASES[-1].unpack("anna", lab.home)
+    path = data_dir / name
+    if path.suffix == ".db":
+        with closing(connect(path)) as database:
+            migrate(database, (*MIGRATIONS, *later_features.MIGRATIONS))
+    else:
+        path.write_bytes(msgpack.encode({"version": 99}))
+    before = read_all_files(data_dir)
+
+    node = lab.launch("anna")
+
+    assert node.wait_for_exit() != 0
+    assert f"{path} {message}" in node.output()
+    assert read_all_files(data_dir) == before
+
+
+def test_upgrade_that_fills_the_disk_is_reported_and_succeeds_once_there_is_room(
+    lab: Lab,
+) -> None:
+    release = RELEASES[-1]
+    use_version(lab, "anna", build_later_version(lab.home / "later"))
+    disk = lab.home / "disk"
+    with small_disk(disk, "8m"):
+        (lab.home / "anna").symlink_to(release.unpack("anna", disk))
+        # This leaves enough room for the first migration, but not for the second.
+        reserve = disk / "reserve"
+        reserve.write_bytes(bytes(200_000))
+        filler = fill(disk)
+        reserve.unlink()
+
+        node = lab.launch("anna")
+        assert node.wait_for_exit() != 0
+        assert "cannot upgrade" in node.output()
+        assert "is full: free some space" in node.output()
+
+        filler.unlink()
+        node.start()
+        recorded = release.contents()["nodes"]["anna"]["messages"]
+        assert project(read_messages(node), recorded) == recorded
+        assert node.stop() == 0
