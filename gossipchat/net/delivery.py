@@ -40,7 +40,7 @@ SILENT_ROUND_TRIPS = 3
 retransmit a lost segment."""
 
 
-class Delivery(Enum):
+class DeliveryState(Enum):
     """What has become of the data that was written to a link."""
 
     COMPLETE = auto()
@@ -63,7 +63,7 @@ class DeliveryMonitor(Protocol):
     def is_stalled(self) -> bool:
         """Whether an acknowledgment is overdue, however slightly."""
 
-    def check(self) -> Delivery:
+    def check(self) -> DeliveryState:
         """Return the state. Repeat this every ``CHECK_INTERVAL`` until ``COMPLETE``."""
 
 
@@ -96,14 +96,14 @@ class KernelMonitor:
         """Whether TCP is retransmitting."""
         return self._tcp_info().retransmits > 0
 
-    def check(self) -> Delivery:
+    def check(self) -> DeliveryState:
         """Return ``SILENT`` if TCP keeps retransmitting."""
         info = self._tcp_info()
         if not info.unacked:
-            return Delivery.COMPLETE
+            return DeliveryState.COMPLETE
         if info.retransmits >= MAX_RETRANSMITS:
-            return Delivery.SILENT
-        return Delivery.PENDING
+            return DeliveryState.SILENT
+        return DeliveryState.PENDING
 
     def _tcp_info(self) -> "_TcpInfo":
         with suppress(OSError):  # The socket may have been closed.
@@ -164,18 +164,18 @@ class AckMonitor:
             self._acked_bytes = received_bytes
             self._seconds_without_ack = 0.0
 
-    def check(self) -> Delivery:
+    def check(self) -> DeliveryState:
         """Return ``SILENT``, and later ``TIMED_OUT``, if nothing has been arriving."""
         if not self.has_unacked_data:
-            return Delivery.COMPLETE
+            return DeliveryState.COMPLETE
         self._seconds_without_ack += CHECK_INTERVAL
         self._seconds_without_input += CHECK_INTERVAL
         silence = min(self._seconds_without_ack, self._seconds_without_input)
         if silence > self._timeout:
-            return Delivery.TIMED_OUT
+            return DeliveryState.TIMED_OUT
         if silence > MIN_SILENCE + SILENT_ROUND_TRIPS * self.round_trip:
-            return Delivery.SILENT
-        return Delivery.PENDING
+            return DeliveryState.SILENT
+        return DeliveryState.PENDING
 
 
 class _TcpInfo(NamedTuple):

@@ -57,7 +57,12 @@ from gossipchat.net.connections import (
     TcpConnection,
     team_key,
 )
-from gossipchat.net.delivery import AckMonitor, Delivery, DeliveryMonitor, KernelMonitor
+from gossipchat.net.delivery import (
+    AckMonitor,
+    DeliveryMonitor,
+    DeliveryState,
+    KernelMonitor,
+)
 from gossipchat.replication import events
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import (
@@ -358,13 +363,13 @@ class LinkManager:
         self._awaiting_acks = {}
         for link in links:
             state = link.monitor.check()
-            if state is Delivery.COMPLETE or link.is_ended:
+            if state is DeliveryState.COMPLETE or link.is_ended:
                 continue
-            if state is Delivery.TIMED_OUT:
+            if state is DeliveryState.TIMED_OUT:
                 link.time_out()
                 continue
             self.watch_delivery(link)
-            if state is Delivery.SILENT:
+            if state is DeliveryState.SILENT:
                 self.net.emit(events.LinkSilent(link=link.number))
 
 
