@@ -5,6 +5,7 @@
 #   make test                          run the main test suite (about five minutes)
 #   make test-full                     run the slower tests that CI also requires
 #   make test-trial                    run the integration tests under trial
+#   make test-as-macos                 the same, without the facilities that macOS lacks
 #   make test-all                      run the unit tests on other Python versions
 #   make lint                          run ruff, mypy, Biome and tsc
 #   make docs                          build the documentation site (in build/docs)
@@ -22,7 +23,7 @@ WORKERS ?= 4
 PYTEST_ARGS ?=
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
-.PHONY: docs lint-web optional-web-tools
+.PHONY: docs lint-web optional-web-tools test-as-macos
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
@@ -51,8 +52,10 @@ test-full: .venv/tested optional-web-tools
 	@$(PYTEST) -m "not soak and not $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 # Trial reports success when it finds no tests, so check that some of them ran.
-test-trial: .venv/tested
-	$(BIN)/trial --temp-directory=.venv/trial tests.integration | tee .venv/trial.log
+test-as-macos: TRIAL_ENV := PYTHONPATH="$(CURDIR)/tests/as_macos"
+test-trial test-as-macos: .venv/tested
+	$(TRIAL_ENV) $(BIN)/trial --temp-directory=.venv/trial tests.integration \
+		| tee .venv/trial.log
 	@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
 
 test-all: .venv/tested
@@ -62,6 +65,8 @@ lint: .venv/linted lint-web
 	$(BIN)/python -m ruff check .
 	$(BIN)/python -m ruff format --check .
 	$(BIN)/python -m mypy
+	$(BIN)/python -m mypy --platform darwin --cache-dir .mypy_cache/darwin gossipchat
+	$(BIN)/python -m mypy --platform win32 --cache-dir .mypy_cache/win32 gossipchat
 	scripts/lint-examples
 
 lint-web: .venv/tested node_modules/installed

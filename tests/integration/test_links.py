@@ -245,7 +245,13 @@ class HelloTests(LinkTestCase):
         message = b"gossipchat link 1\0" + secret + bob.key + client.key + b"\1"
         mac = hmac.digest(KEY, message, "sha256")
         hello = self.reactor.run_until(client.frames)[0]
-        self.assertEqual(hello, Hello(version=3, mac=mac, name=NodeName("renamed")))
+        expected = Hello(
+            version=3,
+            mac=mac,
+            name=NodeName("renamed"),
+            wants_acks=not bob.has_tcp_info,
+        )
+        self.assertEqual(hello, expected)
         self.assertTrue(bob.wait_for(LinkOpened)[0].has_log)
 
     def test_older_peer_is_reported_and_exchanges_no_logs(self) -> None:

@@ -1,5 +1,6 @@
 """Tests for the transport's port, packets and streams, and its limits on clients."""
 
+import errno
 import gc
 import select
 import socket
@@ -16,6 +17,7 @@ from gossipchat.membership.events import (
     StreamResponseReceived,
 )
 from gossipchat.net.connections import MAX_REPORTS_PER_SECOND
+from gossipchat.net.transport import UdpPort
 from gossipchat.replication.events import LinkEnded
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import memberlist
@@ -184,6 +186,40 @@ class PortTests(TransportTestCase):
 
 
 class PacketTests(TransportTestCase):
+    def test_reading_continues_after_an_icmp_error_as_windows_reports_it(self) -> None:
+        errors = [errno.ECONNRESET, errno.ENETRESET]
+
+        class WindowsSocket(socket.socket):
+            def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, object]:
+                if errors:
+                    raise OSError(errors.pop(), "an earlier datagram was rejected")
+                return super().recvfrom(size, flags)
+
+        udp = WindowsSocket(socket.AF_INET, socket.SOCK_DGRAM)
+        udp.bind(IPV4)
+        received: list[bytes] = []
+        port = UdpPort(self.reactor, udp, lambda data, source: received.append(data))
+        self.reactor.cleanups.callback(port.close)
+        udp.sendto(b"ack", udp.getsockname())
+        select.select([udp], [], [], WAIT_TIMEOUT)
+
+        port.doRead()
+
+        self.assertEqual(received, [b"ack"])
+
+    def test_lan_counts_as_unroutable_until_a_datagram_is_sent_there(self) -> None:
+        alice = self.start_transport()
+
+        for host, error_number, expected in [
+            ("1.1.1.1", errno.EHOSTUNREACH, False),
+            ("192.168.1.2", errno.ECONNREFUSED, False),
+            ("192.168.1.2", errno.EHOSTUNREACH, True),
+            ("127.0.0.1", None, True),
+            ("192.168.1.3", None, False),
+        ]:
+            alice.record_send_result(host, error_number)
+            self.assertEqual(alice.is_lan_unroutable, expected, (host, error_number))
+
     def test_all_invalid_packets_are_counted_but_reports_are_rate_limited(self) -> None:
         bob = self.start_transport(KEY)
         attacker, _ = self.bind_socket(socket.SOCK_DGRAM)

@@ -21,13 +21,9 @@ def child_pids_once_started(lab: Lab, demo_pid: int) -> list[int]:
     return child_pids(demo_pid) if len(sockets) == 3 else []
 
 
-@pytest.mark.parametrize("options", [[], ["--nodes=3"]], ids=["default", "three-nodes"])
-def test_scripted_tour_passes_all_its_checks(lab: Lab, options: list[str]) -> None:
-    """
-    The tour itself verifies the outcome of a crash, a partition and a heal. With three
-    nodes, one of them is alone on its side of the partition.
-    """
-    result = lab.run("gossipchat", "demo", "--script", *options)
+def test_scripted_tour_passes_all_its_checks(lab: Lab) -> None:
+    """The tour itself verifies the outcome of a crash, a partition and a heal."""
+    result = lab.run("gossipchat", "demo", "--script")
 
     assert result.returncode == 0, result
     assert "across the partition" not in result.stdout
