@@ -499,6 +499,19 @@ def single_key_input(descriptor: int) -> Iterator[None]:
         termios.tcsetattr(descriptor, termios.TCSADRAIN, saved_settings)
 
 
+# --- The desktop ----------------------------------------------------------------------
+
+URL_OPENER = "open" if sys.platform == "darwin" else "xdg-open"
+"""The program that opens a URL in the user's browser, except on Windows."""
+
+
+def has_display() -> bool:
+    """Return whether this process can show a browser window."""
+    if sys.platform in ("darwin", "win32"):
+        return True
+    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
+
+
 # --- Processes ------------------------------------------------------------------------
 
 

@@ -16,7 +16,7 @@ from gossipchat.api import schema
 from gossipchat.cli.output import print_line
 from gossipchat.client.connection import Client, connect, default_data_dir
 from gossipchat.errors import NodeNotRunningError, RefusedError
-from gossipchat.platforms import open_private
+from gossipchat.platforms import URL_OPENER, has_display, open_private
 from gossipchat.tui.background_node import BackgroundNode
 
 OPENER_TIMEOUT = 2.0
@@ -120,14 +120,8 @@ def _write_redirect(data_dir: Path, link: str) -> str:
     return path.as_uri()
 
 
-def _has_display() -> bool:
-    if sys.platform in ("darwin", "win32"):
-        return True
-    return bool(os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY"))
-
-
 def _launch_browser(data_dir: Path, link: str) -> None:
-    if not _has_display():
+    if not has_display():
         raise RefusedError("there is no display")
     url = _write_redirect(data_dir, link)
     if sys.platform == "win32":
@@ -135,10 +129,9 @@ def _launch_browser(data_dir: Path, link: str) -> None:
             return os.startfile(url)  # noqa: S606
         except OSError as exc:
             raise RefusedError(exc.strerror) from None
-    opener = "open" if sys.platform == "darwin" else "xdg-open"
     try:
         process = subprocess.Popen(  # noqa: S603
-            [opener, url],
+            [URL_OPENER, url],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,
@@ -146,8 +139,8 @@ def _launch_browser(data_dir: Path, link: str) -> None:
         )
         process.wait(OPENER_TIMEOUT)
     except OSError:
-        raise RefusedError(f"{opener} is not installed") from None
+        raise RefusedError(f"{URL_OPENER} is not installed") from None
     except subprocess.TimeoutExpired:
         return
     if process.returncode:
-        raise RefusedError(f"{opener} failed")
+        raise RefusedError(f"{URL_OPENER} failed")

@@ -18,7 +18,6 @@ import itertools
 import json
 import os
 import socket
-import struct
 import sys
 import time
 from collections import deque
@@ -44,7 +43,9 @@ from gossipchat.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.platforms import (
     API_FILE_NAME,
     IS_WINDOWS,
+    MAX_SOCKET_PATH_BYTES,
     describe_exposure,
+    peer_user_id,
     user_data_dir,
     wait_for_io,
 )
@@ -53,9 +54,6 @@ ResultT = TypeVar("ResultT", bound=schema.Result)
 
 DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
 """The environment variable that provides the default for ``--data``."""
-
-MAX_SOCKET_PATH_BYTES = 107
-"""Longest path that Linux allows for a Unix socket."""
 
 GREETING_TIMEOUT = 5.0
 """Seconds to wait for the node to accept a connection, and then for its greeting."""
@@ -77,9 +75,6 @@ BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
 READ_SIZE = 256 * 1024
-
-PEER_CREDENTIALS = struct.Struct("iII")
-"""Linux's ``struct ucred``: the process, user and group IDs of a socket's peer."""
 
 
 def default_data_dir() -> Path:
@@ -162,8 +157,6 @@ class Client:
     hello: schema.Greeting
 
     def __init__(self, sock: socket.socket, data_dir: Path) -> None:
-        self.node_pid = 0
-        """The node's process ID, or 0 if the platform does not report it."""
         self.output_fd: int | None = None
         """The file descriptor that the caller writes its output to. If this is set and
         the reader of that output exits, a blocked call raises ``BrokenPipeError``."""
@@ -382,17 +375,15 @@ class Client:
         Check that the node runs as this user, root or the owner of the data directory.
 
         Anyone who can write to the directory could replace the socket with their own
-        and read our messages. The check is only available on Linux.
+        and read our messages. On Windows, the node proves its identity in another way.
 
         Raises:
             RefusedError: The node runs as any other user.
         """
-        option = getattr(socket, "SO_PEERCRED", None)
-        if option is None:
+        if sys.platform == "win32":
             return
-        raw = self._socket.getsockopt(socket.SOL_SOCKET, option, PEER_CREDENTIALS.size)
-        self.node_pid, peer_uid, _ = PEER_CREDENTIALS.unpack(raw)
-        if peer_uid not in (0, os.geteuid(), self._data_dir.stat().st_uid):
+        peer_uid = peer_user_id(self._socket)
+        if peer_uid not in (None, 0, os.geteuid(), self._data_dir.stat().st_uid):
             raise RefusedError(
                 f"the process listening in {self._data_dir} belongs to user {peer_uid},"
                 " who does not own that directory; check the directory's permissions"

@@ -19,10 +19,11 @@ from twisted.internet.error import ReactorNotRunning
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.demo.experiment import Experiment, TimelineEntry, TimelineKind
 from gossipchat.demo.layout import BLANK, STYLES, Row, render_screen
-from gossipchat.demo.nodes import STOP_SIGNALS, DemoCluster, DemoNode, ProcessState
+from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
 from gossipchat.demo.tour import TourError, TourRunner, tour_steps
 from gossipchat.demo.web import DemoWebServer
 from gossipchat.errors import GossipChatError
+from gossipchat.platforms import TERMINATION_SIGNALS
 
 MAX_TIMELINE_ENTRIES = 100
 
@@ -340,7 +341,7 @@ class _TerminalLoop:
         loop.set_alarm_in(TICK_INTERVAL, self._tick_periodically)
 
     def _install_signal_handlers(self) -> None:
-        for signal_number in (signal.SIGINT, *STOP_SIGNALS):
+        for signal_number in (signal.SIGINT, *TERMINATION_SIGNALS):
             signal.signal(signal_number, self._handle_signal)
 
     def _handle_signal(self, signal_number: int, frame: FrameType | None) -> None:

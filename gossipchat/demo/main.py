@@ -11,9 +11,10 @@ from types import FrameType
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import write_line
 from gossipchat.demo.experiment import Experiment, format_entry
-from gossipchat.demo.nodes import STOP_SIGNALS, DemoCluster
+from gossipchat.demo.nodes import DemoCluster
 from gossipchat.demo.tour import TourRunner, tour_steps
 from gossipchat.errors import UsageError
+from gossipchat.platforms import TERMINATION_SIGNALS
 
 POLL_INTERVAL = 0.05
 """Maximum number of seconds between checks of the tour's progress."""
@@ -38,7 +39,7 @@ def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> 
     is_scripted = script or not has_terminal
     if web and is_scripted:
         raise UsageError("--web requires a terminal and cannot be used with --script")
-    for signal_number in STOP_SIGNALS:
+    for signal_number in TERMINATION_SIGNALS:
         signal.signal(signal_number, _exit_on_signal)
     cluster = DemoCluster(node_count, keep=keep.absolute() if keep else None)
     try:

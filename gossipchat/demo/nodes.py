@@ -37,11 +37,6 @@ NODE_NAMES = (
 SEEDS_PER_NODE = 2
 """Each node has two seeds, so that it can still join if one of them has been killed."""
 
-STOP_SIGNALS = [signal.SIGTERM]
-"""The signals, apart from SIGINT, on which the demo cleans up and exits."""
-if sys.platform != "win32":
-    STOP_SIGNALS.append(signal.SIGHUP)
-
 HOST = "127.0.0.1"
 
 PORT_STRIDE = 16

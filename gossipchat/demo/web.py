@@ -9,7 +9,6 @@ is passed to the browser in the URL's fragment.
 from __future__ import annotations
 
 import json
-import os
 import secrets
 import subprocess
 from collections import deque
@@ -39,6 +38,7 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
+from gossipchat.platforms import URL_OPENER, has_display
 
 MAX_MESSAGES = 12
 MAX_TIMELINE_ENTRIES = 4
@@ -87,13 +87,13 @@ class DemoWebServer:
         Other users can see the browser's command line, so it must not contain the
         token. The browser is given a file in ``private_dir`` that redirects to the URL.
         """
-        if not (os.environ.get("DISPLAY") or os.environ.get("WAYLAND_DISPLAY")):
+        if not has_display():
             return
         redirect = private_dir / "open.html"
         redirect.write_text(f'<meta http-equiv="refresh" content="0; url={self.url}">')
         with suppress(OSError):  # The URL is also shown in the terminal.
             subprocess.Popen(  # noqa: S603
-                ["xdg-open", str(redirect)],  # noqa: S607
+                [URL_OPENER, str(redirect)],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,

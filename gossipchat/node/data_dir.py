@@ -31,6 +31,7 @@ from gossipchat.platforms import (
     open_private,
     restrict_to_owner,
     sync_directory,
+    sync_file,
 )
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import keyring
@@ -378,7 +379,7 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
         file.write(content)
         if sync:
             file.flush()
-            os.fsync(file)
+            sync_file(file.fileno())
     move_file(temporary, path)
     if sync:
         sync_directory(path.parent)

@@ -44,6 +44,7 @@ from gossipchat.platforms import (
     open_private,
     read_at,
     sync_directory,
+    sync_file,
     write_at,
 )
 from gossipchat.types import AuthorKey
@@ -169,7 +170,7 @@ class FileDraft:
         rest, file = self._encryptor.finish()
         self._append(rest)
         with _explaining_errors(self.path.parent):
-            os.fsync(self.writer.fd)
+            sync_file(self.writer.fd)
         return file
 
     def read(self, file: FileRef) -> Iterator[bytes]:
@@ -364,7 +365,7 @@ class FileStore:
         stored = self._files[file.uploader][file]
         is_kept = is_replica or stored.role is FileRole.KEPT
         with _explaining_errors(self._directory):
-            os.fsync(writer.fd)
+            sync_file(writer.fd)
             self.close_download(file)
             role = FileRole.KEPT if is_kept else FileRole.CACHED
             self._rename(stored, replace(stored, role=role))

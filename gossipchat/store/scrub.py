@@ -13,12 +13,11 @@ SQLite never reads, so an interrupted write is harmless.
 See https://www.sqlite.org/fileformat2.html#b_tree_pages.
 """
 
-import os
 import sqlite3
 from pathlib import Path
 from struct import Struct, unpack_from
 
-from gossipchat.platforms import read_at, write_at
+from gossipchat.platforms import read_at, sync_file, write_at
 from gossipchat.store.database import fetch_value, stat_file
 
 STEP_BYTES = 4 << 20
@@ -76,7 +75,7 @@ def scrub(
     database.execute("PRAGMA shrink_memory")
     if len(chunk) == STEP_BYTES:
         return offset + STEP_BYTES
-    os.fsync(file)
+    sync_file(file)
     return None
 
 

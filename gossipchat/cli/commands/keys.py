@@ -16,7 +16,7 @@ from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import keys_table
 from gossipchat.errors import RefusedError
-from gossipchat.platforms import create_private_directory, open_private
+from gossipchat.platforms import create_private_directory, open_private, sync_file
 from gossipchat.types import escape_invisible
 
 KEY_BYTES = 32
@@ -94,7 +94,7 @@ def _create_keyring(path: Path, key: str) -> None:
             file.write(json.dumps([key]) + "\n")
             # After a power cut, an empty keyring would keep the node from starting.
             file.flush()
-            os.fsync(file)
+            sync_file(file.fileno())
     except FileExistsError:
         raise RefusedError(
             f"{path} already exists, and replacing it would lock this node out of its"

@@ -3,12 +3,13 @@
 import json
 import os
 import signal
+import socket
 import subprocess
 
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.client.connection import connect
+from gossipchat.client.connection import Client, connect
 from gossipchat.errors import NodeStartingError
 from gossipchat.tui.background_node import BackgroundNode
 from tests.e2e.harness import CommandResult, Lab
@@ -26,6 +27,12 @@ def start_daemon(lab: Lab, *options: str, data: str = "data") -> CommandResult:
     return lab.run(
         "twistd", "gossipchat", f"--data={lab.home / data}", listen, *options
     )
+
+
+def pid_of_node(client: Client) -> int:
+    with socket.socket(fileno=os.dup(client.fileno())) as connection:
+        # The process ID is the first field of the credentials.
+        return connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED)
 
 
 def kill_daemon(lab: Lab) -> None:
@@ -64,15 +71,17 @@ def test_background_node_starts_again_after_it_was_killed(lab: Lab) -> None:
     options = ("--no-chat", f"--listen={lab.host}")
     node = BackgroundNode(lab.home / "data", options)
     with node.wait_until_ready() as client:
-        os.kill(client.node_pid, signal.SIGKILL)
+        pid = pid_of_node(client)
+        os.kill(pid, signal.SIGKILL)
     # This waits for all of its threads to exit, but leaves the status to be collected.
-    os.waitid(os.P_PID, client.node_pid, os.WEXITED | os.WNOWAIT)
+    os.waitid(os.P_PID, pid, os.WEXITED | os.WNOWAIT)
 
     node.restart_if_crashed()
 
     with node.wait_until_ready() as restarted:
+        restarted_pid = pid_of_node(restarted)
         restarted.request(schema.LeaveRequest())
-    assert restarted.node_pid != client.node_pid
+    assert restarted_pid != pid
 
 
 def test_second_daemon_is_told_to_use_its_own_pid_file(lab: Lab) -> None:
