@@ -17,8 +17,9 @@ from __future__ import annotations
 
 import gzip
 import hashlib
+import posixpath
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
@@ -65,10 +66,11 @@ STATIC_MARKER = b"{static}/"
 """The text in ``index.html`` that is replaced with the path of the other files."""
 
 PRELOAD_MARKER = b"<!-- modulepreload -->"
-"""The text in ``index.html`` that is replaced with a preload hint for each module."""
+"""The text in ``index.html`` that is replaced with a preload hint for each module
+that the first screen needs."""
 
-LAZY_MODULES = ("vendor/emoji.js",)
-"""The modules that the web UI imports only when it needs them."""
+ENTRY_MODULE = "main.js"
+"""The module that ``index.html`` loads."""
 
 CONTENT_SECURITY_POLICY = "; ".join(
     (
@@ -107,6 +109,9 @@ NOT_FOUND = "Not found."
 NOT_A_WEBSOCKET = "This endpoint accepts only WebSocket connections."
 
 _HOST = re.compile(r"[\w.:\[\]-]+", re.ASCII)
+
+# Type imports in comments do not match, because they do not end with a semicolon.
+_STATIC_IMPORT = re.compile(rb' from "(\.[^"]+)";')
 
 
 class WebSite:
@@ -235,14 +240,30 @@ def load_static_files(directory: Path) -> dict[bytes, _StaticFile]:
         # Without these hints, a browser needs a round trip for each level of imports.
         preloads = "\n".join(
             f'<link rel="modulepreload" href="{prefix}{name}">'
-            for name in bodies
-            if name.endswith(".js") and name not in LAZY_MODULES
+            for name in startup_modules(bodies)
         )
         index = index.replace(STATIC_MARKER, prefix.encode())
         index = index.replace(PRELOAD_MARKER, preloads.encode())
         files[b"/"] = _StaticFile("index.html", index, is_immutable=False)
         files[b"/index.html"] = files[b"/"]
     return files
+
+
+def startup_modules(bodies: Mapping[str, bytes]) -> list[str]:
+    """
+    Return the entry module and all modules that it imports statically.
+
+    Args:
+        bodies: The contents of the static files, by their relative POSIX paths.
+    """
+    modules = [ENTRY_MODULE] if ENTRY_MODULE in bodies else []
+    for module in modules:  # The list grows until every import has been followed.
+        for specifier in _STATIC_IMPORT.findall(bodies[module]):
+            path = posixpath.join(posixpath.dirname(module), specifier.decode())
+            imported = posixpath.normpath(path)
+            if imported not in modules:
+                modules.append(imported)
+    return modules
 
 
 class _HttpConnection(Protocol):

@@ -51,7 +51,7 @@ CHROMIUM_ARGUMENTS = (
 
 SKIP_WELCOME = """
     document.querySelector(".skip-welcome")?.click();
-    return document.querySelector(".app") !== null;
+    return document.querySelector(".app .profile-card") !== null;
 """
 
 RUN_AXE = """

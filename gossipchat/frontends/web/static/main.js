@@ -2,38 +2,51 @@
 
 import { connect, onConnect, request } from "./api/client.js";
 import { loadCommands } from "./conversation/commands.js";
-import { followMessages } from "./conversation/messages.js";
-import { flushOutbox, restoreOutbox } from "./conversation/outbox.js";
+import { followMessages, timelineOf } from "./conversation/messages.js";
+import { flushOutbox, restoreOutbox, sleep } from "./conversation/outbox.js";
 import { restoreUploads } from "./files/uploads.js";
 import { App } from "./shell/app.js";
 import { conversations, followConversations, LOBBY } from "./state/conversations.js";
 import { currentConversation, openConversation, showConversation } from "./state/navigation.js";
 import { self } from "./state/people.js";
 import { load } from "./state/storage.js";
+import { followTeam } from "./team/state.js";
 import { showBackgroundError } from "./ui/toast.js";
 import { html, render } from "./vendor/preact.js";
 
-/** Load the state that the chat needs. This runs again after every reconnection. */
-async function synchronize() {
+/** How long people and members wait for the first messages. Backfill can delay those. */
+const HISTORY_HEAD_START_MS = 250;
+
+/** Load what the first screen shows, before hundreds of people and members compete with it. */
+async function loadEssentials() {
+  followTeam();
+  await Promise.all([followConversations(), followMessages()]);
+  if (currentConversation.value) return;
+  const conversationId = restoreSession();
+  // The node reads the history while the browser renders the rest of the page.
+  await Promise.race([timelineOf(conversationId).loadLatest(), sleep(HISTORY_HEAD_START_MS)]);
+}
+
+/** Go online and send what is waiting. This runs again after every reconnection. */
+async function logIn() {
   // The node forgets the away status along with the connection.
   const away = self.value?.away;
-  await Promise.all([followConversations(), followMessages()]);
-  if (!currentConversation.value) restoreSession();
   await request("login");
   flushOutbox();
   if (away) await request("away", { text: away });
   await loadCommands();
 }
 
-/** Return to where the user was when the page was last open. */
+/** Return to where the user was when the page was last open, and return that conversation's ID. */
 function restoreSession() {
   restoreOutbox();
   restoreUploads();
   const last = conversations.get(load("conversation"));
   if (last) showConversation(last.id);
   else openConversation(LOBBY);
+  return last?.id ?? LOBBY;
 }
 
-onConnect(() => synchronize().catch(showBackgroundError));
-connect();
+onConnect(() => logIn().catch(showBackgroundError));
+connect(() => loadEssentials().catch(showBackgroundError));
 render(html`<${App} />`, /** @type {HTMLElement} */ (document.getElementById("root")));

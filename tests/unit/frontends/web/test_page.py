@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.frontends.web.site import CONTENT_TYPES, LAZY_MODULES, STATIC_DIR
+from gossipchat.frontends.web.site import CONTENT_TYPES, STATIC_DIR, startup_modules
 
 SERVED_FILES = {
     path.relative_to(STATIC_DIR).as_posix(): path
@@ -52,6 +52,21 @@ def test_static_files_have_no_raw_html_sinks_or_external_urls() -> None:
 
 
 def test_first_visit_downloads_less_than_160_kb() -> None:
-    """The web UI should load quickly even through a slow SSH tunnel."""
-    loaded = [path for name, path in SERVED_FILES.items() if name not in LAZY_MODULES]
+    """
+    The web UI should load quickly even through a slow SSH tunnel. The limit does not
+    include the emoji data, which is fetched in the background.
+    """
+    loaded = [path for name, path in SERVED_FILES.items() if name != "vendor/emoji.js"]
     assert sum(len(gzip.compress(path.read_bytes())) for path in loaded) < 160_000
+
+
+def test_startup_modules_include_the_chat_but_not_the_lazy_parts() -> None:
+    """A single static import of a lazy part would pull it into every page load."""
+    bodies = {name: path.read_bytes() for name, path in SERVED_FILES.items()}
+    lazy_parts = re.findall(r'from "\./(.+)";', bodies["lazy-parts.js"].decode())
+
+    modules = set(startup_modules(bodies))
+
+    assert {"main.js", "conversation/rows.js", "vendor/preact.js"} <= modules
+    assert "network/panel.js" in lazy_parts
+    assert modules.isdisjoint(lazy_parts)

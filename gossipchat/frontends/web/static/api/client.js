@@ -23,6 +23,9 @@ export const greeting = signal(/** @type {Greeting | null} */ (null));
 /** @type {Array<() => unknown>} */
 const connectCallbacks = [];
 
+/** @type {() => Promise<unknown>} */
+let loadEssentials;
+
 /** The secret of the one-time link that this tab was opened with, until it is used. */
 let signInLink = location.hash.slice(1) || null;
 
@@ -40,7 +43,10 @@ const connection = new Connection({
       return;
     }
     greeting.value = received;
-    for (const callback of connectCallbacks) callback();
+    loadEssentials().then(() => {
+      if (connectionState.value === "lost") return;
+      for (const callback of connectCallbacks) callback();
+    });
   },
   onState(state, reason) {
     if (reason === "signed_out") localStorage.removeItem(TOKEN_KEY);
@@ -51,8 +57,15 @@ const connection = new Connection({
   },
 });
 
-/** Sign in to the node, and stay connected from now on. */
-export function connect() {
+/**
+ * Sign in to the node, and stay connected from now on.
+ *
+ * @param {() => Promise<unknown>} loadFirst Called on every new connection. The callbacks of
+ *   `onConnect` wait for it, so that their streams cannot delay it. It must not reject, and
+ *   must settle when the connection is lost.
+ */
+export function connect(loadFirst) {
+  loadEssentials = loadFirst;
   history.replaceState(null, "", location.pathname);
   addEventListener("hashchange", () => location.reload());
   addEventListener("storage", ({ key, newValue }) => {

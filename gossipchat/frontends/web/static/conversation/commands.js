@@ -1,9 +1,8 @@
 /** The client's part in slash commands. The node has the table of commands and runs them. */
 
 import { list } from "../api/client.js";
-import { openHelp } from "../shell/help.js";
+import { openHelp, openPeople } from "../lazy.js";
 import { openSearch } from "../shell/search.js";
-import { openPeople } from "../slots.js";
 import { rememberConversation } from "../state/conversations.js";
 import { openNetworkPanel, showConversation, showMentions } from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";

@@ -1,6 +1,6 @@
 /** Suggestions for the `@person`, `#room` or `/command` that the user is typing. */
 
-import { presenceOf } from "../slots.js";
+import { presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";

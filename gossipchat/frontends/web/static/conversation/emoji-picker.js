@@ -1,12 +1,12 @@
-/** A searchable emoji picker. Its data is loaded the first time that it opens. */
+/** A searchable emoji picker. */
 
+import { parts, withParts } from "../lazy.js";
 import { IconButton } from "../ui/button.js";
 import { Icon } from "../ui/icons.js";
 import { useListbox } from "../ui/listbox.js";
 import { Popover, usePopover } from "../ui/popover.js";
 import { TextField } from "../ui/text-field.js";
-import { showError } from "../ui/toast.js";
-import { html, signal, useEffect, useMemo, useState } from "../vendor/preact.js";
+import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 
 /** @typedef {(typeof import("../vendor/emoji.js").default)[number]} EmojiRow */
 
@@ -25,8 +25,6 @@ const GROUPS = [
   { number: 8, emoji: "✅", label: "Symbols" },
   { number: 9, emoji: "🏁", label: "Flags" },
 ];
-
-const allEmoji = signal(/** @type {EmojiRow[]} */ ([]));
 
 /**
  * A button that opens the picker.
@@ -57,7 +55,7 @@ export function EmojiButton({ label, class: className, onPick }) {
 function EmojiPicker({ onPick }) {
   const [query, setQuery] = useState("");
   const [group, setGroup] = useState(GROUPS[0].number);
-  const rows = allEmoji.value;
+  const rows = parts.value?.emoji ?? [];
   const shown = useMemo(
     () =>
       query.trim() ? searchEmoji(rows, query) : rows.filter(([, , number]) => number === group),
@@ -71,7 +69,7 @@ function EmojiPicker({ onPick }) {
   });
 
   useEffect(() => {
-    import("../vendor/emoji.js").then((module) => (allEmoji.value = module.default), showError);
+    withParts();
   }, []);
 
   const groupButtons = GROUPS.map(({ number, emoji, label }) => {

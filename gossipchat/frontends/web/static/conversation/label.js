@@ -1,6 +1,6 @@
 /** How a conversation is labeled in the sidebar, the header and search results. */
 
-import { presenceOf } from "../slots.js";
+import { presenceOf } from "../network/state.js";
 import { people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { safeName } from "../ui/format.js";

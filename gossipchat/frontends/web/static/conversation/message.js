@@ -3,7 +3,8 @@
 import { request } from "../api/client.js";
 import { Attachment } from "../files/attachment.js";
 import { PendingUpload } from "../files/sending.js";
-import { DeliveryStatus, openPerson } from "../slots.js";
+import { openPerson } from "../lazy.js";
+import { DeliveryStatus } from "../network/indicators.js";
 import { openConversation, openNetworkPanel } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";

@@ -21,7 +21,8 @@ import { Revision } from "../state/live-map.js";
  *   pixels from the top of the viewport.
  */
 
-export const PAGE_SIZE = 60;
+/** A page fills a typical window. A larger one would delay the first messages. */
+export const PAGE_SIZE = 30;
 
 /** Loading beyond this many messages at one end evicts messages at the other. */
 export const MAX_MESSAGES = 360;

@@ -1,20 +1,17 @@
 /** The open conversation: its header, banners, messages and composer. */
 
 import { request } from "../api/client.js";
+import { openPerson, openRoomSettings } from "../lazy.js";
+import { StatusPill } from "../network/indicators.js";
+import { presenceOf } from "../network/state.js";
 import { Banners } from "../shell/banners.js";
-import {
-  ConversationBanners,
-  openPerson,
-  openRoomSettings,
-  presenceOf,
-  RoomMembersButton,
-  StatusPill,
-} from "../slots.js";
-import { LOBBY } from "../state/conversations.js";
+import { LOBBY, privateRooms } from "../state/conversations.js";
 import { openConversation, showConversation, showConversationList } from "../state/navigation.js";
-import { PRESENCE_LABELS, people } from "../state/people.js";
+import { PRESENCE_LABELS, people, presentIn } from "../state/people.js";
+import { ConversationBanners } from "../team/banners.js";
 import { Button, IconButton } from "../ui/button.js";
-import { safeName, safeText } from "../ui/format.js";
+import { formatCount, safeName, safeText } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
@@ -76,6 +73,19 @@ function Header({ conversation }) {
     </div>
     <${StatusPill} />
   </header>`;
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+function RoomMembersButton({ conversation }) {
+  const open = () => openRoomSettings(conversation);
+  if (conversation.kind === "direct") {
+    return html`<${IconButton} icon="info" label="Profile" onClick=${open} />`;
+  }
+  const count = (privateRooms.get(conversation.id)?.members ?? presentIn(conversation.id)).length;
+  const label = `${formatCount(count, "member")}. Show members and settings`;
+  return html`<button type="button" class="room-members" aria-label=${label} title=${label} onClick=${open}>
+    <${Icon} name="people" />${count}
+  </button>`;
 }
 
 /** @param {ConversationInfo} conversation */

@@ -13,7 +13,7 @@ import { Icon } from "../ui/icons.js";
 import { html, signal } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
 import { hasOwnReceipt, isComplete, receiptOf, useReceiptPolling } from "./receipts.js";
-import { connectedCount, devices, partition, presenceOf } from "./state.js";
+import { connectedCount, devices, hasMembers, partition, presenceOf } from "./state.js";
 
 /** @import { Message } from "../api/schema.js" */
 /** @import { Device } from "./devices.js" */
@@ -122,6 +122,7 @@ function Gauge({ count, total, hasCenter }) {
 function summarize() {
   if (connectionState.value === "unresponsive") return { label: "Not responding", isWarning: true };
   if (connectionState.value !== "open") return { label: "Reconnecting…", isWarning: true };
+  if (!hasMembers.value) return { label: "Connecting…" };
   if (partition.value) {
     return { label: `${partition.value.devices.length} unreachable`, isWarning: true };
   }

@@ -4,6 +4,7 @@ import { follow, greeting, onConnect } from "../api/client.js";
 import { LiveMap } from "../state/live-map.js";
 import { people } from "../state/people.js";
 import { isTeam } from "../team/state.js";
+import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";
 
@@ -12,6 +13,9 @@ import { isConnected, listDevices } from "./devices.js";
 
 /** @type {LiveMap<MemberInfo>} */
 const members = new LiveMap();
+
+/** Whether the node has started to list its members. `devices` means nothing before that. */
+export const hasMembers = computed(() => members.size > 0);
 
 export const nodeStatus = signal(/** @type {StatusInfo | null} */ (null));
 
@@ -50,12 +54,13 @@ export function presenceOf(person) {
 }
 
 /**
- * Return the person who runs the node that an account, a bot or a guest uses.
+ * Return the nick of the person who runs the node that an account, a bot or a guest uses.
  *
  * @param {PersonInfo} person
  */
-export function hostOf(person) {
-  return devicesById.value.get(person.devices[0]?.id)?.person;
+export function hostName(person) {
+  const host = devicesById.value.get(person.devices[0]?.id)?.person;
+  return host ? safeName(host.nick) : "Someone else";
 }
 
 /** Reload the members. The stream reports neither new latencies nor forgotten members. */

@@ -3,7 +3,7 @@
 import { connectionState, greeting, refusal } from "../api/client.js";
 import { ConversationView } from "../conversation/view.js";
 import { DropTarget } from "../files/sending.js";
-import { FirstRunGate, NetworkPanel, openPeople, SignInPage } from "../slots.js";
+import { NetworkPanel, openPeople } from "../lazy.js";
 import {
   currentConversation,
   currentScreen,
@@ -12,6 +12,7 @@ import {
   showConversationList,
   showMentions,
 } from "../state/navigation.js";
+import { FirstRunGate, SignInPage } from "../team/first-run.js";
 import { DialogHost } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { Icon, Logo } from "../ui/icons.js";

@@ -2,7 +2,7 @@
 
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
-import { TeamBanners } from "../slots.js";
+import { TeamBanners } from "../team/banners.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
 

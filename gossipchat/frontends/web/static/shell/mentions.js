@@ -2,7 +2,7 @@
 
 import { list } from "../api/client.js";
 import { jumpToMessage } from "../conversation/messages.js";
-import { StatusPill } from "../slots.js";
+import { StatusPill } from "../network/indicators.js";
 import { conversations } from "../state/conversations.js";
 import { html } from "../vendor/preact.js";
 import { Banners } from "./banners.js";

@@ -3,9 +3,9 @@
 import { request } from "../api/client.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { plainText } from "../conversation/spans.js";
-import { openRoomSettings } from "../slots.js";
 import { conversations } from "../state/conversations.js";
 import { currentConversation, openConversation } from "../state/navigation.js";
+import { openRoomSettings } from "../team/room-settings.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
 import { formatTime, safeText } from "../ui/format.js";

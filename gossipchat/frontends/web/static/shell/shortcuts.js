@@ -4,10 +4,10 @@ import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/composer.js";
 import { draftOf } from "../conversation/draft.js";
 import { jumpToLatest } from "../conversation/messages.js";
+import { openHelp } from "../lazy.js";
 import { currentConversation, showConversation } from "../state/navigation.js";
 import { openDialogs } from "../ui/dialog.js";
 import { isComposing } from "../ui/text-field.js";
-import { openHelp } from "./help.js";
 import { openSearch } from "./search.js";
 import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
 

@@ -5,7 +5,8 @@ import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/composer.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
-import { openPeople, ProfileMenuItems, presenceOf, TeamMenu } from "../slots.js";
+import { openCreateRoom, openHelp, openPeople, openPreferences, openRoomBrowser } from "../lazy.js";
+import { presenceOf } from "../network/state.js";
 import {
   currentConversation,
   currentScreen,
@@ -15,15 +16,13 @@ import {
   showMentions,
 } from "../state/navigation.js";
 import { displayName, PRESENCE_LABELS, people, self } from "../state/people.js";
+import { ProfileMenuItems, TeamMenu } from "../team/menus.js";
 import { Avatar } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { Icon, Logo } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
-import { openHelp } from "./help.js";
-import { openPreferences } from "./preferences.js";
-import { openCreateRoom, openRoomBrowser } from "./rooms.js";
 import { openNewMessage, openSearch } from "./search.js";
 import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
 

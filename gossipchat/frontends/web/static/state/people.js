@@ -41,6 +41,15 @@ export function displayName({ nick, name }) {
   return safeName(name || nick);
 }
 
+/**
+ * Return the people who are online in a public room. Such a room has no permanent members.
+ *
+ * @param {string} room
+ */
+export function presentIn(room) {
+  return people.values().filter(({ rooms, reachable }) => reachable && rooms.includes(room));
+}
+
 onConnect(() => {
   follow("people", { follow: true }, (person) => {
     const previous = people.get(person.id);

@@ -1,4 +1,4 @@
-/** The dialogs for the user's profile, sessions and IRC client, and for other people's accounts. */
+/** The dialogs for the user's profile, sessions, IRC client and recovery key, and for accounts. */
 
 import { list, request } from "../api/client.js";
 import { self } from "../state/people.js";
@@ -13,7 +13,7 @@ import { html, useState } from "../vendor/preact.js";
 import { CopyButton, ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { suggestNick } from "./names.js";
 import { PhoneDialog } from "./phone.js";
-import { canAddAccounts, runsNode } from "./state.js";
+import { canAddAccounts, refreshTeam, runsNode, team } from "./state.js";
 
 /** @import { AccountInfo, IrcSettingsInfo, SessionInfo } from "../api/schema.js" */
 
@@ -94,6 +94,33 @@ export function IrcDialog({ onClose }) {
     <div class="dialog-body stack">
       ${settings.value && html`<${IrcSettings} settings=${settings.value} onGenerate=${generatePassword} />`}
       <${ErrorMessage} text=${error ?? settings.error} />
+    </div>
+  <//>`;
+}
+
+/** @param {{onClose: () => void}} props */
+export function RecoveryKeyDialog({ onClose }) {
+  const { run, error } = useAction();
+  const path = team.value?.recovery_key_path ?? "";
+  const check = () =>
+    run(async () => {
+      await refreshTeam();
+      if (team.value?.recovery_key_path) throw new Error("The file is still on this computer.");
+      onClose();
+    });
+  return html`<${Dialog} title="Put your recovery key away" onClose=${onClose}>
+    <div class="dialog-body stack">
+      <p>
+        You need the recovery key to replace this computer or to hand over the team. Anyone who has
+        it controls the team, including a thief who finds it here.
+      </p>
+      <p>Move this file to a safe place, such as a password manager or a USB stick:</p>
+      <p class="secret file-path">${path}</p>
+      <${ErrorMessage} text=${error} />
+      <div class="dialog-actions">
+        <${CopyButton} text=${path} label="Copy path" />
+        <${Button} variant="primary" onClick=${check}>I’ve moved it<//>
+      </div>
     </div>
   <//>`;
 }

@@ -1,24 +1,25 @@
 /** The banners about the team, the user's account and the open conversation. */
 
 import { request } from "../api/client.js";
+import {
+  inviteSomeone,
+  openLazyDialog,
+  openRoomSettings,
+  openVerification,
+  removePerson,
+  repeatChange,
+} from "../lazy.js";
 import { PartitionBanner } from "../network/indicators.js";
-import { devices } from "../network/state.js";
+import { devices, hasMembers, hostName } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { Button, IconButton } from "../ui/button.js";
-import { Dialog, openDialog } from "../ui/dialog.js";
 import { formatCount, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { showError } from "../ui/toast.js";
 import { html, signal } from "../vendor/preact.js";
-import { ProfileDialog } from "./account.js";
-import { CopyButton, ErrorMessage, useAction } from "./controls.js";
-import { inviteSomeone } from "./people-dialog.js";
-import { hostName, openVerification } from "./person.js";
-import { openRoomSettings } from "./room-settings.js";
-import { removePerson, repeatChange } from "./roster-changes.js";
-import { canInvite, canManage, canSign, refreshTeam, runsNode, team } from "./state.js";
+import { canInvite, canManage, canSign, runsNode, team } from "./state.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
 /** @import { IconName } from "../ui/icons.js" */
@@ -56,33 +57,6 @@ export function ConversationBanners({ conversation }) {
   `;
 }
 
-/** @param {{onClose: () => void}} props */
-export function RecoveryKeyDialog({ onClose }) {
-  const { run, error } = useAction();
-  const path = team.value?.recovery_key_path ?? "";
-  const check = () =>
-    run(async () => {
-      await refreshTeam();
-      if (team.value?.recovery_key_path) throw new Error("The file is still on this computer.");
-      onClose();
-    });
-  return html`<${Dialog} title="Put your recovery key away" onClose=${onClose}>
-    <div class="dialog-body stack">
-      <p>
-        You need the recovery key to replace this computer or to hand over the team. Anyone who has
-        it controls the team, including a thief who finds it here.
-      </p>
-      <p>Move this file to a safe place, such as a password manager or a USB stick:</p>
-      <p class="secret file-path">${path}</p>
-      <${ErrorMessage} text=${error} />
-      <div class="dialog-actions">
-        <${CopyButton} text=${path} label="Copy path" />
-        <${Button} variant="primary" onClick=${check}>I’ve moved it<//>
-      </div>
-    </div>
-  <//>`;
-}
-
 /** Report one undone change or request to leave at a time, so that they cannot bury the chat. */
 function RosterReport() {
   const { void_changes: changes = [], leaving = [] } = team.value ?? {};
@@ -106,7 +80,7 @@ function RosterReport() {
 function AccountBanners() {
   const person = self.value;
   if (!person) return null;
-  const rename = action("Choose another", () => openDialog(ProfileDialog));
+  const rename = action("Choose another", () => openLazyDialog("ProfileDialog"));
   return html`
     ${
       !runsNode.value &&
@@ -129,11 +103,12 @@ function SetupBanners() {
     sessionStorage.setItem(SNOOZED_KEY, "");
     isReminderSnoozed.value = true;
   };
-  const keyActions = html`${action("Show me", () => openDialog(RecoveryKeyDialog))}
+  const keyActions = html`${action("Show me", () => openLazyDialog("RecoveryKeyDialog"))}
     <${IconButton} icon="close" label="Remind me later" onClick=${snooze} />`;
   return html`
     ${
       canInvite.value &&
+      hasMembers.value &&
       devices.value.length === 1 &&
       html`<${Banner} icon="people" isInfo actions=${action("Invite someone", inviteSomeone)}>
       <b>Your team is ready.</b> You’re the only one here so far.

@@ -1,18 +1,11 @@
 /** The team's menu, and the part of the profile menu about the user's devices and sessions. */
 
+import { inviteSomeone, leaveTeam, openLazyDialog, openPeople } from "../lazy.js";
 import { devices } from "../network/state.js";
-import { openDialog } from "../ui/dialog.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { html } from "../vendor/preact.js";
-import { AccountsDialog, IrcDialog, ProfileDialog, SessionsDialog } from "./account.js";
-import { RecoveryKeyDialog } from "./banners.js";
 import { isAlone, showWelcome } from "./first-run.js";
-import { LinkDeviceDialog } from "./invites.js";
-import { JoinDialog } from "./join.js";
-import { leaveTeam } from "./leave.js";
-import { inviteSomeone, openPeople } from "./people-dialog.js";
-import { PhoneDialog } from "./phone.js";
 import { canInvite, canSign, isTeam, runsNode, team, teamName } from "./state.js";
 
 /** @import { IconName } from "../ui/icons.js" */
@@ -29,28 +22,28 @@ export function TeamMenu() {
       html`<${MenuItem} icon="plus" onSelect=${showWelcome}>Create or join a team<//>`
     }
     <${MenuItem} icon="people" onSelect=${openPeople}>People<//>
-    ${runsNode.value && dialogItem("phone", "Accounts on this computer", AccountsDialog)}
-    ${team.value?.recovery_key_path && dialogItem("key", "Recovery key", RecoveryKeyDialog)}
-    ${canSwitch && dialogItem("ticket", "Join another team", JoinDialog)}
+    ${runsNode.value && dialogItem("phone", "Accounts on this computer", "AccountsDialog")}
+    ${team.value?.recovery_key_path && dialogItem("key", "Recovery key", "RecoveryKeyDialog")}
+    ${canSwitch && dialogItem("ticket", "Join another team", "JoinDialog")}
     ${canLeave && html`<hr /><${MenuItem} icon="leave" isDanger onSelect=${leaveTeam}>Leave team<//>`}
   <//>`;
 }
 
 export function ProfileMenuItems() {
   return html`
-    ${dialogItem("edit", "Edit profile", ProfileDialog)}
-    ${canSign.value && dialogItem("laptop", "Link another device", LinkDeviceDialog)}
-    ${dialogItem("phone", "Sign in on a phone", PhoneDialog)}
-    ${dialogItem("shield", "Sessions", SessionsDialog)}
-    ${dialogItem("hash", "IRC settings", IrcDialog)}
+    ${dialogItem("edit", "Edit profile", "ProfileDialog")}
+    ${canSign.value && dialogItem("laptop", "Link another device", "LinkDeviceDialog")}
+    ${dialogItem("phone", "Sign in on a phone", "PhoneDialog")}
+    ${dialogItem("shield", "Sessions", "SessionsDialog")}
+    ${dialogItem("hash", "IRC settings", "IrcDialog")}
   `;
 }
 
 /**
  * @param {IconName} icon
  * @param {string} label
- * @param {Function} dialog
+ * @param {Parameters<typeof openLazyDialog>[0]} dialog
  */
 function dialogItem(icon, label, dialog) {
-  return html`<${MenuItem} icon=${icon} onSelect=${() => openDialog(dialog)}>${label}<//>`;
+  return html`<${MenuItem} icon=${icon} onSelect=${() => openLazyDialog(dialog)}>${label}<//>`;
 }

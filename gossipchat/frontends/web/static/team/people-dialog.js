@@ -2,7 +2,7 @@
 
 import { isConnected } from "../network/devices.js";
 import { routeLabel } from "../network/ring.js";
-import { devicesById, presenceOf } from "../network/state.js";
+import { devicesById, hostName, presenceOf } from "../network/state.js";
 import { displayName, people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
@@ -15,7 +15,7 @@ import { AccountsDialog } from "./account.js";
 import { Choice, Note } from "./controls.js";
 import { isAlone, showWelcome } from "./first-run.js";
 import { Invites, LinkDeviceDialog } from "./invites.js";
-import { describePresence, describeRole, hostName, openPerson, PersonMenu } from "./person.js";
+import { describePresence, describeRole, openPerson, PersonMenu } from "./person.js";
 import { PhoneDialog } from "./phone.js";
 import {
   canAddAccounts,

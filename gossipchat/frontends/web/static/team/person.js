@@ -2,7 +2,7 @@
 
 import { greeting, request } from "../api/client.js";
 import { DEVICE_STATE_LABELS } from "../network/devices.js";
-import { devicesById, hostOf, presenceOf } from "../network/state.js";
+import { devicesById, hostName, presenceOf } from "../network/state.js";
 import { openConversation } from "../state/navigation.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
@@ -53,12 +53,6 @@ export function describePresence(person) {
   const times = devices.flatMap((device) => device?.member?.since ?? []).sort();
   const lastSeen = times.at(-1);
   return lastSeen ? `${label} · last seen ${formatTime(lastSeen)}` : label;
-}
-
-/** @param {PersonInfo} person */
-export function hostName(person) {
-  const host = hostOf(person);
-  return host ? safeName(host.nick) : "Someone else";
 }
 
 /** @param {{person: PersonInfo}} props */

@@ -4,12 +4,11 @@ import { request } from "../api/client.js";
 import { presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { openConversation } from "../state/navigation.js";
-import { people, self } from "../state/people.js";
+import { people, presentIn, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
-import { Button, IconButton } from "../ui/button.js";
+import { Button } from "../ui/button.js";
 import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
 import { formatCount, safeName } from "../ui/format.js";
-import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
@@ -40,19 +39,6 @@ const MODE_LABELS = {
 export function openRoomSettings(conversation) {
   if (conversation.person) openPerson({ id: conversation.person });
   else openDialog(RoomDialog, { room: conversation.id });
-}
-
-/** @param {{conversation: ConversationInfo}} props */
-export function RoomMembersButton({ conversation }) {
-  const open = () => openRoomSettings(conversation);
-  if (conversation.kind === "direct") {
-    return html`<${IconButton} icon="info" label="Profile" onClick=${open} />`;
-  }
-  const count = (privateRooms.get(conversation.id)?.members ?? presentIn(conversation.id)).length;
-  const label = `${formatCount(count, "member")}. Show members and settings`;
-  return html`<button type="button" class="room-members" aria-label=${label} title=${label} onClick=${open}>
-    <${Icon} name="people" />${count}
-  </button>`;
 }
 
 /** @param {{room: string, onClose: () => void}} props */
@@ -359,13 +345,4 @@ function RecreateDialog({ room, onDone, onClose }) {
       </div>
     </form>
   <//>`;
-}
-
-/**
- * Return the people who are online in a public room. Such a room has no permanent members.
- *
- * @param {string} room
- */
-function presentIn(room) {
-  return people.values().filter(({ rooms, reachable }) => reachable && rooms.includes(room));
 }

@@ -1,6 +1,6 @@
 /** The team that this node belongs to, and what the user is allowed to change in it. */
 
-import { follow, greeting, list, onConnect } from "../api/client.js";
+import { follow, greeting, list } from "../api/client.js";
 import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 
@@ -44,8 +44,9 @@ export async function refreshTeam() {
   [team.value] = await list("team");
 }
 
-onConnect(() =>
+/** Keep `team` current on a new connection. */
+export function followTeam() {
   follow("team", { follow: true }, (info) => {
     team.value = info;
-  }),
-);
+  });
+}
