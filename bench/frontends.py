@@ -88,6 +88,7 @@ def measure_web(lab: Lab, node: NodeProcess) -> Report:
             "Page.addScriptToEvaluateOnNewDocument", {"source": RECORD_PAINT_TIMES_JS}
         )
         load_times = [_time_page_load(lab, browser) for _ in range(5)]
+        cold_times = [_time_page_load(lab, browser, is_cold=True) for _ in range(5)]
         _send_messages(node, MAX_RENDERED_MESSAGES)
 
         def send_for_one_second() -> None:
@@ -105,6 +106,7 @@ def measure_web(lab: Lab, node: NodeProcess) -> Report:
         return {
             "status_text": browser.texts(".status-pill")[0],
             "first_message": _summarize(load_times),
+            "first_message_with_cold_cache": _summarize(cold_times),
             "key_latency": _summarize(key_latencies),
             "frame_time_while_scrolling": _summarize(frame_times),
             "search": search_time,
@@ -184,8 +186,10 @@ def main(argv: Sequence[str] | None = None) -> None:
             print(json.dumps(SCENARIOS[args.scenario](lab, node)))
 
 
-def _time_page_load(lab: Lab, browser: Browser) -> float:
+def _time_page_load(lab: Lab, browser: Browser, *, is_cold: bool = False) -> float:
     browser.driver.get("about:blank")
+    if is_cold:
+        browser.driver.execute_cdp_cmd("Network.clearBrowserCache", {})
     browser.open()
     script = "return window.firstMessageTime"
     return float(

@@ -21,8 +21,10 @@ import { Revision } from "../state/live-map.js";
  *   pixels from the top of the viewport.
  */
 
-/** A page fills a typical window. A larger one would delay the first messages. */
-export const PAGE_SIZE = 30;
+export const PAGE_SIZE = 60;
+
+/** The newest page only has to fill a typical window. More rows would delay its first paint. */
+const LATEST_PAGE_SIZE = 30;
 
 /** Loading beyond this many messages at one end evicts messages at the other. */
 export const MAX_MESSAGES = 360;
@@ -87,7 +89,7 @@ export class Timeline {
   /** Replace the window with the newest page. */
   loadLatest() {
     return this.#load(async () => {
-      const page = await this.#readBackward(null);
+      const page = await this.#readBackward(null, LATEST_PAGE_SIZE);
       return () => this.#setWindow(page.messages, page.edge, null);
     });
   }
@@ -175,10 +177,10 @@ export class Timeline {
    * @param {string | null} before
    * @returns {Promise<Page>}
    */
-  async #readBackward(before) {
-    const page = await this.#fetchPage({ before, limit: PAGE_SIZE });
+  async #readBackward(before, limit = PAGE_SIZE) {
+    const page = await this.#fetchPage({ before, limit });
     const messages = page.filter(this.#isVisible);
-    const edge = page.length < PAGE_SIZE ? null : page[0].sort_key;
+    const edge = page.length < limit ? null : page[0].sort_key;
     return messages.length === 0 && edge ? this.#readBackward(edge) : { messages, edge };
   }
 
