@@ -520,6 +520,8 @@ def format_status(status: schema.StatusInfo) -> list[str]:
         ("web UI", frontends["web"]),
         ("IRC", frontends["irc"]),
     ]
+    if status.backfill is not None:
+        rows.append(("catching up", _format_backfill(status.backfill)))
     if status.files.count:
         used, limit = map(format_size, (status.files.bytes, status.files.limit))
         rows.append(("files", f"{status.files.count} stored, {used} of {limit}"))
@@ -540,6 +542,11 @@ def format_status(status: schema.StatusInfo) -> list[str]:
     uptime = _format_duration(status.uptime_s)
     heading = f"{escape_controls(status.name)} has been up for {uptime}"
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
+
+
+def _format_backfill(backfill: schema.BackfillInfo) -> str:
+    total = backfill.received + backfill.remaining
+    return f"{backfill.percent}% ({backfill.received} of about {total} entries)"
 
 
 def _format_team(team: schema.TeamSyncInfo) -> str:

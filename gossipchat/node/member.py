@@ -88,6 +88,7 @@ from gossipchat.node.status import (
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.replication.events import FloorRaised, LinkOpened
+from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
@@ -120,7 +121,7 @@ MAX_EVENTS = 128
 """Number of recent user events that are retained. Each fits in one packet."""
 
 FEEDS_PER_TURN = 256
-"""Number of feeds that ``status`` examines per reactor turn, about 2 ms of work."""
+"""Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
 
 MAX_BLOCKED_AUTHOR_WARNINGS = 8
 """Maximum number of blocked authors that are listed in the status."""
@@ -742,12 +743,13 @@ class RunningMember:
         """Return this member's health and its view of the cluster."""
         await self._wait_for_first_contact()
         behind: dict[AuthorKey, int] = {}
+        backfill = None
         store_ok = True
         store_bytes = 0
         counts = dict(self.driver.counts)
         if self.has_chat:
             counts |= {f"store.{name}": n for name, n in self.store.counts.items()}
-            behind = await self._count_missing_entries()
+            behind, backfill = await self._count_missing_entries()
             try:
                 store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
                 store_ok = self.store.ok
@@ -783,6 +785,7 @@ class RunningMember:
             counts=dict(sorted(counts.items())),
             entries=replication.entries,
             behind=behind,
+            backfill=backfill,
             store_ok=store_ok,
             store_bytes=store_bytes,
             files=self._file_usage(),
@@ -855,16 +858,24 @@ class RunningMember:
             return [RELAY_WITHOUT_CHAT_WARNING]
         return []
 
-    async def _count_missing_entries(self) -> dict[AuthorKey, int]:
+    async def _count_missing_entries(
+        self,
+    ) -> tuple[dict[AuthorKey, int], BackfillProgress | None]:
+        """Return the values of ``NodeStatus.behind`` and ``NodeStatus.backfill``."""
         replication = self.peer.replication
         missing: Counter[AuthorKey] = Counter()
+        received = replication.backfilled_entries
+        remaining = 0
         # Right after a join there can be thousands of feeds, so yield between chunks.
         feeds = replication.offered_feeds()
         for start in range(0, len(feeds), FEEDS_PER_TURN):
             if start:
                 await deferLater(self._reactor, 0)
-            missing.update(replication.behind(feeds[start : start + FEEDS_PER_TURN]))
-        return dict(missing)
+            chunk = feeds[start : start + FEEDS_PER_TURN]
+            missing.update(replication.behind(chunk))
+            remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
+        backfill = BackfillProgress(received=received, remaining=remaining)
+        return dict(missing), backfill if remaining else None
 
     def _file_usage(self) -> FileUsage:
         """

@@ -28,6 +28,7 @@ from gossipchat.replication.events import (
     FramesReceived,
     LinkOpened,
 )
+from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName, escape_invisible
@@ -143,6 +144,8 @@ class NodeStatus(Struct, frozen=True):
     """The number of log entries that this node has."""
     behind: dict[AuthorKey, int] = field(default_factory=dict)
     """The number of entries that are known to exist but have not arrived, by author."""
+    backfill: BackfillProgress | None = None
+    """The progress of backfill, or None if no neighbor is delivering history."""
     store_ok: bool = True
     store_bytes: int = 0
     files: FileUsage = FileUsage()
@@ -582,6 +585,7 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.linked,
         status.warnings,
         status.behind,
+        status.backfill,
         status.store_ok,
         status.refused_name,
         status.is_leaving,

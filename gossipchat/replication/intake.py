@@ -30,7 +30,7 @@ from gossipchat.log.feed import (
     Segment,
 )
 from gossipchat.log.ranges import span
-from gossipchat.replication import pull, push
+from gossipchat.replication import progress, pull, push
 from gossipchat.replication.comparison import (
     MAX_WORK_PER_EVENT,
     Comparison,
@@ -480,6 +480,8 @@ class _Intake:
         sender = self._sender
         if is_live and sender is not None:
             push.make_parent(self._state, sender, self._offered.feed.author, self._now)
+        elif sender is not None and not _is_register(self._offered.feed):
+            progress.record_backfill(self._state, sender, batches, self._now)
         effects: list[Effect] = []
         for batch in batches:
             if sender is not None and batch.feed != self._offered.feed:

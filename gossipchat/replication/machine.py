@@ -32,7 +32,7 @@ from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, Budget, MemoryUsage
-from gossipchat.replication import events, intake, pull, push
+from gossipchat.replication import events, intake, progress, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
@@ -259,6 +259,19 @@ class Replication:
         for feed in feeds:
             counts[feed.author] += self._missing(feed).size
         return {author: count for author, count in counts.items() if count}
+
+    @property
+    def backfilled_entries(self) -> int:
+        """The number of entries that the latest backfill has delivered."""
+        return self.state.backfilled_entries
+
+    def backfill_remaining(self, feeds: Iterable[FeedId], now: float) -> int:
+        """
+        Estimate how many entries of some feeds backfill has yet to deliver.
+
+        Unlike ``behind``, this does not trust the neighbors' claims (see ``progress``).
+        """
+        return progress.count_remaining(self.state, feeds, now)
 
     def offered_feeds(self) -> list[FeedId]:
         """Return the feeds in which a neighbor may have entries that we lack."""

@@ -140,6 +140,10 @@ class ReplicationState(Struct):
     """After a failed disk write, no history is requested until this time."""
     backfill_pause: float = 0.0
     """The length of the last such pause, which doubles with each failure."""
+    last_backfill_at: float = LONG_AGO
+    """When any neighbor last delivered new entries as backfill."""
+    backfilled_entries: int = 0
+    """The number of entries that the latest backfill has delivered."""
 
     def advertise_to_all(self, feed: FeedId) -> None:
         """Schedule a ``Have`` frame about a feed for every neighbor."""
@@ -219,6 +223,8 @@ class Neighbor(Struct, eq=False):
     requests: dict[FeedId, RangeRequest] = {}
     last_response_at: float = LONG_AGO
     """When the peer last delivered entries that we had requested from it."""
+    last_backfill_at: float = LONG_AGO
+    """When the peer last delivered new, verified entries as backfill."""
     wants: dict[tuple[FeedId, bool], Ranges] = {}
     """The contents of the next ``Want`` frames, keyed by feed and urgency."""
     lacks: dict[FeedId, Ranges] = {}

@@ -264,6 +264,14 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
             roster=status.team.roster_digest,
             devices=status.team.device_count,
         )
+    backfill = None
+    if status.backfill is not None:
+        received, remaining = status.backfill
+        backfill = schema.BackfillInfo(
+            received=received,
+            remaining=remaining,
+            percent=100 * received // (received + remaining),
+        )
     return schema.StatusInfo(
         name=node.name,
         refused_name=status.refused_name,
@@ -281,6 +289,7 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
         linked=status.linked,
         entries=status.entries,
         behind={key.hex(): missing for key, missing in status.behind.items()},
+        backfill=backfill,
         store=schema.StoreStatus(ok=status.store_ok, bytes=status.store_bytes),
         files=schema.FilesUsage(
             count=status.files.files,

@@ -18,6 +18,7 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.api.schema.cluster import (
+    BackfillInfo,
     EventInfo,
     EventRequest,
     EventsRequest,
@@ -212,6 +213,7 @@ __all__ = [
     "AttachmentInfo",
     "Availability",
     "AwayRequest",
+    "BackfillInfo",
     "CancelFetchRequest",
     "CancelUploadRequest",
     "ClientAction",

@@ -118,6 +118,16 @@ class TeamSyncInfo(Result, frozen=True, kw_only=True):
     devices: int
 
 
+class BackfillInfo(Result, frozen=True, kw_only=True):
+    """How far the node has caught up on history, in log entries."""
+
+    received: int
+    remaining: int
+    """An estimate, which can grow as the node learns the length of more logs."""
+    percent: int
+    """The share that has been received, rounded down."""
+
+
 class StatusInfo(Result, frozen=True, kw_only=True):
     """The node's health and its view of the cluster."""
 
@@ -139,6 +149,8 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     entries: int
     behind: dict[str, int]
     """The number of entries that have not arrived yet, by the ID of their node."""
+    backfill: BackfillInfo | None = None
+    """The progress of backfill, or None if no other node is delivering history."""
     store: StoreStatus
     files: FilesUsage = FilesUsage(count=0, bytes=0, limit=0)
     memory: dict[str, MemoryStatus]

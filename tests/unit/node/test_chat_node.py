@@ -199,6 +199,8 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     replication = node.peer.replication
     replication.offered_feeds.return_value = feeds
     replication.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
+    replication.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
+    replication.backfilled_entries = 7
 
     results = outcome(node.status())
     assert replication.behind.call_count == 1
@@ -206,6 +208,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
 
     node.clock.pump([0, 0])
     assert results[0].behind == {FEED.author: len(feeds)}
+    assert results[0].backfill == (7, len(feeds))
 
 
 def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None:
