@@ -77,6 +77,7 @@ class Browser:
     def __init__(self, node: NodeProcess, arguments: Iterable[str] = ()) -> None:
         assert CHROMIUM and DRIVER
         self.node = node
+        self._is_phone = False
         self.home = Path(mkdtemp(prefix=f"browser-{node.name}-", dir=node.lab.home))
 
         # The wrapper script starts Chromium in the node's network namespace.
@@ -191,8 +192,12 @@ class Browser:
         self.driver.find_element(By.CSS_SELECTOR, selector).send_keys(text)
 
     def say(self, text: str) -> None:
-        """Type a message or slash command into the composer, and press Enter."""
-        self.composer.send_keys(text, Keys.ENTER)
+        """Type a message or slash command into the composer, and send it."""
+        if self._is_phone:
+            self.composer.send_keys(text)
+            self.click(".send")
+        else:
+            self.composer.send_keys(text, Keys.ENTER)
 
     def press(self, *keys: str) -> None:
         """Send key presses to the focused element."""
@@ -220,6 +225,7 @@ class Browser:
 
     def emulate_phone(self) -> None:
         """Use a phone's screen size and touch input."""
+        self._is_phone = True
         self.resize(*PHONE)
         self.driver.execute_cdp_cmd(
             "Emulation.setTouchEmulationEnabled", {"enabled": True}
@@ -227,6 +233,7 @@ class Browser:
 
     def emulate_desktop(self) -> None:
         """Restore the desktop screen size and input after emulating a phone."""
+        self._is_phone = False
         self.resize(*DESKTOP)
         self.driver.execute_cdp_cmd(
             "Emulation.setTouchEmulationEnabled", {"enabled": False}

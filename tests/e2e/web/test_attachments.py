@@ -40,6 +40,14 @@ TRANSFER_FILE = """
     document.activeElement.dispatchEvent(event);
 """
 
+RECORD_FILE_CHOOSER = """
+    const input = document.querySelector("input[type=file]");
+    input.showPicker = () => {
+        window.hasShownChooser = true;
+        HTMLInputElement.prototype.showPicker.call(input);
+    };
+"""
+
 SHOWN_IMAGES = """
     return [...document.querySelectorAll(`${arguments[0]} img:not(.unchecked)`)].map(
         (image) => [image.naturalWidth, image.naturalHeight]
@@ -205,8 +213,13 @@ def view_and_delete_photo(ui: Browser, ben: NodeProcess) -> None:
 
 
 def recover_from_corrupt_image(ui: Browser, ben: NodeProcess) -> None:
+    ui.driver.execute_cdp_cmd("Page.setInterceptFileChooserDialog", {"enabled": True})
+    ui.driver.execute_script(RECORD_FILE_CHOOSER)
+    ui.say("/upload Half a picture")
+    ui.wait_for(lambda: draft(ui) == "Half a picture", "the caption is in the composer")
+    assert ui.driver.execute_script("return window.hasShownChooser")
     choose(ui, "broken.png", photo("PNG")[:60])
-    ui.say("Half a picture")
+    ui.say("")
     ui.wait_for_text("annot read the image", ".send-failure")
     ui.assert_accessible()
     click(ui, "Edit")

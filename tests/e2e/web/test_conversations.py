@@ -429,8 +429,10 @@ def test_phone_layout_marks_a_room_read_only_while_it_is_on_screen(
 
     ui.click(".message-text")
     ui.click("[aria-label=Reply]")
-    keys(ui, "yes")
+    keys(ui, "yes", Keys.ENTER, "I am")
+    assert draft(ui) == "yes\nI am"
     ui.click(".send")
+    ui.wait_for(lambda: ui.messages[-1] == "yes\nI am", "both lines are sent")
     ui.wait_for_text("are you there?", ".quote")
     ui.driver.back()
     ui.wait_for(

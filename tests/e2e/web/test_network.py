@@ -1,14 +1,26 @@
-"""The status pill, the network panel and the partition banner, on real nodes."""
+"""The status pill, the network panel and their banners, on real nodes."""
+
+import re
+from urllib.parse import urlsplit
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from selenium.webdriver.common.keys import Keys
 
+from gossipchat.types import NodeName
+from gossipchat.wire.frames import Frame, Want, encode_frame
+from gossipchat.wire.keyring import format_key
+from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from tests.e2e.harness.controls import activate, click, text_of
 from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.hostile.link import RawLink
 from tests.teams import TeamBuilder
+from tests.unit.replication.builders import batches_frame, have, make_batches
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
+
+CLUSTER_KEY = bytes(range(32))
 
 
 def device_row(ui: Browser, name: str) -> str:
@@ -75,3 +87,71 @@ def test_partition_shows_one_banner_but_a_closed_laptop_is_just_offline(
         ui.wait_for_text("3 of 4", ".delivery")
         assert ui.messages == ["before", "during", "after"]
         assert not ui.console_errors()
+
+
+def test_delivery_and_backfill_are_reported_until_they_are_complete(lab: Lab) -> None:
+    lab.install_key(format_key(CLUSTER_KEY), "anna", "bert")
+    anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
+    bert = lab.start("bert", "--nick", "bert", seeds=[anna])
+    with open_browsers(anna) as (ui,):
+        deliver_across_a_restart(ui, bert)
+        backfill_from_a_slow_neighbor(ui)
+        assert not ui.console_errors()
+
+
+def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
+    """Each start begins a new feed, and a receipt covers only its own feed."""
+    anna = ui.node
+    bert.say("hello")
+    ui.wait_for_text("hello", ".message-text")
+    bert.kill()
+    ui.say("before the restart")
+    ui.wait_for_text("1 of 2", ".delivery")
+
+    # The page can only reconnect to the same port.
+    anna.options = (*anna.options[:-1], f"tcp:{urlsplit(ui.url).port}")
+    anna.kill()
+    anna.restart()
+    ui.say("after the restart")
+    ui.wait_for(lambda: len(ui.texts(".delivery")) == 2, "two delivery statuses")
+
+    bert.restart()
+    ui.wait_for(lambda: ui.texts(".delivery") == ["Delivered"], "both are delivered")
+
+
+def backfill_from_a_slow_neighbor(ui: Browser) -> None:
+    """The neighbor has 2,000 entries, and sends one batch for each check."""
+    node = ui.node
+    batches = make_batches(1, 1000, entries=2)
+    received: list[Frame] = []
+    with RawLink(
+        node.socket_address,
+        identity=Ed25519PrivateKey.generate(),
+        name=NodeName("slow"),
+        cluster_key=CLUSTER_KEY,
+        on_frame=received.append,
+    ) as link:
+
+        def send_and_read_status() -> str:
+            link.send(encode_frame(batches_frame(batches.pop(0))))
+            return node.run_in_process("status").stdout
+
+        link.send(encode_frame(have(1, 2000)))
+        link.wait_until(lambda: any(isinstance(frame, Want) for frame in received))
+        assert node.status()["behind"]
+        assert node.status()["backfill"] is None
+
+        link.send(encode_frame(batches_frame(*batches[-32:])))
+        row = re.compile(r"catching up  \d+% \(\d+ of about \d+ entries\)")
+        ui.wait_for(lambda: row.search(send_and_read_status()), "a row in the status")
+        backfill = node.status()["backfill"]
+        assert 0 < backfill["received"] <= 2000 - backfill["remaining"]
+        ui.wait_for(
+            lambda: send_and_read_status() and "%" in ui.texts(".backfill-banner")[0],
+            "the banner",
+        )
+        ui.assert_accessible()
+
+        link.send(encode_frame(batches_frame(*batches)))
+        ui.wait_for(lambda: not node.status()["behind"], "all entries have arrived")
+        ui.wait_for(lambda: not ui.texts(".backfill-banner"), "the banner is gone")

@@ -14,7 +14,7 @@ import { draftOf } from "./draft.js";
 /** The commands that work in the web UI. */
 export const commands = signal(/** @type {CommandInfo[]} */ ([]));
 
-/** @type {Record<string, (argument: string) => void>} */
+/** @type {Record<string, (argument: string, draft: Draft) => void>} */
 const CLIENT_ACTIONS = {
   help: () => openHelp(commands.value),
   search: (argument) => openSearch(argument),
@@ -22,11 +22,21 @@ const CLIENT_ACTIONS = {
   cluster: () => openNetworkPanel(),
   people: () => openPeople(),
   mentions: () => showMentions(),
+  upload: chooseFiles,
 };
+
+/**
+ * A page cannot open a file by its path, so `/upload` shows the browser's file picker instead.
+ *
+ * @type {Record<string, string>}
+ */
+const WEB_USAGE = { upload: "[CAPTION]" };
 
 export async function loadCommands() {
   const all = await list("commands");
-  commands.value = all.filter(({ action }) => !action || action in CLIENT_ACTIONS);
+  commands.value = all
+    .filter(({ action }) => !action || action in CLIENT_ACTIONS)
+    .map((command) => ({ ...command, usage: WEB_USAGE[command.action ?? ""] ?? command.usage }));
 }
 
 /**
@@ -39,8 +49,23 @@ export function applyInputResult({ switch_to: target, action, argument = "", lin
     showConversation(target.id);
   }
   const { notice } = target ? draftOf(target.id) : draft;
-  if (action && action in CLIENT_ACTIONS) CLIENT_ACTIONS[action](argument);
+  if (action && action in CLIENT_ACTIONS) CLIENT_ACTIONS[action](argument, draft);
   else if (action)
     notice.value = { text: "That command isn’t available in the web UI.", isError: true };
   else if (lines) notice.value = { text: lines.join("\n"), isError: false };
+}
+
+/**
+ * @param {string} caption
+ * @param {Draft} draft
+ */
+function chooseFiles(caption, draft) {
+  // The user may have typed more while the node was handling the command.
+  if (caption) draft.setText(`${caption} ${draft.text.value}`.trimEnd());
+  try {
+    /** @type {HTMLInputElement} */ (document.querySelector(".composer [type=file]")).showPicker();
+  } catch {
+    // Browsers show the picker only right after a key press, and the command may have been queued.
+    draft.notice.value = { text: "Select the paper clip to choose a file.", isError: false };
+  }
 }

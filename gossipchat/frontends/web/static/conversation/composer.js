@@ -2,6 +2,7 @@
 
 import { AttachButton, AttachedFiles } from "../files/sending.js";
 import { sendFiles } from "../files/uploads.js";
+import { isTouchScreen } from "../state/navigation.js";
 import { people } from "../state/people.js";
 import { PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
@@ -33,6 +34,11 @@ export function focusComposer() {
   /** @type {HTMLElement | null} */ (document.querySelector(".composer textarea"))?.focus();
 }
 
+/** Focus the composer, except on a touch screen, where that would bring up the keyboard. */
+export function offerComposer() {
+  if (!isTouchScreen()) focusComposer();
+}
+
 /** @param {Message} message */
 export const canEdit = (message) =>
   Boolean(message.is_own && !message.redacted && !message.summary);
@@ -57,10 +63,7 @@ export function Composer({ conversation }) {
   const isEditing = draft.editing.value !== null;
   const hasFiles = draft.files.value.length > 0 && !isEditing;
 
-  useLayoutEffect(() => {
-    // On a touch screen, the focus would bring up the keyboard.
-    if (!matchMedia("(pointer: coarse)").matches) box().focus();
-  }, []);
+  useLayoutEffect(offerComposer, []);
 
   useLayoutEffect(() => {
     if (!CSS.supports("field-sizing", "content")) fitHeight(box());
@@ -142,7 +145,9 @@ export function Composer({ conversation }) {
     if (completion) handleCompletionKey(event);
     if (event.defaultPrevented) return;
 
-    if (event.key === "Enter") {
+    // A touch keyboard has no Shift+Enter, so Enter starts a new line there.
+    const isSendKey = event.key === "Enter" && (!isTouchScreen() || event.ctrlKey || event.metaKey);
+    if (isSendKey) {
       event.preventDefault();
       send();
     } else if (event.key === "ArrowUp" && draft.isEmpty) {
@@ -166,7 +171,7 @@ export function Composer({ conversation }) {
         ref=${boxRef}
         rows="1"
         dir="auto"
-        enterkeyhint="send"
+        enterkeyhint=${isTouchScreen() ? "enter" : "send"}
         aria-label=${label}
         placeholder=${hasFiles ? "Add a caption" : label}
         value=${text}

@@ -2,6 +2,7 @@
 
 import { connectionState, greeting, request } from "../api/client.js";
 import { uploads } from "../files/uploads.js";
+import { feedOf } from "../network/receipts.js";
 import {
   isConversationVisible,
   isWindowActive,
@@ -36,6 +37,7 @@ export function MessageList({ conversation }) {
 
   const lastId = timeline.messages.at(-1)?.id;
   const latestOwnId = timeline.hasNewest ? timeline.messages.findLast(canEdit)?.id : null;
+  const lastOwnIds = new Map(timeline.messages.filter(canEdit).map((own) => [feedOf(own), own.id]));
   const rows = buildRows(timeline.messages, readMarker).map((row) => {
     if (row.type === "day")
       return html`<p key=${row.key} class="divider">${formatDay(row.time)}</p>`;
@@ -47,6 +49,7 @@ export function MessageList({ conversation }) {
       isDirect=${conversation.kind === "direct"}
       isTabStop=${row.key === lastId}
       isLatestOwn=${row.key === latestOwnId}
+      isLastOfFeed=${row.key === lastOwnIds.get(feedOf(row.message))}
     />`;
   });
 

@@ -43,8 +43,16 @@ const SENDER_TAGS = { bot: "Bot", guest: "Guest" };
  * @param {boolean} props.isDirect Whether it is a direct message.
  * @param {boolean} props.isTabStop Whether Tab reaches it. The arrow keys reach the rest.
  * @param {boolean} props.isLatestOwn Whether it is the user's newest message.
+ * @param {boolean} props.isLastOfFeed Whether it is the user's newest message in its feed.
  */
-export function MessageItem({ message, isGrouped, isDirect, isTabStop, isLatestOwn }) {
+export function MessageItem({
+  message,
+  isGrouped,
+  isDirect,
+  isTabStop,
+  isLatestOwn,
+  isLastOfFeed,
+}) {
   // The toolbar is rendered on demand, because hundreds of hidden ones would be slow.
   const [isHovered, setHovered] = useState(false);
   const [isFocused, setFocused] = useState(false);
@@ -83,7 +91,7 @@ export function MessageItem({ message, isGrouped, isDirect, isTabStop, isLatestO
       ${message.quote && html`<${Quote} message=${message} quote=${message.quote} />`}
       ${file && !message.text ? file : html`<${Text} message=${message} />`}
       <${Notes} message=${message} />
-      ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} />`}
+      ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} isLastOfFeed=${isLastOfFeed} />`}
       ${message.text && file}
       ${message.reactions && html`<${Reactions} message=${message} />`}
     </div>

@@ -1,4 +1,4 @@
-/** The network's state at a glance: the status pill, the partition banner and delivery statuses. */
+/** The network's state at a glance: the status pill, its banners and delivery statuses. */
 
 import { connectionState } from "../api/client.js";
 import {
@@ -13,7 +13,7 @@ import { Icon } from "../ui/icons.js";
 import { html, signal } from "../vendor/preact.js";
 import { arcPath, pointAt } from "./geometry.js";
 import { hasOwnReceipt, isComplete, receiptOf, useReceiptPolling } from "./receipts.js";
-import { connectedCount, devices, hasMembers, partition, presenceOf } from "./state.js";
+import { connectedCount, devices, hasMembers, nodeStatus, partition, presenceOf } from "./state.js";
 
 /** @import { Message } from "../api/schema.js" */
 /** @import { Device } from "./devices.js" */
@@ -22,6 +22,9 @@ import { connectedCount, devices, hasMembers, partition, presenceOf } from "./st
 const MAX_SEGMENTS = 12;
 
 const GAUGE_RADIUS = 7.6;
+
+/** A backfill of fewer entries is over before its banner could be read. */
+const MIN_SHOWN_BACKFILL = 1000;
 
 /** The start time of the partition whose banner the user has dismissed. */
 const dismissedPartition = signal(0);
@@ -61,14 +64,31 @@ export function PartitionBanner() {
   </div>`;
 }
 
+export function BackfillBanner() {
+  const backfill = nodeStatus.value?.backfill;
+  if (!backfill || backfill.received + backfill.remaining < MIN_SHOWN_BACKFILL) return null;
+  // Only the text is a live region, so that screen readers do not announce every step.
+  return html`<div class="banner info backfill-banner">
+    <${Icon} name="clock" class="ok" />
+    <span class="grow" role="status"><b>Catching up…</b> Some messages haven’t arrived yet.</span>
+    <progress aria-label="History received" max="100" value=${backfill.percent} />
+    <span aria-hidden="true">${backfill.percent}%</span>
+  </div>`;
+}
+
 /**
  * How far one of the user's messages got. Earlier messages show this only until they have been
  * delivered, so that a conversation is not cluttered with check marks.
  *
- * @param {{message: Message, isLatest: boolean}} props
+ * @param {object} props
+ * @param {Message} props.message
+ * @param {boolean} props.isLatest Whether it is the user's newest message.
+ * @param {boolean} props.isLastOfFeed Whether it is the newest one from its device since a restart.
  */
-export function DeliveryStatus({ message, isLatest }) {
-  useReceiptPolling(isLatest ? message : null);
+export function DeliveryStatus({ message, isLatest, isLastOfFeed }) {
+  // A receipt covers only earlier messages in the same feed, and every restart begins a new feed.
+  const isPolled = isLatest || (isLastOfFeed && receiptOf(message) !== undefined);
+  useReceiptPolling(isPolled ? message : null);
   const isInspected = inspectedMessage.value?.id === message.id;
   if (!isLatest && !isInspected && !hasOwnReceipt(message)) return null;
   const receipt = receiptOf(message);

@@ -203,10 +203,9 @@ function Delivery({ device, receipt }) {
 }
 
 function Warnings() {
-  const { warnings = [], behind = {} } = nodeStatus.value ?? {};
-  const missing = Object.values(behind).reduce((sum, count) => sum + count, 0);
+  const { warnings = [], backfill } = nodeStatus.value ?? {};
   return html`
-    ${missing > 0 && html`<p class="small dim">Syncing ${formatCount(missing, "message")}…</p>`}
+    ${backfill && html`<p class="small dim">Catching up: about ${formatCount(backfill.remaining, "message")} to go</p>`}
     ${warnings.map(
       ({ member, text }) => html`<p class="note warning">
         <${Icon} name="warning" /><span>${safeName(member ? `${member}: ${text}` : text)}</span>

@@ -26,6 +26,15 @@ export function isComplete({ have, of, members }) {
   return members > 1 && have.length >= of;
 }
 
+/**
+ * Return the prefix that a message's ID shares with the others in its feed.
+ *
+ * @param {Message} message
+ */
+export function feedOf({ id }) {
+  return id.slice(0, id.lastIndexOf("/") + 1);
+}
+
 /** @param {Message} message */
 export function hasOwnReceipt(message) {
   return receipts.get(message.id) !== undefined;
@@ -53,7 +62,7 @@ export function recipientsOf(message) {
 export function receiptOf(message) {
   const { id, conversation } = message;
   const isPrivate = conversations.get(conversation)?.kind === "private";
-  const feed = id.slice(0, id.lastIndexOf("/") + 1);
+  const feed = feedOf(message);
   const sequence = Number(id.slice(feed.length));
   let best = receipts.get(id);
   for (const receipt of receipts.values()) {

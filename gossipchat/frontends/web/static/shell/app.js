@@ -1,6 +1,7 @@
 /** The layout of the whole page. */
 
 import { connectionState, greeting, refusal } from "../api/client.js";
+import { offerComposer } from "../conversation/composer.js";
 import { ConversationView } from "../conversation/view.js";
 import { DropTarget } from "../files/sending.js";
 import { NetworkPanel, openPeople } from "../lazy.js";
@@ -29,7 +30,7 @@ export function App() {
   if (refusal.value) return html`<${SignInPage} refusal=${refusal.value} />`;
   if (!greeting.value && connectionState.value === "lost") return html`<${CannotConnect} />`;
   return html`<${FirstRunGate}>${currentConversation.value && html`<${Chat} />`}<//>
-    <${DialogHost} /><${ToastHost} />`;
+    <${DialogHost} onFocusLost=${offerComposer} /><${ToastHost} />`;
 }
 
 function CannotConnect() {

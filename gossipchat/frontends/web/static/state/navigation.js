@@ -18,6 +18,9 @@ const phoneQuery = matchMedia("(width <= 720px)");
 export const isPhone = signal(phoneQuery.matches);
 phoneQuery.addEventListener("change", () => (isPhone.value = phoneQuery.matches));
 
+/** Return whether the user types on a touch screen, whatever its size. */
+export const isTouchScreen = () => matchMedia("(pointer: coarse)").matches;
+
 /** Whether this tab is visible and has the focus. */
 export const isWindowActive = signal(document.hasFocus());
 for (const type of ["focus", "blur", "visibilitychange"]) {

@@ -5,7 +5,7 @@ import { Button } from "../ui/button.js";
 import { Dialog } from "../ui/dialog.js";
 import { formatCount, formatTime } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
-import { html, useEffect, useState } from "../vendor/preact.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import {
   CopyButton,
   ErrorMessage,
@@ -56,7 +56,15 @@ export function Invites({ isForDevice = false, createsAtOnce = false }) {
     ({ id, is_for_device }) => id !== invite?.id && is_for_device === isForDevice,
   );
   const outcome = invite && !isOpen && describeOutcome(invite);
-  const offer = html`<div class="ticket empty">
+  const offerRef = useRef(/** @type {HTMLElement | null} */ (null));
+
+  // A code can be used up at any moment, which removes its buttons.
+  useLayoutEffect(() => {
+    const isFocusLost = document.activeElement === document.body;
+    if (!isOpen && isFocusLost) offerRef.current?.querySelector("button")?.focus();
+  }, [isOpen]);
+
+  const offer = html`<div ref=${offerRef} class="ticket empty">
     <span class="tile"><${Icon} name=${outcome ? "check" : "ticket"} /></span>
     <p class="dim" role="status">${outcome || "Each code works only once."}</p>
     <${Button} variant="primary" onClick=${create}>Create ${outcome ? "another" : "invite"} code<//>

@@ -37,8 +37,20 @@ export function confirmAction(question) {
   return new Promise((resolve) => openDialog(Confirmation, { ...question, resolve }));
 }
 
-/** Renders the open dialogs. */
-export function DialogHost() {
+/**
+ * Renders the open dialogs.
+ *
+ * @param {{onFocusLost: () => void}} props `onFocusLost` is called if the last dialog closes and
+ *   the control that opened it no longer exists.
+ */
+export function DialogHost({ onFocusLost }) {
+  const count = openDialogs.value.length;
+  const previousCount = useRef(0);
+  useLayoutEffect(() => {
+    if (count < previousCount.current && !recoverFocus()) onFocusLost();
+    previousCount.current = count;
+  }, [count]);
+
   return openDialogs.value.map(({ key, component, props }) => {
     const onClose = () => {
       openDialogs.value = openDialogs.value.filter((dialog) => dialog.key !== key);
@@ -59,8 +71,15 @@ export function Dialog({ title, subtitle, class: className = "", onClose, childr
 
   useLayoutEffect(() => {
     const dialog = ref.current;
-    dialog?.showModal();
-    return () => dialog?.close();
+    if (!dialog) return undefined;
+    dialog.showModal();
+    // The focused control can disappear, for example along with a person who has been removed.
+    const observer = new MutationObserver(recoverFocus);
+    observer.observe(dialog, { childList: true, subtree: true });
+    return () => {
+      observer.disconnect();
+      dialog.close();
+    };
   }, []);
 
   /** @param {MouseEvent} event */
@@ -76,6 +95,7 @@ export function Dialog({ title, subtitle, class: className = "", onClose, childr
   return html`<dialog
     ref=${ref}
     class="dialog ${className}"
+    tabindex="-1"
     aria-labelledby=${titleId}
     onClose=${onClose}
     onMouseDown=${closeOnBackdrop}
@@ -88,6 +108,14 @@ export function Dialog({ title, subtitle, class: className = "", onClose, childr
     </div>
     ${children}
   </dialog>`;
+}
+
+/** If nothing has the focus, give it to the topmost dialog. Return whether anything has it now. */
+function recoverFocus() {
+  if (document.activeElement !== document.body) return true;
+  const topmost = [...document.querySelectorAll("dialog")].findLast(({ open }) => open);
+  topmost?.focus();
+  return topmost !== undefined;
 }
 
 /** @param {{title: unknown, body: unknown, action: string, resolve: (answer: boolean) => void, onClose: () => void}} props */
