@@ -33,6 +33,7 @@ EXPECTED_ERRORS = {
     "scale --with kinship": "--with requires --real",
     "ablation --seeds 0": "--seeds: 0 must be at least 1",
     "throughput --rates fast": "--rates: 'fast' is not a number",
+    "message_path --history 100": "--history: 100 must be at least 20000",
     "removal --members 4": "--members: 4 must be at least 8",
     "files --mib 64": "--mib: 64 must be between 101 and 4096",
     "idle --members 0": "--members: 0 must be at least 2",
