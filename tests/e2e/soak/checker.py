@@ -28,17 +28,22 @@ def check(events: Sequence[Event]) -> list[Violation]:
     violations += [
         Violation(rule.__name__, f"at {checkpoint.at:.0f} s, {description}")
         for checkpoint in facts.all(Checkpoint)
+        if not checkpoint.is_premature
         for rule in RECOVERY_RULES
         for description in rule(facts, checkpoint)
     ]
     return list(dict.fromkeys(violations))
 
 
-def is_worth_waiting(events: Sequence[Event], checkpoint: Checkpoint) -> bool:
-    """Return whether a candidate checkpoint has only violations that time can cure."""
+def has_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> bool:
+    """Return whether a checkpoint that is not recorded yet shows a full recovery."""
     facts = Facts([*events, checkpoint])
-    if not any(any(rule(facts, checkpoint)) for rule in RECOVERY_RULES):
-        return False
+    return not any(any(rule(facts, checkpoint)) for rule in RECOVERY_RULES)
+
+
+def is_safe(events: Sequence[Event]) -> bool:
+    """Return whether a history is free of the violations that waiting cannot cure."""
+    facts = Facts(events)
     return not any(any(rule(facts)) for rule in SAFETY_RULES)
 
 

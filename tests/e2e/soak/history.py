@@ -213,6 +213,8 @@ class Checkpoint(Event, frozen=True, kw_only=True):
     """The state of the team once the faults are repaired and it had time to recover."""
 
     snapshots: tuple[Snapshot, ...]
+    is_premature: bool = False
+    """Whether the run ended without waiting, because a safety rule was violated."""
 
 
 AnyEvent = (

@@ -128,6 +128,9 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
     """
     A reply sorts after its parent, however wrong the clocks are. In a public room, it
     is also streamed after its parent, or flagged as lacking context (guarantee 4).
+
+    The exception is a parent from the same device, whose log is backfilled newest
+    first. Private messages are streamed whenever their keys arrive.
     """
     sort_keys = {row.id: row.sort_key for _, row, _ in _all_rows(facts)}
     for device, row, _ in _all_rows(facts):
@@ -136,6 +139,10 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
     for shown in facts.all(Shown):
         row = shown.row
         if row.reply_to is None or shown.is_flagged or row.conversation[0] != "#":
+            continue
+        write = facts.write_of(row)
+        parent = facts.writes.get(write.target) if write else None
+        if write is None or parent is None or parent.device == write.device:
             continue
         if facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at:
             yield f"{shown.device} streamed {row.id} before its parent, without a flag"

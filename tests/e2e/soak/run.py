@@ -16,11 +16,13 @@ from math import ceil
 from pathlib import Path
 from random import Random
 
+from msgspec.structs import replace
+
 from gossipchat.errors import GossipChatError
 from tests.e2e.harness import pause
 from tests.e2e.harness.nat import NatLab
 from tests.e2e.soak.administration import Administration, ChangeFailedError
-from tests.e2e.soak.checker import check, is_worth_waiting
+from tests.e2e.soak.checker import check, has_recovered, is_safe
 from tests.e2e.soak.faults import FaultSchedule
 from tests.e2e.soak.history import Checkpoint, Recorder, RunStarted
 from tests.e2e.soak.snapshots import take_snapshot
@@ -186,8 +188,12 @@ class _Run:
                     raise
                 continue
             checkpoint = Checkpoint(at=self._recorder.now(), snapshots=snapshots)
-            if is_last or not is_worth_waiting(self._recorder.events(), checkpoint):
+            events = self._recorder.events()
+            if is_last or has_recovered(events, checkpoint):
                 self._recorder.record(checkpoint)
+                return
+            if not is_safe([*events, checkpoint]):
+                self._recorder.record(replace(checkpoint, is_premature=True))
                 return
 
     def _assert_all_running(self) -> None:

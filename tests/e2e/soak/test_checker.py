@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.soak import history as h
-from tests.e2e.soak.checker import check, is_worth_waiting
+from tests.e2e.soak.checker import check, has_recovered, is_safe
 from tests.e2e.soak.history import FaultKind, Outcome, WriteKind
 from tests.e2e.soak.planted_bugs import PACKAGE_DIR, PLANTED_BUGS
 from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
@@ -177,14 +177,15 @@ def test_saved_history_is_loaded_unchanged(story: Story, tmp_path: Path) -> None
     assert h.load_history(tmp_path / "history") == recorder.events()
 
 
-def test_run_waits_for_recovery_only_while_no_safety_rule_is_violated(
-    story: Story,
-) -> None:
-    assert not is_worth_waiting(story.events, story.last_checkpoint())
+def test_missing_message_is_worth_waiting_for_but_a_leak_is_not(story: Story) -> None:
+    assert has_recovered(story.events, story.last_checkpoint())
+
     story.drop_row(story.public, "carl")
-    assert is_worth_waiting(story.events, story.last_checkpoint())
+    assert not has_recovered(story.events, story.last_checkpoint())
+    assert is_safe([*story.events, story.last_checkpoint()])
+
     story.deliver("carl", story.direct)
-    assert not is_worth_waiting(story.events, story.last_checkpoint())
+    assert not is_safe([*story.events, story.last_checkpoint()])
 
 
 def test_every_rule_has_a_test_and_is_documented() -> None:
