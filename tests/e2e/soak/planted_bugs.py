@@ -39,9 +39,10 @@ PLANTED_BUGS = {
         SourceEdit(
             "chat/outgoing.py",
             "        return _stored_batch(batch, ready), rejections",
-            "        completions = self.handle_write_done(batch)\n"
-            "        self._writing = [replace(e, request_id=None) for e in ready]\n"
-            "        return _stored_batch(batch, ready), rejections + completions",
+            "        if all(_written_in(entry) for entry in ready):\n"
+            "            rejections += self.handle_write_done(batch)\n"
+            "            self._writing = [replace(e, request_id=None) for e in ready]\n"
+            "        return _stored_batch(batch, ready), rejections",
         ),
         caught_by=("no_message_is_lost", "messages_have_one_id"),
     ),

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
+from functools import partial
 from math import ceil
 from pathlib import Path
 from random import Random
@@ -174,15 +175,13 @@ class _Run:
         for device in self._team.devices:
             device.wait_until_up()
         started = self._recorder.now()
+        take = partial(take_snapshot, outbox=self._outbox, seed=started)
         while True:
             pause(SNAPSHOT_INTERVAL)
             self._assert_all_running()
             is_last = self._recorder.now() > started + self._options.patience
             try:
-                snapshots = tuple(
-                    take_snapshot(device, self._outbox, seed=started)
-                    for device in self._team.devices
-                )
+                snapshots = tuple(self._threads.map(take, self._team.devices))
             except GossipChatError:
                 if is_last:
                     raise

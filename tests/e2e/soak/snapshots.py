@@ -13,6 +13,7 @@ from gossipchat.errors import GossipChatError
 from tests.e2e.soak.history import MARKER_PATTERN, Snapshot
 from tests.e2e.soak.team import Device
 from tests.e2e.soak.users import (
+    DOWNLOAD_TIMEOUT,
     PUBLIC_ROOMS,
     Outbox,
     download_digest,
@@ -98,7 +99,7 @@ def _latest_receipt(
 
 def _download(device: Device, message: schema.Message) -> str:
     try:
-        with device.session() as client:
+        with device.session(DOWNLOAD_TIMEOUT) as client:
             return download_digest(client, message.id)
     except GossipChatError as exc:
         return f"error: {exc}"
