@@ -145,8 +145,7 @@ class Administration:
         home = self._rng.choice([None, *HOMES])
         device = self._team.create_device(name, home, f"--nick={name}")
         device.is_primary = not is_linked
-        device.node.launch()
-        device.wait_until_up()
+        device.node.start()
 
         def invite(client: Client) -> str:
             invite = client.request(schema.InviteRequest(device=is_linked))
@@ -187,12 +186,12 @@ class Administration:
     def _remove(self, by: Device, devices: list[Device], name: str | None) -> None:
         """Remove the devices' person, or only the device with the given name."""
         person = devices[0].person
+        device_count = sum(d.person == person for d in self._team.current_devices)
 
         def remove(client: Client) -> None:
             people = list(client.stream(schema.PeopleRequest()))
-            (info,) = (info for info in people if info.id == person)
-            names = [device.name for device in info.devices]
-            if info.is_removed or (name is not None and name not in names):
+            info = next((info for info in people if info.id == person), None)
+            if info is None or info.is_removed or len(info.devices) < device_count:
                 return  # An earlier attempt has succeeded.
             review = client.request(schema.RemoveRequest(user=person, device=name))
             if not review.is_done:

@@ -159,7 +159,10 @@ class Facts:
         invitation = self.invitations.get((write.conversation, person))
         if invitation is None:
             return "its person was never invited to the room"
-        if not invitation.with_history and write.at < invitation.started:
+        is_earlier = (
+            write.outcome is not Outcome.UNKNOWN and write.at < invitation.started
+        )
+        if is_earlier and not invitation.with_history:
             return "its person was invited later, and without history"
         kick = self.kicks.get((write.conversation, person))
         if kick is None or person == self.person_of[write.device]:

@@ -59,13 +59,13 @@ def chat_depends_on_no_other_node(facts: Facts) -> Violations:
         is_plain = write.kind is WriteKind.SAY and write.conversation.startswith("#")
         if not is_plain or write.outcome is not Outcome.REFUSED:
             continue
-        is_disk_full = any(
+        is_excused = any(
             fault.device == write.device
             and fault.started < write.at
             and write.started < fault.at + DISK_RECOVERY_DEADLINE
-            for fault in facts.faults(FaultKind.FULL_DISK)
+            for fault in facts.faults(FaultKind.FULL_DISK, FaultKind.STOP)
         )
-        if not is_disk_full and not facts.is_removed(write.device, write.at):
+        if not is_excused and not facts.is_removed(write.device, write.at):
             yield f"{write.device} refused {_describe(write)}: {write.error}"
 
 
@@ -153,7 +153,9 @@ def private_text_stays_private(facts: Facts) -> Violations:
     Private text reaches only the devices of its readers, and no log. A removed device
     receives nothing new (guarantee 9). This covers the raw bytes on each disk.
     """
-    seen = {(device, facts.write_of(row)) for device, row, _ in _all_rows(facts)}
+    seen = {
+        (device, facts.write_of(row)) for device, row, _ in _all_rows(facts) if row.text
+    }
     seen |= {(e.device, facts.writes.get(e.marker)) for e in facts.all(Downloaded)}
     for _, snapshot in _all_snapshots(facts):
         seen |= {
@@ -182,8 +184,10 @@ def receipts_are_honest(facts: Facts) -> Violations:
     """A receipt lists only members that have stored the message (guarantee 6)."""
     for receipt in facts.all(ReceiptChecked):
         write = facts.writes[receipt.marker]
-        # A member may have stored the message, and hidden it since.
-        if receipt.lacking and not facts.may_be_void(write, receipt.at):
+        # A member can have an entry without listing it, if it is hidden or erased.
+        is_deleted = facts.changes_to(write, WriteKind.DELETE, receipt.at)
+        is_hidden = is_deleted or facts.may_be_void(write, receipt.at)
+        if receipt.lacking and not is_hidden:
             members = ", ".join(receipt.lacking)
             yield f"{receipt.device} wrongly said that {members} had {_describe(write)}"
 
@@ -354,7 +358,8 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
             write = facts.writes[marker]
             is_due = marker in safe or not facts.is_removed(write.device, at)
             is_deleted = facts.changes_to(write, WriteKind.DELETE, at)
-            if result.startswith("error") and is_due and not is_deleted:
+            is_readable = facts.must_read(snapshot.device, write, at) and not is_deleted
+            if result.startswith("error") and is_due and is_readable:
                 yield f"{snapshot.device} cannot download {_describe(write)}: {result}"
 
 

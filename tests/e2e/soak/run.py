@@ -173,7 +173,7 @@ class _Run:
     def _take_checkpoint(self) -> None:
         """Take snapshots until the team has recovered or time is up. Keep the last."""
         for device in self._team.devices:
-            device.wait_until_up()
+            device.node.wait_until_up()
         started = self._recorder.now()
         take = partial(take_snapshot, outbox=self._outbox, seed=started)
         while True:

@@ -45,6 +45,13 @@ timeout, whose error could not be told from a refusal by the node."""
 START_TIMEOUT = 120.0
 
 
+class PatientNode(UnconfiguredNode):
+    """A node that may take long to start, because all the others are busy."""
+
+    def wait_until_up(self) -> None:
+        wait_until(self.is_up, f"{self.name} is up", START_TIMEOUT)
+
+
 @dataclass(eq=False)
 class Device:
     """A node, and the test's knowledge of it."""
@@ -52,7 +59,7 @@ class Device:
     name: str
     site: str
     """The host that has the device's public address: its router or itself."""
-    node: UnconfiguredNode
+    node: PatientNode
     clock_file: Path
     person: str = ""
     is_primary: bool = True
@@ -71,9 +78,6 @@ class Device:
                 yield client
             finally:
                 timer.cancel()
-
-    def wait_until_up(self) -> None:
-        wait_until(self.node.is_up, f"{self.name} is up", START_TIMEOUT)
 
 
 class SoakTeam:
@@ -122,7 +126,7 @@ class SoakTeam:
             builder.install(name, device.node.data_dir)
             device.node.launch()
         for name in FOUNDERS:
-            self.device(name).wait_until_up()
+            self.device(name).node.wait_until_up()
             self.add(self.device(name), builder.person(name))
 
     def create_device(self, name: str, home: str | None, *options: str) -> Device:
@@ -134,7 +138,7 @@ class SoakTeam:
                 # Otherwise the new host would connect the sides of the partition.
                 self._sides[0].append(name)
                 self.lab.partition(*self._sides)
-            node = UnconfiguredNode(self.lab, name, (*self._options, *options))
+            node = PatientNode(self.lab, name, (*self._options, *options))
         clock_file = self.lab.home / f"{name}.clock"
         self.lab.command_prefixes[name] = skewed_clock_prefix(
             clock_file, 0, python_path=self._python_path
