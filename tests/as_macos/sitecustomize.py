@@ -107,7 +107,9 @@ def install() -> None:
     sysconfig.get_config_vars()  # These are cached, and found by the platform's name.
     for name in NEED_THE_REAL_PLATFORM:
         importlib.import_module(name)
-    # Some tests run pytest, which would load Trio through Hypothesis. It needs kqueue.
+    # Trio needs kqueue. It is installed only for Selenium, but urwid and Hypothesis
+    # load it if they find it.
+    sys.modules["trio"] = None  # type: ignore[assignment]
     os.environ["HYPOTHESIS_NO_PLUGINS"] = "1"
     sys.addaudithook(enforce_limits)
     sys.platform = "darwin"
