@@ -123,6 +123,7 @@ bench-full: .venv/benched
 	$(BENCH)/startup.py
 	$(BENCH)/message_path.py --messages 300 --history 200000
 	$(BENCH)/irc_load.py
+	$(BENCH)/rebalance.py
 	$(REAL)/scale.py --real --members 16,64,250 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 --faults killed,vanished --satellite one

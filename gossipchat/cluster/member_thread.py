@@ -236,7 +236,7 @@ class PrivateReactor(BaseReactor):
             # Twisted rounds the timeout for poll down to milliseconds, and would spin
             # for the remainder.
             timeout = (math.ceil(timeout * 1000) + 0.5) / 1000
-        self.doIteration(timeout)
+        self.doIteration(timeout)  # type: ignore[no-untyped-call, unused-ignore]
 
     def close(self) -> None:
         """Release the reactor's descriptors and worker threads."""

@@ -274,8 +274,13 @@ class Cluster:
         return self._member.owner(key, tags)
 
     def owns(self, key: str | bytes, tags: Mapping[str, str] | None = None) -> bool:
-        """Return whether this member is the ``owner`` of a key."""
-        return self.owner(key, tags) == self.name
+        """
+        Return whether this member is the ``owner`` of a key.
+
+        A member owns nothing if it lacks the tags, or once it has begun to shut down.
+        """
+        self._thread.check_process()
+        return self._member.owns(key, tags)
 
     def status(self) -> Outcome[NodeStatus]:
         """Return this member's health, including warnings and unreachable members."""

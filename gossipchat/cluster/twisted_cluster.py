@@ -383,8 +383,17 @@ class TwistedCluster:
         return owner_of(key, names)
 
     def owns(self, key: str | bytes, tags: Mapping[str, str] | None = None) -> bool:
-        """Return whether this member is the ``owner`` of a key."""
-        return self.owner(key, tags) == self.name
+        """
+        Return whether this member is the ``owner`` of a key.
+
+        A member owns nothing if it lacks the tags, or once it has begun to shut down.
+        """
+        if self._is_stopping:
+            return False
+        try:
+            return self.owner(key, tags) == self.name
+        except RefusedError:
+            return False
 
     @property
     def lock_descriptor(self) -> int | None:
@@ -590,6 +599,9 @@ class TwistedCluster:
                 )
 
     def _handle_change(self, change: Change) -> None:
+        if self._is_stopping:
+            # A subscriber would react by using a member that is about to disappear.
+            return
         member = change.member
         if member.status in LIVE_STATUSES:
             self._live_tags[member.name] = dict(member.tags)

@@ -112,9 +112,7 @@ def report_own_death(state: MembershipState, claim: Dead, now: float) -> list[Ef
     An outdated verdict counts too, because other members have already acted on it.
     """
     symptoms = state.symptoms
-    previous_run = state.local_node.counters.get("incarnation", 0)
-    already_known = max(previous_run, symptoms.reported_death)
-    if not already_known < claim.incarnation <= state.local.incarnation:
+    if not symptoms.reported_death < claim.incarnation <= state.local.incarnation:
         return []
     # A push/pull does not say who declared the death, so it names the member itself.
     is_from_member_list = claim.by == claim.node

@@ -436,6 +436,7 @@ class Membership:
         config = state.config
         self._restore_members(now)
         state.local.changed_at = now
+        state.symptoms.reported_death = state.local.incarnation - 1
         state.serf.started_at = now
         state.serf.set_wall_time(state.local_node.started_ms)
 

@@ -318,7 +318,8 @@ class Symptoms(Struct):
     own_death_times: tuple[float, ...] = ()
     """When this node most recently had to refute its own death."""
     reported_death: int = 0
-    """This node's incarnation in the last verdict that ``DeclaredDead`` reported."""
+    """This node's incarnation in the last verdict that ``DeclaredDead`` reported, or
+    else at the end of its previous run."""
     address_warning: bool = False
     """Whether the warning that other members cannot reach our address is active."""
     alone_warning: bool = False

@@ -179,6 +179,7 @@ class BlockingTests(ThreadedTestCase):
         for job in jobs:
             self.assertNotEqual(alice.owns(job), bob.owns(job))
             self.assertEqual(alice.owner(job, {"role": "worker"}), "bob")
+        self.assertFalse(alice.owns("job", {"role": "db"}))
         with self.raises(RefusedError, "no live member"):
             alice.owner("job", {"role": "db"})
         with self.raises(RefusedError, "512"):
@@ -194,7 +195,8 @@ class BlockingTests(ThreadedTestCase):
         self.assertIsNone(bob.gone().result())
         with self.raises(UsageError, "has stopped"):
             bob.members()
-        alice.stop()
+        self.assertFalse(any(bob.owns(job) for job in jobs))
+        alice.leave()
         self.assertEqual(list(changes), [])
 
     def test_member_keeps_working_while_a_callback_blocks(self) -> None:
@@ -305,7 +307,7 @@ class BlockingTests(ThreadedTestCase):
         """
         alice = self.start("alice")
         changes = watch(alice)
-        data = self.make_directory()
+        data = str(self.make_directory())
         command = [sys.executable, "-c", PROGRAM_THAT_FORKS, str(alice.address), data]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True

@@ -6,10 +6,10 @@ import shutil
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import ExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
-from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
@@ -69,10 +69,25 @@ class Site:
             seeds = f"SEEDS={self.seed.address}"
             self.server_pid = self.lab.spawn("env", seeds, *command, output=output).pid
 
-    def get(self, path: str) -> Any:
-        url = f"http://{self.lab.host}:{HTTP_PORT}{path}"
-        with build_opener(ProxyHandler({})).open(url, timeout=TIMEOUT) as response:
-            return json.load(response)
+    def get(self, *paths: str) -> list[Any]:
+        """
+        Request each path on its own connection, and return the responses.
+
+        Every connection is opened before the first request is sent. A gunicorn worker
+        handles one connection at a time, so the requests reach different workers.
+        """
+        with ExitStack() as stack:
+            connections = []
+            for _ in paths:
+                connection = HTTPConnection(self.lab.host, HTTP_PORT, timeout=TIMEOUT)
+                connections.append(stack.enter_context(closing(connection)))
+                connection.connect()
+            responses = []
+            # Connections are accepted in order, so the last one must be answered first.
+            for connection, path in zip(reversed(connections), paths, strict=True):
+                connection.request("GET", path)
+                responses.append(json.load(connection.getresponse()))
+            return responses
 
     def names(self, kind: ChangeKind) -> list[str]:
         """Return the members for which the seed has seen a change of the given kind."""
@@ -95,9 +110,8 @@ class Site:
             ]
             if len(workers) != count or without in workers:
                 return None
-            # Concurrent requests make the kernel wake more than one of the workers.
-            with suppress(OSError), ThreadPoolExecutor(count) as pool:
-                for report in pool.map(self.get, ["/jobs"] * 2 * count):
+            with suppress(ConnectionRefusedError):  # uvicorn is still starting.
+                for report in self.get(*["/jobs"] * count):
                     reports[report["worker"]] = report
             jobs = (f"job-{number}" for number in range(100))
             expected = {job: owner_of(job, workers) for job in jobs}
@@ -146,7 +160,7 @@ def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
     # Spinning costs 8 s of CPU time, and does not depend on how the worker was forked.
     paths = ["/block", "/spin"] if preload else ["/block"]
     with ThreadPoolExecutor() as pool:
-        assert list(pool.map(site.get, paths)) == [{}] * len(paths)
+        assert list(pool.map(site.get, paths)) == [[{}]] * len(paths)
     assert site.wait_for_agreement(5) == workers
     assert site.names(ChangeKind.FAILED) == []
 

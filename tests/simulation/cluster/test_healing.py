@@ -11,6 +11,7 @@ from itertools import combinations
 
 import pytest
 
+from gossipchat.membership.events import DeclaredDead
 from simulator.cluster import SimulatedCluster
 from simulator.experiments import (
     GossipchatProtocol,
@@ -22,6 +23,7 @@ from tests.simulation.builders import (
     duplicate_ratio,
     members_reported_as,
     no_duplicate_deliveries,
+    nodes_notified_of,
     seeds,
     send_messages,
     start_cluster,
@@ -66,8 +68,11 @@ def test_long_partition_heals_within_seconds_without_false_positives(
     cluster = start_cluster(seed, size=6)
     run_partitioned(cluster, sides, seconds=60)
     assert not cluster.membership_converged()
+    declared_dead = set(members_reported_as(cluster, DEAD))
 
     heal_and_check_recovery(cluster)
+
+    assert nodes_notified_of(cluster, DeclaredDead) == declared_dead
 
 
 @pytest.mark.parametrize(("seed", "sides"), PARTITIONS)
