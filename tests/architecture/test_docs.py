@@ -1,18 +1,25 @@
-"""Check that the reference pages cover every command, option and API request."""
+"""Check that the reference pages cover every command, option, request and format."""
 
 import re
 from pathlib import Path
+from typing import get_args
 
 import msgspec
 import pytest
 
 from gossipchat.api import schema
 from gossipchat.api.slash.table import COMMANDS
+from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.shared_items import ItemKind
 from gossipchat.cli.group import ALIASES, gossipchat
 from gossipchat.errors import UsageError
+from gossipchat.files.messages import TransferMessage
 from gossipchat.frontends.irc.config import parse_irc_settings
 from gossipchat.node.settings import NodeSettings
+from gossipchat.store.database import SCHEMA
 from gossipchat.tap import Options
+from gossipchat.wire.datagrams import Datagram
+from gossipchat.wire.frames import Frame, UnknownFrame
 
 DOCS_DIR = Path(__file__).parents[2] / "docs"
 
@@ -88,3 +95,23 @@ def test_api_request_has_a_table_row_that_lists_its_fields(name: str) -> None:
     for field in msgspec.structs.fields(spec.request_type):
         expected = f"`{field.name}`" if field.required else f"[`{field.name}`]"
         assert expected in row
+
+
+def test_wire_format_page_has_a_row_for_every_type_of_message_and_entry() -> None:
+    text = read_page("reference/wire-format.md")
+    messages = get_args(Frame | Datagram | TransferMessage)
+    rows = [
+        f"| {message.__struct_config__.tag} | `{message.__name__}` |"
+        for message in messages
+        if message is not UnknownFrame
+    ]
+    rows += [f"| `{kind}` |" for kind in (*EntryKind, *ItemKind)]
+
+    assert [row for row in rows if row not in text] == []
+
+
+def test_storage_format_page_lists_every_table() -> None:
+    text = read_page("reference/storage-format.md")
+    tables = re.findall(r"CREATE TABLE (\w+)", SCHEMA)
+
+    assert [table for table in tables if f"`{table}`" not in text] == []

@@ -288,6 +288,7 @@ def test_statement_at_every_limit_is_within_the_size_limit() -> None:
         devices=(proof,) * limits.MAX_DEVICES,
         former=(former,) * limits.MAX_FORMER_DEVICES,
         kept=(statement_id,) * limits.MAX_KEPT,
+        extension=bytes(limits.MAX_EXTENSION_BYTES),
     )
     assert len(msgpack.encode(grant)) + 1024 < limits.MAX_STATEMENT_BYTES
 
