@@ -10,8 +10,9 @@ only shown to users. No protocol decision depends on them.
 """
 
 from collections.abc import Callable, Hashable, Iterable
-from functools import lru_cache
+from functools import lru_cache, partial
 from hashlib import sha256
+from heapq import nsmallest
 from itertools import islice
 from typing import NamedTuple
 
@@ -73,6 +74,9 @@ class Tally(NamedTuple):
 class _Member(NamedTuple):
     name: NodeName
     is_reachable: bool
+    rank: bytes = b""
+    """The member's ``_rank`` as a reporter to this node. It is stored because hashing
+    10,000 members again after every change would take 20 ms."""
 
 
 class Receipts:
@@ -118,7 +122,9 @@ class Receipts:
             self._members.pop(member.key, None)
             return
         self._members[member.key] = _Member(
-            name=member.name, is_reachable=member.reachable
+            name=member.name,
+            is_reachable=member.reachable,
+            rank=_rank(self._local_key, member.key),
         )
         if member.key != self._local_key:
             self._keys_by_name.setdefault(member.name, set()).add(member.key)
@@ -301,9 +307,15 @@ class Receipts:
         """Return the members that report to an author, plus the author if a member."""
         others = [key for key in self._members if key != author]
         if len(others) > MAX_REPORTERS:
-            others.sort(key=lambda key: sha256(author + key).digest())
-            del others[MAX_REPORTERS:]
+            others = nsmallest(
+                MAX_REPORTERS, others, key=partial(self._rank_of, author)
+            )
         return [author, *others] if author in self._members else others
+
+    def _rank_of(self, author: AuthorKey, member: AuthorKey) -> bytes:
+        if author == self._local_key:
+            return self._members[member].rank
+        return _rank(author, member)
 
     def _is_counted(self, author: AuthorKey) -> bool:
         """
@@ -314,11 +326,11 @@ class Receipts:
         """
         if len(self._members) <= MAX_REPORTERS or author == self._local_key:
             return True
-        local_hash = sha256(author + self._local_key).digest()
+        local_rank = _rank(author, self._local_key)
         preferred = (
             key
             for key in self._members
-            if key != author and sha256(author + key).digest() < local_hash
+            if key != author and _rank(author, key) < local_rank
         )
         return len(list(islice(preferred, MAX_REPORTERS))) < MAX_REPORTERS
 
@@ -347,6 +359,11 @@ class Receipts:
             members=len(counted),
             room=tally.room.name,
         )
+
+
+def _rank(author: AuthorKey, member: AuthorKey) -> bytes:
+    """Return the hash by which an author's reporters are chosen, lowest first."""
+    return sha256(author + member).digest()
 
 
 def _query(to: AuthorKey, id: EntryId) -> SendDatagram:
