@@ -39,8 +39,14 @@ def new_work_dir() -> Path:
 
 def exit_on_termination_signals() -> None:
     """Turn SIGTERM and SIGHUP into ``SystemExit``, so that cleanup code runs."""
+
+    def exit_once(signum: int, frame: object) -> None:
+        # timeout(1) sends its signal twice, and the second would abort the cleanup.
+        signal.signal(signum, lambda *_: None)
+        sys.exit(128 + signum)
+
     for signum in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(signum, lambda *_: sys.exit(128 + signal.SIGTERM))
+        signal.signal(signum, exit_once)
 
 
 def remove_leftovers() -> None:

@@ -20,6 +20,7 @@ from bench.harness.members import Member
 from bench.harness.namespaces import NamespaceNetwork
 from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
 from bench.harness.packet_filter import PacketFilter
+from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import System
 
 STARTUP_TIMEOUT = 120.0
@@ -67,6 +68,7 @@ class ProcessCluster:
         network: The network that connects the members.
         max_starting: The number of members that may have been started without having
             joined yet. By default, all members start at once.
+        report_progress: Called with the number of members that have been started.
     """
 
     def __init__(
@@ -78,6 +80,7 @@ class ProcessCluster:
         settings: str = "",
         network: NetworkConfig = DEFAULT_NETWORK,
         max_starting: int | None = None,
+        report_progress: ProgressCallback = ignore_progress,
     ) -> None:
         self.system = system
         self.size = size
@@ -93,6 +96,7 @@ class ProcessCluster:
         self._network_config = network
         self._listeners = listeners
         self._settings = settings
+        self._report_progress = report_progress
         self._max_starting = max_starting or size
         self._status_counts: dict[str, Counter[str]] = {}
         """For each observer, the number of other members with each status."""
@@ -247,6 +251,7 @@ class ProcessCluster:
             while waiting and len(starting) < self._max_starting:
                 starting.append(waiting.pop(0))
                 starting[-1].start(seed.address)
+                self._report_progress(self.size - len(waiting), self.size)
             return not starting and self.is_converged()
 
         if not self.watch(deadline - time.monotonic(), until=start_more):

@@ -37,6 +37,9 @@ MAX_STARTING = 8
 """Number of members that start at the same time. Hundreds of processes that load at
 once would starve those that are already running, which no real cluster's hosts do."""
 
+PROGRESS_STEP = 25
+"""Number of members that start between two progress reports."""
+
 QUIET_DATAGRAM_RATE = 4.0
 """Datagrams per member and second below which gossip has stopped. Probes and their acks
 account for two, and gossip for up to fifteen more."""
@@ -50,11 +53,11 @@ TIMEOUT = 60.0
 MAX_PARTITION_DURATION = 40.0
 
 SENDER_COUNT = 2
-MESSAGE_RATE = 2.0
+MESSAGE_RATE = 1.0
 """Messages per second. Every member handles every message on the same few CPUs, so a
 higher rate would measure the host in a large cluster."""
 
-WARM_UP_SECONDS = 2.0
+WARM_UP_SECONDS = 4.0
 MESSAGE_SECONDS = 8.0
 
 METRICS = {
@@ -153,6 +156,7 @@ class Trial:
             listeners=result.size,
             network=network,
             max_starting=MAX_STARTING,
+            report_progress=_print_startup_progress,
         )
         self._metrics = result.metrics
         self._problems = result.problems
@@ -360,6 +364,12 @@ def _format_cell(value: float | None, row: Sequence[float], number_format: str) 
     text = format(value, number_format)
     is_best = len(row) > 1 and text == format(min(row), number_format)
     return f"**{text}**" if is_best else text
+
+
+def _print_startup_progress(started: int, size: int) -> None:
+    if started % PROGRESS_STEP == 0:
+        clock = time.strftime("%H:%M:%S")
+        print(f"        {started} of {size} started at {clock}", file=sys.stderr)
 
 
 @contextmanager
