@@ -93,7 +93,6 @@ chaos: .venv/tested
 
 bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
-	$(BENCH)/packet_rate.py --seconds 0.3
 	$(BENCH)/reactor_stalls.py --seconds 2
 	$(BENCH)/message_path.py
 	$(BENCH)/partition_recovery.py --seeds 2
@@ -118,7 +117,6 @@ bench-full: .venv/benched
 	$(BENCH)/scale.py --scenarios start --sizes 2000 --name 2000
 	$(BENCH)/large_list.py
 	$(BENCH)/broadcast.py --sizes 16,32,128
-	$(BENCH)/packet_rate.py
 	$(BENCH)/reactor_stalls.py
 	$(BENCH)/startup.py
 	$(BENCH)/message_path.py --messages 300 --history 200000
