@@ -35,10 +35,12 @@ def check(events: Sequence[Event]) -> list[Violation]:
     return list(dict.fromkeys(violations))
 
 
-def has_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> bool:
-    """Return whether a checkpoint that is not recorded yet shows a full recovery."""
+def why_not_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> str:
+    """Return what is wrong with a checkpoint that is not recorded yet, or ""."""
     facts = Facts([*events, checkpoint])
-    return not any(any(rule(facts, checkpoint)) for rule in RECOVERY_RULES)
+    return next(
+        (text for rule in RECOVERY_RULES for text in rule(facts, checkpoint)), ""
+    )
 
 
 def is_safe(events: Sequence[Event]) -> bool:

@@ -176,9 +176,12 @@ class ReceiptChecked(Event, frozen=True, kw_only=True):
 
 
 class MembersListed(Event, frozen=True, kw_only=True):
+    """A user has looked at the member list and the status."""
+
     started: float
     device: str
     alive: tuple[str, ...]
+    cluster_key: str = ""
 
 
 class FaultKind(StrEnum):
@@ -209,6 +212,12 @@ class Malfunction(Event, frozen=True, kw_only=True):
     description: str
 
 
+class RecoveryPending(Event, frozen=True, kw_only=True):
+    """An attempt at a checkpoint came too early. This explains a slow recovery."""
+
+    reason: str
+
+
 class Checkpoint(Event, frozen=True, kw_only=True):
     """The state of the team once the faults are repaired and it had time to recover."""
 
@@ -230,6 +239,7 @@ AnyEvent = (
     | MembersListed
     | Fault
     | Malfunction
+    | RecoveryPending
     | Checkpoint
 )
 

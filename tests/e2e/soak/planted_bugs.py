@@ -77,7 +77,7 @@ PLANTED_BUGS = {
         SourceEdit(
             "identity/roster/evaluation.py", "join(sorted(changes))", "join([])"
         ),
-        caught_by=("removals_take_effect",),
+        caught_by=("key_changes_after_a_removal", "removals_take_effect"),
     ),
     "sends_private_rooms_unencrypted": PlantedBug(
         SourceEdit(

@@ -30,6 +30,9 @@ DETECTION_DEADLINE = 30.0
 """Seconds after which an unreachable member must not be listed as alive. The longest
 documented delay is 24 s."""
 
+KEY_CHANGE_DEADLINE = 5.0
+"""Seconds in which a running node must switch keys. It is documented to take 0.3 s."""
+
 DISK_RECOVERY_DEADLINE = 30.0
 """Seconds for which a node may refuse messages after space was freed on its disk."""
 
@@ -194,15 +197,9 @@ def receipts_are_honest(facts: Facts) -> Violations:
 
 def failures_are_detected(facts: Facts) -> Violations:
     """A member that is down or partitioned away is not shown as alive (guarantee 2)."""
-    outages = list(facts.faults(*OUTAGES))
     for listing in facts.all(MembersListed):
         since = listing.started - DETECTION_DEADLINE
-        was_interrupted = any(
-            fault.device == listing.device
-            and fault.started < listing.at
-            and since < fault.at
-            for fault in outages
-        )
+        was_interrupted = _was_interrupted(facts, listing, since)
         if was_interrupted or facts.is_removed(listing.device, listing.at):
             continue
         for fault in facts.faults(*OUTAGES, FaultKind.PARTITION):
@@ -212,6 +209,22 @@ def failures_are_detected(facts: Facts) -> Violations:
                         f"{listing.device} listed {name} as alive at {listing.at:.0f} s"
                         f" despite the {fault.kind} at {fault.started:.0f} s"
                     )
+
+
+def key_changes_after_a_removal(facts: Facts) -> Violations:
+    """A node that has removed a device stops using the keys that the device had."""
+    listings = facts.all(MembersListed)
+    snapshots = [snapshot for _, snapshot in _all_snapshots(facts)]
+    for device, removal in facts.removals.items():
+        keys = {listing.cluster_key for listing in listings if listing.device == device}
+        keys |= {each.cluster_key for each in snapshots if each.device == device}
+        for listing in listings:
+            since = listing.started - KEY_CHANGE_DEADLINE
+            is_due = listing.device == removal.by and removal.at < since
+            if not is_due or listing.cluster_key not in keys:
+                continue
+            if not _was_interrupted(facts, listing, since):
+                yield f"{removal.by} used a key of {device} at {listing.at:.0f} s"
 
 
 def memory_is_bounded(facts: Facts) -> Violations:
@@ -384,6 +397,7 @@ SAFETY_RULES: tuple[Callable[[Facts], Violations], ...] = (
     files_are_intact,
     receipts_are_honest,
     failures_are_detected,
+    key_changes_after_a_removal,
     memory_is_bounded,
 )
 
@@ -447,6 +461,16 @@ def _falsification(facts: Facts, row: Row, write: Write, at: float) -> str:
         return "text"
     parent_id = facts.writes[write.target].id if write.target else None
     return "" if row.reply_to == parent_id else "parent"
+
+
+def _was_interrupted(facts: Facts, listing: MembersListed, since: float) -> bool:
+    """Return whether the device that made a listing was down shortly before."""
+    return any(
+        fault.device == listing.device
+        and fault.started < listing.at
+        and since < fault.at
+        for fault in facts.faults(*OUTAGES)
+    )
 
 
 def _cut_off(fault: Fault, observer: str) -> set[str]:

@@ -23,9 +23,9 @@ from gossipchat.errors import GossipChatError
 from tests.e2e.harness import pause
 from tests.e2e.harness.nat import NatLab
 from tests.e2e.soak.administration import Administration, ChangeFailedError
-from tests.e2e.soak.checker import check, has_recovered, is_safe
+from tests.e2e.soak.checker import check, is_safe, why_not_recovered
 from tests.e2e.soak.faults import FaultSchedule
-from tests.e2e.soak.history import Checkpoint, Recorder, RunStarted
+from tests.e2e.soak.history import Checkpoint, Recorder, RecoveryPending, RunStarted
 from tests.e2e.soak.snapshots import take_snapshot
 from tests.e2e.soak.team import FOUNDERS, Device, SoakTeam
 from tests.e2e.soak.users import Outbox, User
@@ -188,12 +188,14 @@ class _Run:
                 continue
             checkpoint = Checkpoint(at=self._recorder.now(), snapshots=snapshots)
             events = self._recorder.events()
-            if is_last or has_recovered(events, checkpoint):
+            reason = why_not_recovered(events, checkpoint)
+            if is_last or not reason:
                 self._recorder.record(checkpoint)
                 return
             if not is_safe([*events, checkpoint]):
                 self._recorder.record(replace(checkpoint, is_premature=True))
                 return
+            self._recorder.record(RecoveryPending(at=checkpoint.at, reason=reason))
 
     def _assert_all_running(self) -> None:
         for device in self._team.devices:

@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from tests.e2e.soak import history as h
-from tests.e2e.soak.checker import check, has_recovered, is_safe
+from tests.e2e.soak.checker import check, is_safe, why_not_recovered
 from tests.e2e.soak.history import FaultKind, Outcome, WriteKind
 from tests.e2e.soak.planted_bugs import PACKAGE_DIR, PLANTED_BUGS
 from tests.e2e.soak.rules import RECOVERY_RULES, SAFETY_RULES
@@ -178,10 +178,10 @@ def test_saved_history_is_loaded_unchanged(story: Story, tmp_path: Path) -> None
 
 
 def test_missing_message_is_worth_waiting_for_but_a_leak_is_not(story: Story) -> None:
-    assert has_recovered(story.events, story.last_checkpoint())
+    assert not why_not_recovered(story.events, story.last_checkpoint())
 
     story.drop_row(story.public, "carl")
-    assert not has_recovered(story.events, story.last_checkpoint())
+    assert "carl lacks" in why_not_recovered(story.events, story.last_checkpoint())
     assert is_safe([*story.events, story.last_checkpoint()])
 
     story.deliver("carl", story.direct)
@@ -499,6 +499,19 @@ def test_incomplete_removal_is_a_violation(
     story.alter(*devices, **change)
 
     assert story.violated_rules() == {"removals_take_effect"}
+
+
+@pytest.mark.parametrize("key", ["first key", "new key"])
+def test_remover_must_change_its_key_before_the_next_checkpoint(
+    story: Story, key: str
+) -> None:
+    story.remove_carl()
+    story.events.append(
+        h.MembersListed(started=99, at=99, device="anna", alive=PAIR, cluster_key=key)
+    )
+
+    expected = set() if key == "new key" else {"key_changes_after_a_removal"}
+    assert story.violated_rules() == expected
 
 
 # --- Files, receipts and members ------------------------------------------------------

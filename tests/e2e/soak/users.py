@@ -272,12 +272,14 @@ class User:
         started = self._recorder.now()
         with self._device.session() as client:
             members = list(client.stream(schema.MembersRequest()))
+            team = client.request(schema.StatusRequest()).team
         self._recorder.record(
             MembersListed(
                 at=self._recorder.now(),
                 started=started,
                 device=self._device.name,
                 alive=tuple(row.name for row in members if row.status == "alive"),
+                cluster_key="" if team is None else team.key,
             )
         )
 
