@@ -23,6 +23,7 @@ import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import partial
+from itertools import chain
 from random import SystemRandom
 from typing import Any
 
@@ -66,7 +67,8 @@ class FilteringReactor(SelectReactor):
     def set_blocked_ports(self, ports: Iterable[int]) -> None:
         """Replace the list of blocked nodes, given by the ports that they listen on."""
         self._blocked = {port % PORT_STRIDE for port in ports}
-        for reader in [*self._stalled, *self.getReaders()]:
+        readers = self.getReaders()  # type: ignore[no-untyped-call]
+        for reader in [*self._stalled, *readers]:
             if isinstance(reader, tcp.Connection):
                 self.removeReader(reader)
                 self.addReader(reader)
@@ -120,7 +122,7 @@ class FilteringReactor(SelectReactor):
         """Return a port that identifies this node, and that is free if any is."""
         ports = SOURCE_PORTS[self._port % PORT_STRIDE :: PORT_STRIDE]
         start = SystemRandom().randrange(len(ports))
-        for port in (*ports[start:], *ports[:start]):
+        for port in chain(ports[start:], ports[:start]):
             with suppress(OSError), socket.socket() as probe:
                 probe.bind((HOST, port))
                 return port
