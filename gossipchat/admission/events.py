@@ -65,8 +65,9 @@ class Release(Struct, frozen=True):
     """
     Pass an event on to the other state machines, once admission has checked it.
 
-    In a team, link events and join requests go to the admission state machine first, so
-    that the others never see a link to a device that is not on the roster.
+    In a team, link events and join requests go to the admission state machine first.
+    The other state machines therefore never see a link to a device that is not on the
+    roster.
     """
 
     event: (

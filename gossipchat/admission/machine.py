@@ -48,7 +48,8 @@ from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Evidence, Verdict
 
 ADMISSION_TIMEOUT = 10.0
-"""Seconds that both sides have to admit each other, including verifying evidence."""
+"""Seconds that the two ends of a new link have to confirm that each is on the team's
+roster, including the time to verify any roster statements that they exchange."""
 
 MAX_EVIDENCE_FRAMES = 2
 """Maximum number of ``Evidence`` frames accepted per link. A peer may need one to prove
@@ -124,7 +125,8 @@ class _Applicant(Struct, kw_only=True):
     """Whether the peer believes that it was removed from the team, and we have yet to
     send it the roster statements that show otherwise."""
     signers: tuple[AuthorKey, ...] = ()
-    """The keys that claim to have signed the peer's latest evidence."""
+    """The keys that claim to have signed the roster statements that the peer last
+    sent."""
     has_our_evidence: bool = False
     evidence_frames: int = 0
 

@@ -40,7 +40,11 @@ class Capacity:
         self._latest_device: AuthorKey | None = None
 
     def add(self, record: PersonRecord) -> PersonId | None:
-        """Count a new person, and return the person to drop in exchange, if any."""
+        """
+        Count a new person toward the limit on remote people.
+
+        If that exceeds the limit, return the person whom the caller must forget.
+        """
         device = record.device
         if self._can_establish(record):
             self._established_count += 1

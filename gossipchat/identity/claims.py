@@ -1,4 +1,8 @@
-"""Decide who holds each handle, and which suffix tells the other claimants apart."""
+"""
+Decide who holds a handle if several people have chosen it.
+
+The others are shown with a suffix from their ID, such as ``cara~1a2b``.
+"""
 
 from bisect import bisect_left, insort
 from collections.abc import Iterator
@@ -12,7 +16,7 @@ MIN_SUFFIX_DIGITS = 4
 
 
 class ClaimRank(IntEnum):
-    """The strength of a claim to a handle. A lower value wins."""
+    """A person's priority when several people want one handle. A lower value wins."""
 
     ADMISSION = 0
     """The handle with which the owner of a node joined, or was invited to a team."""
@@ -26,20 +30,25 @@ class ClaimRank(IntEnum):
 
 
 class Claim(NamedTuple):
-    """A person's claim to a handle. Instances sort with the strongest first."""
+    """
+    A handle that a person has chosen, with their priority if others choose it too.
+
+    Instances sort with the highest priority first.
+    """
 
     rank: ClaimRank
     tiebreak: int
-    """Decides between claims of one rank. A lower value wins."""
+    """Decides who gets a handle if several people have the same rank. Lower wins."""
     person: PersonId
     handle: str
 
 
 class ClaimIndex:
     """
-    The claims of all known people, indexed by skeleton.
+    The handles that all known people have chosen, with look-alikes grouped together.
 
-    Thousands of people may claim one handle, so a change never visits all of them.
+    Thousands of people may choose the same handle, so an update never iterates over all
+    of them.
     """
 
     def __init__(self) -> None:
@@ -50,7 +59,7 @@ class ClaimIndex:
         """Sorted, so that the IDs most similar to any ID are next to it."""
 
     def add(self, claim: Claim) -> list[PersonId]:
-        """Add or replace a claim, and return the people whose nicks may change."""
+        """Record a person's handle, and return the people whose nicks may change."""
         affected = self.remove(claim.person)
         self._by_person[claim.person] = claim
         insort(self._ids, claim.person)
@@ -62,7 +71,7 @@ class ClaimIndex:
         return [*affected, *self._neighbors(claim.person), claim.person]
 
     def remove(self, person: PersonId) -> list[PersonId]:
-        """Remove a person's claim, and return the people whose nicks may change."""
+        """Forget a person's handle, and return the people whose nicks may change."""
         claim = self._by_person.pop(person, None)
         if claim is None:
             return []
@@ -78,12 +87,18 @@ class ClaimIndex:
         return affected
 
     def on(self, handle: str) -> Iterator[Claim]:
-        """Yield the claims on a handle and its look-alikes. Some may be repeated."""
+        """
+        Yield the ``Claim`` of everyone who chose this handle or one that looks like it.
+
+        The same claim may be yielded more than once.
+        """
         for skeleton in skeletons(handle):
             yield from self._by_skeleton.get(skeleton, ())
 
     def strongest_rival(self, person: PersonId) -> Claim | None:
-        """Return the strongest of the other claims on a person's handle, if any."""
+        """
+        Return the highest-priority competitor for a person's handle, if there is one.
+        """
         rivals = [
             claim
             for skeleton in skeletons(self._by_person[person].handle)
@@ -93,7 +108,9 @@ class ClaimIndex:
         return min(rivals, default=None)
 
     def beats(self, person: PersonId, rival: Claim) -> bool:
-        """Return whether a person's claim is strictly stronger than another."""
+        """
+        Return whether a person has strictly higher priority for a handle than a rival.
+        """
         claim = self._by_person[person]
         return (claim.rank, claim.tiebreak) < (rival.rank, rival.tiebreak)
 
@@ -111,7 +128,11 @@ class ClaimIndex:
         return person[:length]
 
     def _neighbors(self, person: PersonId) -> list[PersonId]:
-        """Return the adjacent IDs that are similar enough to lengthen a suffix."""
+        """
+        Return the people whose IDs sort next to this one and share its first digits.
+
+        Such people need longer suffixes to keep their nicks distinct.
+        """
         index = bisect_left(self._ids, person)
         prefix = person[:MIN_SUFFIX_DIGITS]
         nearby = self._ids[max(index - 1, 0) : index + 2]

@@ -19,7 +19,7 @@ one ligature expands to 18."""
 SKELETON_BYTES = 16
 
 SUFFIX_SEPARATOR = "~"
-"""Separates a handle from the digits that tell its claimants apart."""
+"""Separates a handle from the ID digits that distinguish people who share it."""
 
 ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 
@@ -83,12 +83,15 @@ def casefold_handle(handle: str) -> str:
 @lru_cache(maxsize=64)
 def skeletons(handle: str) -> tuple[bytes, ...]:
     """
-    Return a handle's one or two skeletons. Handles that share one count as the same.
+    Return one or two *skeletons*, the keys by which look-alike handles are detected.
 
-    A skeleton replaces each character by the prototype of those that look like it
-    (Unicode Technical Standard 39, section 4). The standard is case-sensitive, and
-    handles are not. "Ian" equals "ian" and looks like "lan", although those two differ,
-    so it has a skeleton for each: one casefolded first, and one casefolded afterward.
+    Two handles that share a skeleton are treated as the same. A skeleton replaces each
+    character by the prototype of those that look like it (Unicode Technical Standard
+    39, section 4).
+
+    The standard is case-sensitive, but handles are not. "Ian" must match both "ian" and
+    "lan", although those two do not match each other. It therefore has two skeletons:
+    one is casefolded before the replacement, and the other afterward.
 
     The skeletons are hashed, so that an index of them has items of a fixed size.
     """

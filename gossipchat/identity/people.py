@@ -62,15 +62,19 @@ MAX_LISTED_CLAIMANTS = 8
 """Maximum number of nicks in the error for an ambiguous handle."""
 
 MAX_RESTORATIONS = 4
-"""Number of times that a process insists on the owner's chosen handle. Without a limit,
-two hosts with the same identity would keep overwriting each other's statements."""
+"""Maximum number of times that a process republishes the owner's chosen handle after
+another statement has overridden it. Without a limit, two hosts with the same identity
+would keep overwriting each other's statements."""
 
 UNKNOWN_HANDLE = "unknown"
 UNKNOWN_SUFFIX_DIGITS = 12
-"""Length of a placeholder's suffix. There is no list of unknown IDs to compare with."""
+"""Number of ID digits in the nick shown for an unknown person. The length is fixed,
+because there is no list of unknown IDs from which to find the shortest unique
+prefix."""
 
 MAX_WARNINGS = 5
-"""Maximum number of warnings about clashes, and separately about changed keys."""
+"""Maximum number of warnings about people who share a handle. The same limit applies
+separately to warnings about changed keys."""
 
 MAX_EXAMINED_KEYS = 256
 """Number of changed keys that are considered for a warning, which limits CPU time."""
@@ -85,7 +89,7 @@ class Changes(NamedTuple):
     people: list[Person]
     """The people who are new or are now described differently."""
     statements: list[NameStatement]
-    """The new statements about local people, which have to be published."""
+    """The new names of local people, as statements that have to be published."""
     write: PersistPeople | None
 
 
@@ -129,7 +133,8 @@ class People:
         """The sorted IDs of everyone who has or had a handle. The key is the handle's
         skeleton, and whether the people are bots."""
         self._counter = 0
-        """The highest ``first_seen`` or ``accepted`` of any record."""
+        """The last number assigned to a record's ``first_seen`` or ``accepted``
+        field."""
         self._chosen_handle: str | None = None
         """The handle that the owner has chosen since this process started, if any."""
         self._restorations = 0
@@ -180,8 +185,9 @@ class People:
         """
         Return the person that a user means by a nick or an ID.
 
-        A suffix may be longer than necessary, so a nick still works after it has lost
-        its suffix.
+        The ID suffix in a nick such as ``cara~1a2b`` may have more digits than
+        necessary. A nick therefore still works after the person no longer needs a
+        suffix.
 
         Raises:
             UnknownPersonError: Nobody has the nick or ID.
@@ -194,9 +200,11 @@ class People:
 
     def resolve_for_verification(self, nick: str) -> Person:
         """
-        Resolve a nick as ``resolve`` does, but let a disputed handle mean its new key.
+        Return the person that a nick means, for comparing safety numbers.
 
-        On the reinstalled node itself, the new key is that of the local person.
+        This differs from ``resolve`` if several people share the handle, as they do
+        after a reinstall. It then prefers the person on this node, and otherwise the
+        person whose key is flagged as changed.
         """
         candidates = self._candidates(nick)
         local = [person for person in candidates if person.id in self._local]
@@ -280,15 +288,16 @@ class People:
 
     def is_disputed(self, device: AuthorKey) -> bool:
         """
-        Return whether several people claim a device, which means its key was stolen.
+        Return whether several people list a device as theirs, a sign of a stolen key.
         """
         return self._team is not None and self._team.is_disputed(device)
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
         """
-        Return whether a person rejected a log entry by unlinking its device.
+        Return whether a log entry became invalid when a person unlinked its device.
 
-        Unlinking a device lists its last valid entries, and rejects any later ones.
+        The statement that unlinks a device lists the device's last valid entries. Any
+        later entries are invalid.
         """
         return self._team is not None and self._team.has_disowned(person, entry)
 
@@ -388,7 +397,7 @@ class People:
         ]
 
     def warnings(self) -> list[str]:
-        """Describe the disputed handles that this node's user should deal with."""
+        """Return warnings for the user about handle clashes and changed keys."""
         local = (self._people[id] for id in self._local if not self._has_lapsed(id))
         clashes = [
             _describe_clash(person)
@@ -430,11 +439,11 @@ class People:
 
     def name_owner(self, handle: str, *, is_default: bool = False) -> None:
         """
-        Set the owner's handle at startup, even if someone else claims it.
+        Set the owner's handle at startup, even if someone else has the same handle.
 
-        A configured handle applies only if it differs from that of the previous start.
-        Otherwise, a service with a fixed command line would undo every rename. In a
-        team, the handle from the roster takes the place of the default.
+        A configured handle applies only if the setting has changed since the previous
+        start. Otherwise, a service with a fixed command line would undo every rename.
+        In a team, the handle from the roster takes the place of the default.
 
         Args:
             handle: A valid handle.
@@ -523,7 +532,10 @@ class People:
 
     def accept_key(self, id: PersonId) -> Person:
         """
-        Trust a person's key, and let them win a tie for their handle on this node.
+        Mark a person's changed key as trusted.
+
+        If someone of equal priority has the same handle, this node then gives the
+        handle to the trusted person.
 
         Raises:
             UnknownPersonError: The ID is unknown.
@@ -541,7 +553,9 @@ class People:
     # --- Changes from the log and from presence ---------------------------------------
 
     def apply(self, statement: NameStatement, entry: EntryId) -> None:
-        """Apply the statement in an entry, unless a later one is already known."""
+        """
+        Apply the name statement in a log entry, unless a later one is already known.
+        """
         device = entry.author
         id = self.sender_of(device, statement.account, statement.person)
         if id is None or (self._team is None and statement.person is not None):
@@ -633,7 +647,9 @@ class People:
         self._put(replace(record, device_names=names))
 
     def republish(self, id: PersonId) -> None:
-        """Include a local person's current statement in the next changes."""
+        """
+        Queue a local person's name to be published again, through ``take_changes``.
+        """
         record = self._records[id]
         if record.device != self._local_key:
             # Another of the owner's devices signed the statement, so this device issues
@@ -644,12 +660,16 @@ class People:
         self._unpublished[id] = None
 
     def mark_unpublished(self, id: PersonId) -> None:
-        """Record that the entry with a local person's statement was not written."""
+        """
+        Record that the log entry announcing a local person's name was not written.
+        """
         if id in self._local and self._records[id].device == self._local_key:
             self._put(replace(self._records[id], entry=None))
 
     def set_online(self, id: PersonId, *, is_online: bool) -> None:
-        """Record whether a person is online. A guest's claim depends on it."""
+        """
+        Record whether a person is online. A guest reserves a handle only while online.
+        """
         if is_online == (id in self._online_guests):
             return
         record = self._records.get(id)
@@ -677,9 +697,10 @@ class People:
 
     def take_write(self) -> PersistPeople | None:
         """
-        Return a write for the records that have not been persisted, or None.
+        Return an effect that persists the unsaved records, or None if there are none.
 
-        The records then count as saved. Other changes remain for ``take_changes``.
+        The records are then considered saved. Other changes remain for
+        ``take_changes``.
         """
         if not self._unsaved:
             return None
@@ -782,7 +803,9 @@ class People:
             )
 
     def _stands_in_way(self, claim: Claim, statement: NameStatement) -> bool:
-        """Return whether a claim stops a local person from taking the same handle."""
+        """
+        Return whether someone else's use of a handle stops a local person taking it.
+        """
         if claim.rank is ClaimRank.LAPSED:
             return False
         if claim.rank is ClaimRank.GUEST:
@@ -807,7 +830,12 @@ class People:
         return len(self._local) < MAX_LOCAL_PEOPLE
 
     def _restore_chosen_handle(self, current: NameStatement) -> None:
-        """Reissue the chosen handle if a statement from a lost database replaced it."""
+        """
+        Rename the owner back if an old statement overrides their newly chosen handle.
+
+        This can happen after the database was lost, because peers still have the
+        statements from before.
+        """
         if self._chosen_handle is None or self._chosen_handle == current.handle:
             return
         if self._restorations < MAX_RESTORATIONS:
@@ -831,7 +859,11 @@ class People:
     def _updated_record(
         self, known: PersonRecord | None, device: AuthorKey, statement: NameStatement
     ) -> PersonRecord:
-        """Return a record with a new statement, and check if it is a changed key."""
+        """
+        Return a person's record, updated with a new name statement.
+
+        The record is flagged as a changed key if the handle is known as someone else's.
+        """
         if known is None:
             self._counter += 1
             record = PersonRecord(
@@ -858,7 +890,11 @@ class People:
         )
 
     def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
-        """Return whether a handle that is not in ``own`` is known on another device."""
+        """
+        Return whether a person's handle is known as that of someone on another device.
+
+        ``own`` lists the person's own former handles, which are exempt.
+        """
         statement = record.statement
         if record.device == self._local_key or record.id == self.owner:
             return False

@@ -70,8 +70,8 @@ class Person(Struct, frozen=True, kw_only=True):
     """Whether the person was removed from the team, their account was removed, or the
     device that hosts the account was removed. Their messages remain."""
     has_changed_key: bool = False
-    """Whether this node knew the handle as someone else's, and its user has not yet
-    accepted the change."""
+    """Whether this node previously knew the handle with a different identity key, and
+    the node's user has not yet accepted the new key."""
 
 
 class PersonChanged(Struct, frozen=True):

@@ -87,15 +87,16 @@ class RosterIndex:
 
     def is_disputed(self, device: AuthorKey) -> bool:
         """
-        Return whether several people claim a device, which means its key was stolen.
+        Return whether several people list a device as theirs, a sign of a stolen key.
         """
         return device in self._disputed
 
     def has_disowned(self, person: PersonId, entry: EntryId) -> bool:
         """
-        Return whether a person rejected a log entry by unlinking its device.
+        Return whether a log entry became invalid when a person unlinked its device.
 
-        Unlinking a device lists its last valid entries, and rejects any later ones.
+        The statement that unlinks a device lists the device's last valid entries. Any
+        later entries are invalid.
         """
         tips = self._unlinked.get((person, entry.author))
         return tips is not None and not any(

@@ -1,4 +1,4 @@
-"""Name statements, and the record that a node keeps of each person."""
+"""The log entries that publish people's names, and a node's record of each person."""
 
 from __future__ import annotations
 
@@ -64,7 +64,11 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
         return statement if is_normalized else None
 
     def supersedes(self, other: NameStatement) -> bool:
-        """Return whether this statement wins. On equal numbers, the lower hash wins."""
+        """
+        Return whether this statement of a person's name overrides another.
+
+        The higher number wins, and the lower hash breaks a tie.
+        """
         if self.number != other.number:
             return self.number > other.number
         return sha256(self.encode()).digest() < sha256(other.encode()).digest()
@@ -87,7 +91,8 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The person's last few undisputed handles, oldest first."""
     has_changed_key: bool = False
     accepted: int = 0
-    """When this node accepted the person's key, as a counter value, or 0 if never."""
+    """When this node's user accepted the person's key, as the value of a counter that
+    increases with each acceptance. It is 0 if the key was never accepted."""
     configured_handle: str | None = None
     """For this node's owner, the value of ``--nick`` at the latest start."""
     entry: EntryId | None = None

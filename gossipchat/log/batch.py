@@ -177,7 +177,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         An excerpt also loses the deleted bodies that are outside its range.
 
         Args:
-            deletion_keys: The known deletion keys, by the lock that each one opens.
+            deletion_keys: The known deletion keys, by their hash (``Entry.lock``).
 
         Returns:
             This same object if there is nothing to erase.

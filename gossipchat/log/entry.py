@@ -81,12 +81,16 @@ def clamp_wall_ms(wall_ms: int) -> int:
 
 
 def lock_of(deletion_key: bytes) -> bytes:
-    """Return the lock that a deletion key opens."""
+    """
+    Return the hash of a deletion key, which an entry stores in its ``lock`` field.
+    """
     return sha256(_LOCK_DOMAIN + deletion_key).digest()[:_LOCK_BYTES]
 
 
 class Erasure(NamedTuple):
-    """What an erased entry has in place of its salt and body."""
+    """
+    The body's hash and the deletion key, which replace the body of a deleted entry.
+    """
 
     body_hash: bytes
     deletion_key: bytes
@@ -113,12 +117,14 @@ class Entry(Struct, frozen=True):
     """The payload, whose format depends on ``kind``. It is empty once erased."""
     target: EntryId | None = None
     """The message that this entry edits or deletes, under the ID that it was signed
-    with. Nodes that cannot decrypt the body need this to find what to erase."""
+    with. Nodes that cannot decrypt the body need this field to find the message to
+    erase."""
     lock: bytes | None = None
-    """The hash of the key that erases this entry, or None if the entry is permanent. An
-    edit has the same lock as its message."""
+    """The hash of the secret key that authorizes deleting this entry, or None if the
+    entry is permanent. An edit has the same value as the message that it edits."""
     deletes: bytes | None = None
-    """The deletion key of ``target``, if this entry deletes it."""
+    """The key that authorizes deleting ``target``, if this entry deletes that
+    message."""
     salt: bytes = b""
     """Random bytes that are hashed with an erasable body and erased with it. Without
     them, a short text such as a password could be guessed from its hash."""
@@ -136,18 +142,28 @@ class Entry(Struct, frozen=True):
 
     @property
     def published_key(self) -> bytes | None:
-        """The deletion key in this entry, if it is a deletion or has been erased."""
+        """
+        The key that authorizes a deletion, if this entry is a deletion or is erased.
+        """
         return self.deletes if self.erasure is None else self.erasure.deletion_key
 
     @property
     def growth_when_erased(self) -> int:
-        """The bytes that erasing would add, which it does if the body is very short."""
+        """
+        The number of bytes by which the encoded entry would grow if it were erased.
+
+        This is 0 unless the body is shorter than the hash that would replace it.
+        """
         if self.lock is None or self.erasure is not None:
             return 0
         return max(0, _HASH_BYTES - len(self.body))
 
     def erase(self, deletion_key: bytes) -> Entry:
-        """Return the entry without its body. The key must open the entry's lock."""
+        """
+        Return a copy of the entry without its body.
+
+        The hash of ``deletion_key`` must equal the entry's ``lock`` field.
+        """
         if self.is_erased:
             return self
         body_hash = sha256(self.salt + self.body).digest()

@@ -34,14 +34,15 @@ from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_SEGMENTS = 8
-"""Number of segments in a feed at which a node stops accepting isolated batches."""
+"""Number of separate ranges of entries in a feed at which a node stops accepting
+batches that would start another range."""
 
 NEWEST_FIRST_ENTRIES = 64
 """Number of recent entries in each feed that are fetched before any older ones."""
 
 MAX_BRANCHES = 8
-"""Maximum number of branches per author. If an author has more, a node keeps the
-entries that it has but stops forwarding them."""
+"""Maximum number of branches in an author's forked feeds. If an author has more, a node
+retains the entries that it has but stops forwarding them."""
 
 REGISTERS = range(2**62, 2**62 + 64)
 """The epochs that are reserved for registers."""
@@ -334,9 +335,10 @@ class Author:
 
     def deletion_secret(self, account: str = "", generation: int = 0) -> bytes:
         """
-        Derive the secret from which the keys that delete a sender's messages are made.
+        Derive a sender's master secret for deleting their own messages.
 
-        The secret is the same in every epoch. Pass it to ``derive_deletion_key``.
+        Pass it to ``derive_deletion_key`` to get the key for one message. The secret
+        stays the same across restarts.
 
         Args:
             account: The sender's account. Secrets are shared with the sender's other

@@ -49,7 +49,7 @@ class _CorruptEntryError(Exception):
 
 
 class Divergence(NamedTuple):
-    """Stored entries that follow the same entry as the batch does, but differ."""
+    """Stored entries that conflict with an incoming batch, starting at a fork point."""
 
     feed: Feed
     part: Segment
@@ -58,18 +58,19 @@ class Divergence(NamedTuple):
 
 
 class Outcome(Struct):
-    """The result of comparing a batch with a feed and its branches."""
+    """The result of comparing an incoming batch with a stored feed and its branches."""
 
     new: Ranges
     """The entries that this node has never had."""
     has_conflict: bool = False
     """Whether the batch contradicts a stored entry, which proves a fork."""
     divergences: list[Divergence] = []
-    """The fork points at which stored entries still have to move to a branch."""
+    """The newly found fork points, whose stored entries still have to move to a
+    branch."""
     repairs: list[Batch] = []
     """Excerpts of the batch that replace corrupt copies."""
     found_in: Feed | None = None
-    """The feed that holds the earliest of the entries that are not new."""
+    """The feed or branch that holds the batch's earliest already known entry."""
 
 
 def work_of(batch: Batch) -> int:
@@ -128,7 +129,11 @@ class Comparison:
                 self._outcome.repairs.append(repair.with_feed(feed.id))
 
     def _compare_segment(self, feed: Feed, segment: Segment, highest: int) -> int:
-        """Compare entries up to ``highest``. Return the last shared one, or -1."""
+        """
+        Compare the batch with a stored segment, up to sequence number ``highest``.
+
+        Return the sequence number of the last entry that they share, or -1.
+        """
         lowest = max(segment.first, self._batch.first) - 1
         if self._first_shared_with_another(feed, max(lowest, segment.first), lowest):
             return -1
@@ -195,10 +200,10 @@ class Comparison:
 
     def _first_shared_with_another(self, feed: Feed, first: int, last: int) -> int:
         """
-        Return the batch's first entry in a range that another feed has, or 0.
+        Return the batch's first entry in a range that was found in another branch.
 
-        No entry is stored twice. If ``feed`` covers the range, it therefore has a
-        different entry there, and shares nothing with the batch from then on.
+        The result is 0 if there is none. No entry is stored twice, so ``feed`` cannot
+        contain that entry, or any of the batch's later entries.
         """
         shared = [
             ranges.within(first, last)
@@ -209,10 +214,11 @@ class Comparison:
 
     def _exclude_deleted(self, feed: Feed) -> None:
         """
-        Exclude the entries that retention may have deleted from a feed.
+        Do not treat entries as new if retention may already have deleted them.
 
-        Only the hashes at both ends of the deleted entries are left. Unless the batch
-        provably belongs to another branch, accepting it could show a message twice.
+        Only the hashes at both ends of a deleted range remain, so the entries within it
+        cannot be compared. Accepting them again could show a message twice, so they are
+        new only if the batch provably belongs to another branch.
         """
         batch = self._batch
         root = feed.root
@@ -227,7 +233,9 @@ class Comparison:
         self._outcome.new = self._outcome.new.minus(uncertain)
 
     def _starts_differently(self, feed: Feed) -> bool:
-        """Return whether the batch proves that it does not pass through a branch."""
+        """
+        Return whether the batch's hashes prove that it is not part of a given branch.
+        """
         batch = self._batch
         first, prev = feed.root
         if feed.id == feed.signed or not batch.first - 1 <= first - 1 <= batch.last:

@@ -18,7 +18,8 @@ FEEDS_PER_HASH = 4
 """Average number of feeds per hash, until a digest reaches its maximum size."""
 
 FULL_REPORT_INTERVAL = 4
-"""While our feeds keep changing, one in this many mismatches gets a full report."""
+"""While our feeds keep changing, one in this many digest mismatches makes us advertise
+all feeds in the differing buckets, instead of only the recently changed ones."""
 
 MISMATCH_RETRIES = 2
 """Number of times that a comparison is repeated if the digests differ and our feeds do

@@ -136,7 +136,11 @@ class FloorRaised(Struct, frozen=True):
 
 
 class BatchesErased(Struct, frozen=True):
-    """The store has erased deleted bodies, so these encodings are out of date."""
+    """
+    The store has erased the bodies of deleted messages from some batches.
+
+    ``originals`` holds the batches' previous encodings, which are now out of date.
+    """
 
     originals: tuple[bytes, ...]
 

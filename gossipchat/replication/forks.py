@@ -64,7 +64,12 @@ class ForkedFeed:
             self._move(feed, branch, part, first_hash)
 
     def detach_unchained(self) -> None:
-        """Give a provisional ID to each segment that follows a gap in its feed."""
+        """
+        Move each segment that follows a gap in its feed to a provisional branch.
+
+        Until the gap is filled, the node cannot tell which branch the segment
+        continues.
+        """
         for feed in self._feeds():
             if feed.is_provisional and feed.segments and not feed.floor:
                 # A failed write may have removed its first entries.

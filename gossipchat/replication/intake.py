@@ -236,10 +236,11 @@ def _wait_for_pending_copies(
     state: ReplicationState, local: Batch, outcome: Outcome
 ) -> None:
     """
-    Postpone a local batch while a clone's copy of its entries waits to be written.
+    Postpone a local batch while a received copy of its entries awaits a disk write.
 
-    That write fails because our batch is already on disk, and the failure would remove
-    the entries from the inventory.
+    Such a copy comes from a clone of this node. Writing it will fail, because our own
+    batch is already on disk, and that failure would remove the entries from the
+    inventory.
     """
     cache = state.inventory.cache
     for first, _last in span(local.first, local.last).minus(outcome.new):
@@ -508,7 +509,11 @@ class _Intake:
         return not is_backfill and self._link != FROM_DISK
 
     def _mark_examined(self) -> None:
-        """Avoid requesting the batch again if we lack it under the sender's ID."""
+        """
+        Avoid requesting the batch again if we lack it under the sender's feed ID.
+
+        We may store its entries under another ID after a fork, or have deleted them.
+        """
         feed_id = self._offered.feed
         entries = self._offered.span
         inventory = self._inventory

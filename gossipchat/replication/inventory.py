@@ -41,19 +41,20 @@ CACHED_BATCH_BYTES = 640
 
 REGISTER_ENTRY_OVERHEAD = 1024
 REGISTER_EXPANSION = 12
-"""A register entry is charged the overhead plus this multiple of its size. That covers
-chat's decoded copy, which consists of many short strings."""
+"""The estimated memory for a register entry is a fixed overhead plus this multiple of
+its size. That covers chat's decoded copy, which consists of many short strings."""
 
 RANGES_PER_HINT = 16
-"""One unverified claim about a branch is remembered for this many of the ranges that
-``max_link_ranges`` allows. Forks are rare."""
+"""``max_link_ranges`` is divided by this number to limit how many unverified reports of
+branches the node remembers. A small table is enough, because forks are rare."""
 
 KEPT_ENTRIES_PER_REQUEST = 48
 """Number of a removed device's log entries that are requested at a time. They are
 verified and inserted together, in one reactor turn."""
 
 MAX_RECENT_MOVES = 256
-"""Number of moves between feeds that are remembered until the store has caught up."""
+"""Number of recent moves of entries between feed IDs that are remembered, because the
+store applies them later and can still report the old IDs."""
 
 _SEGMENT_SUMMARY = struct.Struct(">QQ32s")
 """The part of a segment that digests cover: its first and last numbers and its tip."""
@@ -282,7 +283,11 @@ class Inventory:
         return self.feeds[feed_id]
 
     def _update_digest(self, feed: Feed) -> None:
-        """Rehash and charge a feed. Blocked authors' feeds are left out of digests."""
+        """
+        Update a feed's hash in the digest and its share of the memory budget.
+
+        The feeds of authors with too many branches are left out of digests.
+        """
         if feed.id.epoch not in REGISTERS and feed.id in self.feeds:
             size = FEED_BYTES + SEGMENT_BYTES * max(0, len(feed.segments) - 1)
             self._feed_budget.charge(feed.id.author, feed.id, size)
@@ -315,8 +320,9 @@ class Inventory:
         """
         Return an author's limit on branches or segments, tripled for a removed device.
 
-        A thief may have used up the limit before the removal. Afterward, only the
-        entries that the removal keeps are accepted, so they get extra capacity.
+        A thief may have used up the normal limit before the device was removed. The
+        extra capacity leaves room for the device's valid entries, which are the only
+        ones that are accepted after the removal.
         """
         return 3 * limit if self.is_restricted(author) else limit
 
@@ -348,8 +354,8 @@ class Inventory:
         """
         Choose which of a removed device's entries to request next from a neighbor.
 
-        Hash chains are verified backward, so the offer must include the latest entry
-        that is still missing.
+        Hash chains are verified backward, so nothing is requested unless the neighbor
+        has the latest entry that is still missing from a chain.
         """
         feed = kept.get(signed)
         if feed is None or kept.is_stale(signed) or not self.has_room_for(signed):
@@ -377,10 +383,11 @@ class Inventory:
 
     def set_register(self, batch: Batch) -> tuple[EncodedBatch | None, list[FeedId]]:
         """
-        Replace the value of a register, evicting other registers if necessary.
+        Replace the value of a register, evicting other registers if memory is short.
 
         Returns:
-            The stored value, or None if it does not fit, and the evicted registers.
+            The stored value, or None if it exceeds the memory budget, and the evicted
+            registers.
         """
         feed_id = batch.feed
         evicted: list[FeedId] = []
@@ -415,10 +422,11 @@ class Inventory:
 
     def _charge_register(self, batch: Batch) -> tuple[bool, list[FeedId]]:
         """
-        Charge a register's new value, and evict registers until it fits.
+        Add a register's new value to the memory budget, evicting others to make room.
 
-        Nothing is evicted unless the author is a live member. Authors that are not live
-        members lose their registers first, and then the largest contributor does.
+        Nothing is evicted unless the value's author is a live member. The registers of
+        authors that are not live members are evicted first, and then those of the
+        author that uses the most memory.
 
         Returns:
             Whether the value fits, and the registers that were evicted.
@@ -462,7 +470,12 @@ class Inventory:
         return list(self._forked.get(signed, ()))
 
     def has_forked(self, feed_id: FeedId) -> bool:
-        """Return whether a feed has branches, or is or is claimed to be a branch."""
+        """
+        Return whether a feed is part of a fork, as the original feed or as a branch.
+
+        For a feed that this node does not have, the result relies on neighbors'
+        reports.
+        """
         if feed_id in self.feeds:
             return self.feeds[feed_id].signed in self._forked
         return feed_id in self.hints
@@ -501,10 +514,11 @@ class Inventory:
 
     def current_floors(self, raised: FloorRaised) -> list[FloorRaised]:
         """
-        Translate a floor that the store reports into floors of the current feeds.
+        Translate the store's report of expired entries to the current feed IDs.
 
-        The store works in another thread, so it can delete entries under an ID that
-        they no longer have. When it catches up, it moves the floor in the same way.
+        The store runs in another thread, so it can delete entries under an old feed ID
+        after a fork has moved them to a branch. When the store applies that move, it
+        adjusts its own record of the deleted range in the same way.
         """
         return self._follow_moves(raised, list(self._recent_moves))
 
@@ -530,7 +544,9 @@ class Inventory:
         return floors
 
     def _has_moved(self, feed_id: FeedId, seq: int, moves: list[Rename]) -> bool:
-        """Return whether an entry that the store has under an ID has since left it."""
+        """
+        Return whether an entry has moved out of the feed that the store has it in.
+        """
         feed = self[feed_id]
         cached = self.cache.find(feed_id, seq)
         is_pending = cached is not None and cached.encoded in self.cache.pending
@@ -653,7 +669,11 @@ class BatchCache:
         return None
 
     def gap_end(self, feed: FeedId, first: int, last: int) -> int:
-        """Return the last entry of an uncached range that precedes any cached batch."""
+        """
+        Return where an uncached range that starts at ``first`` ends.
+
+        That is just before the next cached batch, or at ``last`` if that comes sooner.
+        """
         batches = self._by_feed.get(feed, [])
         index = bisect_right(batches, first, key=_by_first)
         if index == len(batches):
@@ -686,7 +706,9 @@ class BatchCache:
             self.remove(evicted)
 
     def invalidate(self, encoded: bytes) -> None:
-        """Evict a batch that has changed on disk, as soon as it is not pending."""
+        """
+        Evict a batch that has changed on disk, once any pending write of it is done.
+        """
         if encoded in self.pending:
             self._invalidated.add(encoded)
         else:
@@ -717,7 +739,11 @@ class BatchCache:
                 self.remove(batch.encoded)
 
     def rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
-        """Move the batches in a range to another feed, and evict one that it splits."""
+        """
+        Move the cached batches in a range to another feed.
+
+        A batch that straddles the start of the range is evicted instead.
+        """
         straddling = self.find(old, part.first)
         if straddling is not None and straddling.first < part.first:
             self.remove(straddling.encoded)

@@ -19,8 +19,9 @@ from gossipchat.memory import MIB, Budget
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_TIPS_PER_FEED = 32
-"""Maximum number of entries that a removal can name as the valid ends of one feed. The
-highest ones are used. An honest node names one for each segment of each branch."""
+"""Maximum number of entries that a device's removal can list as the last valid ones in
+one feed. If there are more, those with the highest sequence numbers are used. An honest
+node lists one for each segment of each branch."""
 
 MAX_UNVERIFIED_BYTES = 2 * MIB
 """Memory limit for a removed device's batches that await verification by a later
@@ -34,11 +35,11 @@ class KeptFeed:
     The progress of verifying and fetching one feed of a removed device.
 
     Attributes:
-        tips: The last entries that the removal keeps, highest first.
+        tips: The last valid entries, as listed in the removal, highest first.
         trace: The latest result of tracing their hash chains, or None before the first.
-        wanted: The entries to fetch next: the frontier, and the ends of kept batches
-            that are corrupt on disk.
-        offered: The stored entries that are known to be kept, in all branches.
+        wanted: The entries to fetch next: the latest missing entry of each hash chain,
+            and the ends of valid batches that are corrupt on disk.
+        offered: The stored entries that are known to be valid, in all branches.
         hashes: Hashes that were looked up in the middle of stored segments. None stands
             for an entry that could not be read.
         loading: The entry that is being read from disk, if any.
@@ -96,7 +97,9 @@ class KeptLogs:
 
     def forget_hashes(self, signed: FeedId) -> None:
         """
-        Clear a removed device's cached hashes after a feed's entries move or go away.
+        Clear the cached entry hashes of a removed device's feed.
+
+        Call this after the feed's entries have been moved to a branch or deleted.
         """
         feed = self.get(signed)
         if feed is not None:

@@ -10,7 +10,7 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 - ``push`` broadcasts live batches.
 - ``pull`` requests missing entries.
 - ``digests`` finds the differences between two nodes.
-- ``removals`` replicates the kept history of a team's former devices.
+- ``removals`` replicates the valid history of a team's former devices.
 
 The design is explained in docs/explanation/replication.md.
 """
@@ -57,8 +57,9 @@ DIGEST_INTERVAL = 15.0
 
 MIN_LINK_STATE_BYTES = 10 * MIB
 LINK_STATE_BYTES_PER_RANGE = 640
-"""The state of all links together may take this much for each of ``max_link_ranges``,
-or the minimum if that is more. Above the limit, the largest link is closed."""
+"""Bytes of memory allowed for the state of all links together, per range in
+``max_link_ranges``. A minimum total applies. Above the limit, the link that uses the
+most memory is closed."""
 
 MAX_UNSENT_HAVES = 1024
 """Number of feeds waiting to be advertised at which a neighbor's digests are ignored.
@@ -158,7 +159,9 @@ class Replication:
 
     @property
     def blocked_authors(self) -> list[AuthorKey]:
-        """The authors that are not forwarded because they have too many branches."""
+        """
+        The authors whose batches we do not forward, because they forked too often.
+        """
         authors = self._inventory.branches_by_author
         return list(filter(self._inventory.is_blocked, authors))
 
@@ -202,7 +205,9 @@ class Replication:
         return batch.with_feed(cached.feed) if cached else batch
 
     def signed_feed(self, feed: FeedId) -> FeedId:
-        """Return the ID that a feed's entries were signed for, as in a branch."""
+        """
+        Return the ID of the original feed if ``feed`` is a branch, or else ``feed``.
+        """
         stored = self._inventory.feeds.get(feed)
         return feed if stored is None else stored.signed
 

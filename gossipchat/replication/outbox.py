@@ -69,7 +69,9 @@ class Outbox:
             queue[feed] = queued
 
     def push(self, feed: FeedId, ranges: Ranges) -> None:
-        """Queue newly published entries, as urgent unless their feed has a backlog."""
+        """
+        Queue new entries. They are urgent unless the feed already has entries queued.
+        """
         has_backlog = feed in self.urgent or feed in self.normal
         self.add(feed, ranges, urgent=not has_backlog)
 

@@ -54,8 +54,9 @@ MISMATCHES_WHEN_QUIET = 2
 """Number of consecutive digest mismatches after which we open a link to a member."""
 
 MISMATCHES_WHEN_BUSY = 8
-"""The threshold that applies instead while new batches are arriving. Inventories rarely
-match at such times, so a lower value would open unnecessary links."""
+"""Number of consecutive digest mismatches after which we open a link to a member while
+new batches are arriving. Inventories rarely match at such times, so a lower value would
+open unnecessary links."""
 
 SPARE_LINKS = 2
 """Number of links tolerated above the target, so that links do not open and close
@@ -146,7 +147,7 @@ class Overlay:
     def handle_routing_event(
         self, event: KeepLinks | CloseLink, now: float
     ) -> list[Effect]:
-        """Keep or close links as routing asks."""
+        """Apply routing's request to keep certain links open or to close a link."""
         if isinstance(event, KeepLinks):
             self._retained_peers = event.peers
             return []

@@ -24,8 +24,9 @@ from gossipchat.replication.state import Neighbor, ReplicationState
 from gossipchat.types import FeedId
 
 STALL_TIMEOUT = 2 * WANT_TIMEOUT
-"""Seconds without a backfilled entry after which a neighbor's offers no longer count.
-This allows for one request that times out and is repeated."""
+"""Seconds without a backfilled entry after which a neighbor's advertised entries are
+left out of the progress estimate. This allows for one request that times out and is
+repeated."""
 
 
 class BackfillProgress(NamedTuple):

@@ -147,7 +147,12 @@ def _examine_forked_feed(
 def _doubt_unless_settled(
     state: ReplicationState, sender: Neighbor, feed: FeedId, seq: int
 ) -> None:
-    """Doubt a neighbor's entry, unless we lack it anyway or have examined it."""
+    """
+    Request a neighbor's copy of an entry, to compare it with ours.
+
+    This does nothing if the entry will be requested anyway because we lack it, or if
+    the neighbor's copy has already been examined.
+    """
     entry = span(seq, seq)
     is_missing = state.inventory.missing(feed, entry)
     is_examined = sender.examined.get(feed, NO_RANGES).within(seq, seq)
@@ -192,7 +197,9 @@ def _send_fork_evidence(
     state: ReplicationState, neighbor: Neighbor, author: AuthorKey
 ) -> None:
     """
-    Send the first batch of each branch so that the neighbor also blocks the author.
+    Send the first batch of each branch, to prove that an author forked too often.
+
+    The neighbor then stops forwarding the author's batches too.
     """
     if author not in neighbor.sent_fork_evidence:
         neighbor.sent_fork_evidence.add(author)

@@ -38,10 +38,12 @@ from gossipchat.types import Address, AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME
 
 MAX_DOUBTED_FEEDS = 64
-"""Maximum number of feeds in ``Neighbor.doubted``."""
+"""Maximum number of feeds per neighbor from which entries are requested for comparison
+or repair (``Neighbor.doubted``)."""
 
 MAX_EXAMINED_FEEDS = 128
-"""Maximum number of feeds in ``Neighbor.examined``."""
+"""Maximum number of feeds per neighbor for which we remember entries that are not worth
+requesting (``Neighbor.examined``)."""
 
 
 class TimerKey(Enum):
@@ -80,7 +82,8 @@ class Arrival(NamedTuple):
     link: Link | None
     """The link, ``FROM_DISK`` for a salvaged batch, or None for a local batch."""
     offered: EncodedBatch
-    """The sender's view: its ID for the feed, and the entries that it meant to send."""
+    """The batch as its sender described it: the sender's ID for the feed, and the range
+    of entries that it meant to send."""
 
 
 class ComparisonQueue(Struct):
@@ -92,12 +95,12 @@ class ComparisonQueue(Struct):
     hashes: dict[tuple[FeedId, int], bytes] = {}
     """The hashes of stored entries that have been looked up for the first batch."""
     last_read: Batch | None = None
-    """The stored batch that the latest of those hashes came from."""
+    """The stored batch from which a hash was most recently looked up."""
     loading: tuple[FeedId, int] | None = None
     """The entry that is being read from disk, if any."""
 
     def forget_hashes(self) -> None:
-        """Discard what was looked up, because the stored entries may have changed."""
+        """Discard the cached hashes of stored entries, which may have changed."""
         self.hashes.clear()
         self.last_read = None
 
@@ -139,7 +142,8 @@ class ReplicationState(Struct):
     backfill_paused_until: float = 0.0
     """After a failed disk write, no history is requested until this time."""
     backfill_pause: float = 0.0
-    """The length of the last such pause, which doubles with each failure."""
+    """Seconds for which backfill was last paused after a failed disk write. The pause
+    doubles with each failure."""
     last_backfill_at: float = LONG_AGO
     """When any neighbor last delivered new entries as backfill."""
     backfilled_entries: int = 0
@@ -237,10 +241,12 @@ class Neighbor(Struct, eq=False):
     examined: BoundedDict[FeedId, Ranges] = field(
         default_factory=lambda: BoundedDict(MAX_EXAMINED_FEEDS)
     )
-    """Entries not to request although we lack their IDs, because we have them under
-    other IDs or have deleted them. After a fork, two nodes can use different IDs."""
+    """Entries that seem to be missing but must not be requested, because we have
+    deleted them or store them under another feed ID. After a fork, two nodes can use
+    different IDs for the same entries."""
     haves: dict[FeedId, bool] = {}
-    """The feeds for the next ``Have`` frames, and whether to mark each one as fresh."""
+    """The feeds to advertise in the next ``Have`` frames, and whether to mark each
+    one's entries as live traffic instead of history."""
 
     # State for ``push``.
     lazy: set[AuthorKey] = set()
@@ -258,7 +264,8 @@ class Neighbor(Struct, eq=False):
 
     # State for fork handling.
     sent_fork_evidence: set[AuthorKey] = set()
-    """Blocked authors whose branches we have already sent to the peer as evidence."""
+    """The authors with too many forks for which we have already sent the peer proof,
+    namely the first batch of each branch."""
 
     @property
     def footprint(self) -> int:
@@ -306,21 +313,29 @@ class Neighbor(Struct, eq=False):
             self.examined.put(feed, Ranges(examined[:MAX_RANGES_PER_FEED]))
 
     def forget_examined(self, author: AuthorKey) -> None:
-        """Reconsider an author's examined entries, because our copy has changed."""
+        """
+        Allow an author's entries to be requested from the peer again.
+
+        This undoes ``mark_examined``. Call it when our copy of the entries has changed.
+        """
         for feed in [feed for feed in self.examined if feed.author == author]:
             del self.examined[feed]
             if feed in self.known:
                 self.offer(feed)
 
     def doubt(self, feed: FeedId, ranges: Ranges) -> None:
-        """Request entries from the peer, regardless of what either side has."""
+        """
+        Request entries even if we seem to have them or the peer has not offered them.
+        """
         doubted = self.doubted.get(feed, NO_RANGES).union(ranges)
         if doubted:
             self.doubted.put(feed, Ranges(doubted[:MAX_RANGES_PER_FEED]))
             self.should_check_offers = True
 
     def resolve_doubt(self, feed: FeedId, ranges: Ranges) -> None:
-        """Stop requesting doubted entries, because the peer has responded."""
+        """
+        Stop requesting entries that ``doubt`` asked for, because the peer responded.
+        """
         if feed in self.doubted:
             self.doubt(feed, self.doubted.pop(feed).minus(ranges))
 

@@ -86,7 +86,11 @@ class KnownNode(Struct, frozen=True):
 
     @property
     def uses_relays(self) -> bool:
-        """Whether UDP does not reach the member, even if it accepts connections."""
+        """
+        Whether packets for the member go through relays.
+
+        This includes a member that accepts TCP connections but cannot receive UDP.
+        """
         return self.address.is_relayed or bool(self.route.relays)
 
     @property
@@ -242,7 +246,11 @@ def _precedence(member: Member) -> int:
 
 
 def _may_use_address(member: Member) -> bool:
-    """Return False if a member claims a relayed address that is not its key's."""
+    """
+    Return False if a member advertises a placeholder address that is not its own.
+
+    A relayed member's placeholder address is derived from its identity key.
+    """
     if not member.address.is_relayed:
         return True
     return member.key is not None and member.address == relayed_address(member.key)

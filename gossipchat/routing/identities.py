@@ -2,8 +2,9 @@
 Check which key is at an address, when the usual TLS handshake is not possible.
 
 Membership accepts a member's new address or key only after such a check (see
-``membership.names``). A relayed node may be allowed to connect to nothing but its
-relays. It tries a handshake too, but also asks them what theirs have shown.
+``membership.names``). A firewall may let a relayed node connect only to its relays. The
+node still tries a handshake, but it also asks its relays for the results of their own
+handshakes with that address.
 """
 
 from gossipchat.membership.events import CheckIdentity, IdentityChecked
@@ -14,14 +15,21 @@ from gossipchat.types import AuthorKey, relayed_address
 from gossipchat.wire.frames import AddressQuery
 
 QUERY_INTERVAL = 0.25
-"""Seconds between queries. The relays may not have finished their own checks yet."""
+"""Seconds between queries to the relays about which key is at an address. The query is
+repeated because the relays may not have finished their own checks yet."""
 
 GRACE_PERIOD = 1.0
-"""Seconds for which the relays can still overrule a failed handshake."""
+"""Seconds to wait, after our own handshake with an address has failed, for a relay to
+confirm the key at that address."""
 
 
 def check(state: RoutingState, request: CheckIdentity, now: float) -> list[Effect]:
-    """Start a handshake, unless the address itself shows which key it belongs to."""
+    """
+    Start checking that the node at an address has the expected identity key.
+
+    This normally takes a TLS handshake. A relayed member's address is derived from its
+    key, so it is checked immediately.
+    """
     if request.address.is_relayed:
         found = request.address == relayed_address(request.key)
         return [PassUp(IdentityChecked(request.key, request.address, found=found))]
@@ -36,7 +44,12 @@ def check(state: RoutingState, request: CheckIdentity, now: float) -> list[Effec
 def handle_result(
     state: RoutingState, result: IdentityChecked, now: float
 ) -> list[Effect]:
-    """Pass on the result of a handshake, unless a relay may yet overrule a failure."""
+    """
+    Report the result of an identity check's handshake to membership.
+
+    A failure is held back while this node is still asking its relays, because one of
+    them may have confirmed the key.
+    """
     key = (result.key, address_hash(result.address))
     if key in state.checks and not result.found:
         state.checks[key].deadline = now + GRACE_PERIOD
@@ -48,7 +61,7 @@ def handle_result(
 def handle_query(
     state: RoutingState, peer: AuthorKey, query: AddressQuery
 ) -> list[Effect]:
-    """Respond to a relayed member's query, or handle a relay's response to ours."""
+    """Handle a query about which key is at an address, or the response to one."""
     if query.is_confirmed is None:
         response = AddressQuery(
             target=query.target,

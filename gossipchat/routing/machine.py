@@ -127,7 +127,12 @@ class Routing:
         return self.is_relayed and not self.state.has_working_relay(now)
 
     def has_live_member_at(self, address: Address, now: float) -> bool:
-        """Return whether a live member is at an address that it does not advertise."""
+        """
+        Return whether an address is this host's own, or one that reaches a live member.
+
+        This covers addresses that the member list does not show, such as a relayed
+        member's LAN address. The result is always False unless this node is relayed.
+        """
         state = self.state
         if not state.is_relayed:
             return False

@@ -40,50 +40,60 @@ from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping
 
 RELAYED_COUNTER = "relayed"
 SITE_COUNTER = "site"
-"""The names under which the result of the last test is persisted."""
+"""The names under which the result of the last reachability test is persisted."""
 
 REQUEST_MARKER = NodeName("\0reachability")
-"""The sender's name in a ping that requests a test. No member can have this name."""
+"""The sender's name in a ping that requests a reachability test. No member can have
+this name."""
 
 RELAYED_REQUEST_MARKER = NodeName("\0reachability relayed")
-"""The same, if the sender is relayed and is in contact with a relay."""
+"""The sender's name in a ping that requests a reachability test, if the sender is
+relayed and is in contact with a relay."""
 
 JOIN_TIMEOUT = 10.0
-"""Seconds that a seed has to respond to the request that precedes a join."""
+"""Seconds that a seed has to respond to the request for a reachability test that
+precedes a join."""
 
 REQUEST_TIMEOUT = 3.0
-"""Seconds that any other tester has to respond, and that a tester tries to connect."""
+"""Timeout in seconds for a request for a reachability test, except before a join. It
+also limits the connection attempt of the member that runs the test."""
 
 WAIT_BEHIND_NAT = 0.3
-"""Seconds to wait for the tester's connection, in addition to a few round trips, if the
-tester saw our request come from another address. A later connection still counts."""
+"""Seconds to wait for the incoming connection of a reachability test, in addition to a
+few round trips, if the other member saw our request come from a translated address. A
+connection that arrives later still proves that this node is reachable."""
 
 WAIT_WITHOUT_NAT = 1.2
-"""The wait if there is no sign of NAT. It allows for one retransmitted SYN."""
+"""Seconds to wait for the incoming connection of a reachability test if there is no
+sign of NAT. This allows for one retransmitted SYN."""
 
 ATTEMPTS_WITHOUT_NAT = 3
-"""Number of tests that must fail if there is no sign of NAT. A firewall is then less
-likely than packet loss or a busy tester."""
+"""Number of reachability tests that must fail before a node with no sign of NAT uses
+relays. Without NAT, a failure is more likely due to packet loss or a busy member than
+to a firewall."""
 
 MAX_ANNOUNCEMENT_DELAY = 3.0
 """Seconds after which a new address is announced even if no test has had a result."""
 
 MAX_DIAL_BACKS = 64
-"""Maximum number of connections that this node opens at a time as a tester."""
+"""Maximum number of connections that this node opens at a time to test other members'
+reachability."""
 
 FIRST_INTERVAL = 1.0
-"""Seconds until a test without a result is repeated. The interval then doubles."""
+"""Seconds until an inconclusive reachability test is repeated. The interval doubles
+each time."""
 
 MAX_DIRECT_INTERVAL = 8.0
 
 FIRST_RELAYED_INTERVAL = 15.0
-"""Seconds until a node that has become relayed tests again. This also doubles."""
+"""Seconds until a node that has become relayed tests its reachability again. The
+interval doubles each time."""
 
 MAX_RELAYED_INTERVAL = 300.0
 
 
 class DialBackStream(Struct, frozen=True, eq=False):
-    """The handle for a stream that this node opens as a tester."""
+    """The handle for a stream that this node opens to test another's reachability."""
 
 
 # --- Acting as the tester -------------------------------------------------------------
@@ -161,7 +171,7 @@ def _handle_request(
 def handle_join_request(
     state: RoutingState, request: membership.JoinClusterRequest, now: float
 ) -> list[Effect]:
-    """Test this node's reachability with a seed, and then join through it."""
+    """Ask a seed to test whether it can connect to this node, then join through it."""
     seed = request.address
     if seed.is_relayed or not (state.is_relayed or _is_testable(state, seed)):
         return [PassUp(request)]
@@ -171,7 +181,11 @@ def handle_join_request(
 def handle_response(
     state: RoutingState, test: ReachabilityTest, response: Message, now: float
 ) -> list[Effect]:
-    """Handle the tester's response, and wait for its connection if it promises one."""
+    """
+    Handle a member's response to our request for a reachability test.
+
+    If the member says that it will connect to this node, wait for that connection.
+    """
     reply = _decode_reply(response)
     if reply is None or reply.key == state.key:
         # The tester is a Serf agent, or this node itself.
@@ -188,7 +202,7 @@ def handle_response(
 def handle_failure(
     state: RoutingState, test: ReachabilityTest, reason: str
 ) -> list[Effect]:
-    """Discard a test whose request failed."""
+    """Discard a reachability test because the request for it failed."""
     state.tests.pop(test.nonce, None)
     if not test.is_join:
         return []
@@ -273,7 +287,7 @@ def _handle_timeout(
 def _conclude(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
 ) -> list[Effect]:
-    """Act on the result of a test, and continue the join that was waiting for it."""
+    """Act on the result of a reachability test, and continue any waiting join."""
     effects: list[Effect] = []
     if test.address == state.local_address and not state.is_leaving:
         effects += _apply_result(state, test, reply, now)
@@ -314,7 +328,7 @@ def _record_evidence(
     *,
     is_relayed: bool,
 ) -> list[Effect]:
-    """Remember what a test by a reachable member has shown."""
+    """Record the result of a reachability test that a non-relayed member has run."""
     schedule = state.schedule
     if reply.is_connecting or state.setting is Reachable.NO:
         schedule.is_outdated = False
@@ -372,7 +386,12 @@ def _should_start_relaying(
 def _speaks_for_everyone(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
-    """Return False if the tester may be inside a NAT that other members are not."""
+    """
+    Return whether a test's result also applies to the other members.
+
+    It does not if the member that ran the test may be behind the same NAT as this node,
+    while other members are outside it.
+    """
     witness = _witness(state)
     if witness is not None:
         return witness.key == reply.key
@@ -443,9 +462,9 @@ def handle_new_address(
     state: RoutingState, address: Address, now: float
 ) -> list[Effect]:
     """
-    Test this host's new address, and announce it only afterward.
+    Test whether this host's new address is reachable, and only then announce it.
 
-    Other members would take an address that they cannot reach for a name conflict.
+    Other members would mistake an address that they cannot reach for a name conflict.
     """
     advertised = state.address
     state.local_address = address
@@ -473,7 +492,11 @@ def _announce_untested(
 
 
 def suspect_move(state: RoutingState, now: float) -> list[Effect]:
-    """Test until there is a result, because this host may be on another network."""
+    """
+    Restart reachability testing, because this host may be on another network.
+
+    The tests are repeated until one has a result.
+    """
     if state.setting is Reachable.YES:
         return []
     schedule = state.schedule
@@ -486,10 +509,10 @@ def suspect_move(state: RoutingState, now: float) -> list[Effect]:
 
 def consider_tester(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
     """
-    Request a test from a member if it is the first on a network other than ours.
+    Request a reachability test from the first member seen on each other network.
 
     The members of an office can all reach each other. They find out that they are
-    behind NAT only when a member appears outside it.
+    behind NAT only when a member appears outside the office.
     """
     if member.status is not Status.ALIVE or not member.can_relay:
         return []
@@ -501,7 +524,7 @@ def consider_tester(state: RoutingState, member: KnownNode, now: float) -> list[
 
 
 def request_test(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
-    """Have a particular member test this node, unless it is already relayed."""
+    """Ask a member to test this node's reachability, unless this node is relayed."""
     if state.is_relayed or not _is_testable(state, member.address):
         return []
     state.next_testers.put(member.key, None)
@@ -554,7 +577,7 @@ def _schedule_with_backoff(state: RoutingState, now: float) -> list[Effect]:
 
 
 def _address_of_next_tester(state: RoutingState, now: float) -> Address | None:
-    """Choose a tester and return its address, or None if it cannot run a test."""
+    """Choose a member to test our reachability, and return its address if usable."""
     tester = _choose_tester(state)
     if tester is None:
         return None
@@ -565,7 +588,7 @@ def _address_of_next_tester(state: RoutingState, now: float) -> Address | None:
 
 
 def _choose_tester(state: RoutingState) -> AuthorKey | None:
-    """Choose the next tester, starting with the members that have been queued."""
+    """Choose the member for the next reachability test, starting with queued ones."""
     state.schedule.turn += 1
     if state.next_testers:
         key, _ = state.next_testers.pop_oldest()
@@ -582,14 +605,23 @@ def _choose_tester(state: RoutingState) -> AuthorKey | None:
 
 
 def _testers_for_relayed_node(state: RoutingState) -> Sequence[AuthorKey]:
-    """Return the candidates, preferring linked members outside of our network."""
+    """
+    Return the members that could test our reachability while we are relayed.
+
+    Linked members outside of our network are preferred.
+    """
     outsiders = [member.key for member in _outsiders(state) if member.is_live]
     linked_outsiders = [key for key in outsiders if key in state.links]
     return linked_outsiders or outsiders or state.linked_relays()
 
 
 def _testers_for_direct_node(state: RoutingState) -> Sequence[AuthorKey]:
-    """Return the candidates: public members on odd turns, and otherwise alive ones."""
+    """
+    Return the members that could test our reachability while we are not relayed.
+
+    Every other turn is reserved for members with public addresses, if there are any.
+    Otherwise, alive members are preferred.
+    """
     reachable = [member for member in state.members if member.can_relay]
     # After a move, the members that we can still reach are probably public ones.
     public = [member for member in reachable if not member.address.is_private]

@@ -21,7 +21,8 @@ from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Keepalive
 
 REVIEW_DELAY = 0.02
-"""Seconds for which changes to the member list are collected before a review."""
+"""Seconds for which changes to the member list are collected before the node recomputes
+which relays and links it needs."""
 
 KEEPALIVE_INTERVAL = 20.0
 """Seconds between keepalives. Some routers forget an idle connection after 30 s."""
@@ -39,7 +40,8 @@ MIN_REDIAL_DELAY = 0.2
 MAX_REDIAL_DELAY = 30.0
 
 URGENT_REDIAL_DELAY = 0.5
-"""Upper limit of the delay while this node has no relay, and is therefore cut off."""
+"""Upper limit of the redial delay, in seconds, while this node has no relay and is
+therefore unreachable."""
 
 URGENT_PERIOD = 600.0
 """Seconds without a relay after which ``OFFLINE_REDIAL_DELAY`` applies instead."""
@@ -60,7 +62,9 @@ order, so the LAN stays connected when its uplink fails."""
 def handle_link_opened(
     state: RoutingState, event: LinkOpened, now: float
 ) -> list[Effect]:
-    """Offer a new link to the overlay, which accepts it with ``LinkMade``."""
+    """
+    Pass a new link to replication, which responds with ``LinkMade`` if it accepts.
+    """
     state.opening = event
     if not event.dialed and not state.is_relayed:
         state.schedule.is_confirmed = True
@@ -98,7 +102,11 @@ def handle_link_ended(state: RoutingState, link: Link, now: float) -> list[Effec
 
 
 def handle_link_silent(state: RoutingState, link: Link, now: float) -> list[Effect]:
-    """Record that a link is stuck. If it is needed, a second one is dialed."""
+    """
+    Record that a link's data is not being acknowledged.
+
+    If routing needs a link to that peer, a second one is dialed.
+    """
     peer = state.peers_by_link.get(link)
     if peer is None:
         return []
@@ -136,7 +144,11 @@ def handle_roster_changed(
 def link_then_join(
     state: RoutingState, seed: AuthorKey, address: Address, now: float
 ) -> list[Effect]:
-    """Join through a seed once there is a link on which it can reach this node."""
+    """
+    Open a link to a seed if there is none, and then join the cluster through it.
+
+    The seed needs the link because it cannot connect to this node.
+    """
     if state.has_working_link(seed, now):
         return [PassUp(JoinClusterRequest(address))]
     addresses = state.pending_joins.setdefault(seed, [])
@@ -159,7 +171,7 @@ def close_all_links(state: RoutingState, now: float) -> list[Effect]:
 
 
 def stop_using_relays(state: RoutingState) -> list[Effect]:
-    """Withdraw this node's route, and leave its links to the overlay."""
+    """Stop advertising relays, and allow replication to close the links to them."""
     state.relays = ()
     state.wanted = {}
     state.seed_addresses.clear()
@@ -220,7 +232,7 @@ def _record_failure(state: RoutingState, peer: AuthorKey, now: float) -> None:
 def schedule_review(
     state: RoutingState, now: float, delay: float = REVIEW_DELAY
 ) -> list[Effect]:
-    """Make sure that the links are reviewed soon, if routing needs any."""
+    """Schedule a check of which links to open or release, if routing needs any."""
     if not state.uses_relays or state.review_due <= now + delay:
         return []
     state.review_due = now + delay
@@ -338,7 +350,11 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
 
 
 def _choose_foreign_relays(state: RoutingState) -> list[AuthorKey]:
-    """Return relays that reach the live members that our own relays do not serve."""
+    """
+    Return other members' relays that this node needs links to.
+
+    They are needed to reach the live relayed members that share no relay with us.
+    """
     covered = set(state.linked_relays())
     chosen: list[AuthorKey] = []
     for member in state.members.relayed.values():

@@ -80,7 +80,7 @@ class DialHistory(Struct):
 
 
 class LinkQuestion(Struct, eq=False):
-    """A TCP ping to a relayed member, which its relays answer (see ``streams``)."""
+    """A query to a member's relays that stands in for a TCP ping (see ``streams``)."""
 
     request: OpenStream
     target: AuthorKey
@@ -90,15 +90,15 @@ class LinkQuestion(Struct, eq=False):
 
 
 class PendingCheck(Struct, eq=False):
-    """An identity check about which the relays are being asked (see ``identities``)."""
+    """A check of which key is at an address, while this node is asking its relays."""
 
     request: CheckIdentity
     deadline: float = inf
-    """When to give up, which is set once this node's own handshake has failed."""
+    """When to stop waiting for the relays. It is set once our own handshake fails."""
 
 
 class ReplyFromTester(Struct, frozen=True):
-    """A tester's response to the request for a test. See ``ReachabilityReply``."""
+    """A member's response to our request for a test. See ``ReachabilityReply``."""
 
     key: AuthorKey
     observed_host: str
@@ -116,7 +116,8 @@ class ReachabilityTest(Struct, eq=False):
     nonce: int
     started_at: float
     is_join: bool
-    """Whether this node will join the cluster through the tester afterward."""
+    """Whether this node will afterward join the cluster through the member that runs
+    the test."""
     attempt: int = 1
     reply: ReplyFromTester | None = None
     was_reached: bool = False
@@ -131,9 +132,11 @@ class ReachabilitySchedule(Struct):
     is_confirmed: bool = False
     """Whether a member has connected to this node at its current address."""
     is_outdated: bool = False
-    """Whether this node may have moved since the last conclusive test."""
+    """Whether this node may have changed networks since its last conclusive
+    reachability test."""
     witness: AuthorKey | None = None
-    """The member that could not connect to this node, while it is relayed."""
+    """While this node is relayed, the member whose failure to connect showed that it
+    needs relays."""
 
 
 @dataclass(slots=True)
@@ -221,7 +224,9 @@ class RoutingState:
 
     @property
     def uses_relays(self) -> bool:
-        """Whether this node's packets are routed, for either reason."""
+        """
+        Whether this node uses relays, because it cannot accept connections or UDP.
+        """
         return self.is_relayed or self.lacks_udp
 
     @property

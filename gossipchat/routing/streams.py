@@ -143,7 +143,7 @@ def _finish_question(
     state: RoutingState, question: LinkQuestion, now: float
 ) -> list[Effect]:
     """
-    Tell membership whether the member's host is there although the member is silent.
+    Report a TCP ping to a relayed member as failed, and say if its host is up.
 
     The failure is never reported as a refused connection. Routers reset connections
     too, so a broken link does not prove that the member has crashed.

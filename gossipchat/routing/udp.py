@@ -19,7 +19,8 @@ at the end of a partition, the acks of the next probes arrive well within this t
 
 MIN_TCP_PING_GAP = 1.0
 MAX_TCP_PING_GAP = 30.0
-"""Limits on the seconds between two TCP pings that together suggest blocked UDP."""
+"""The minimum and maximum seconds between two TCP pings for the pair to suggest that
+UDP is blocked."""
 
 
 def handle_tcp_ping(state: RoutingState, ping: Ping, now: float) -> list[Effect]:
@@ -43,7 +44,7 @@ def handle_tcp_ping(state: RoutingState, ping: Ping, now: float) -> list[Effect]
 
 
 def handle_packet(state: RoutingState, now: float) -> list[Effect]:
-    """Record that a UDP packet has arrived, and stop using relays if this node was."""
+    """Record that a UDP packet arrived, and stop using relays if UDP was blocked."""
     state.udp_received_at = now
     if not state.lacks_udp:
         return []

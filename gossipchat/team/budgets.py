@@ -90,11 +90,12 @@ def fits(
     signed: Sequence[RosterStatement], before: TeamRoster, after: TeamRoster
 ) -> bool:
     """
-    Return whether a signer's new statements fit without evicting their earlier ones.
+    Return whether newly signed roster statements fit in the memory budgets.
 
-    Removals are dropped last, so one that does not fit would otherwise take the place
-    of an invitation, and put that person out of the team. The recovery key is exempt,
-    because it has to work whatever the budgets hold.
+    They must fit without evicting any of the signer's earlier statements. Otherwise a
+    removal, which is evicted last, could displace an invitation and put the invited
+    person out of the team. Statements signed with the recovery key may evict earlier
+    ones, because recovery has to work even if the budgets are full.
     """
     if any(statement.id not in after.retained for statement in signed):
         return False

@@ -8,13 +8,13 @@ from gossipchat.team.verification import ReceivedStatements
 from gossipchat.types import AuthorKey
 
 SMALL_BYTES = 8 * KIB
-"""Size up to which new statements are flooded, and are verified ahead of larger input.
-A typical removal takes less than 1 KiB."""
+"""Maximum size in bytes of new roster statements that are flooded to peers and verified
+ahead of larger ones. A typical removal takes less than 1 KiB."""
 
 MAX_LARGE_ITEMS = 16
-"""Maximum number of queued frames from linked peers that exceed ``SMALL_BYTES``. The
-slots are one per person, not per device, because a member can link new devices at
-will."""
+"""Maximum number of queued frames from linked peers that exceed ``SMALL_BYTES``. Each
+person may have one such frame queued. The limit is not per device, because a member can
+link new devices at will."""
 
 MAX_OFFER_BYTES = 1 * MIB
 MAX_OFFERS = 32

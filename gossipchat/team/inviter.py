@@ -43,8 +43,9 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
     is_revoked: bool = False
     used_by: AuthorKey | None = None
     statement: bytes = b""
-    """The statement that admits ``used_by``. It is stored before it is published, so a
-    crash in between neither frees the invite nor locks that device out."""
+    """The roster statement that admits the device ``used_by``. It is stored before it
+    is published, so that after a crash the invite is still used up and the device can
+    still finish joining."""
 
     def __repr__(self) -> str:
         """Describe the invite without its secret."""

@@ -155,8 +155,8 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
     has used up the invite can thus be repeated, although the joiner has saved nothing.
 
     Codes for a new person and for a linked device yield different keys. Otherwise, an
-    inviter could obtain a newcomer's consent to be the inviter's own device, and later
-    remove the newcomer's key as such.
+    inviter could trick a newcomer into consenting to be one of the inviter's own
+    devices, and later get the newcomer's key barred by removing that device.
     """
     material = identity.private_bytes_raw() + code.secret
     purpose = _DEVICE_DOMAIN + code.inviter + bytes([code.is_for_device])

@@ -153,7 +153,11 @@ class TeamKeys:
 
     @property
     def next_deadline(self) -> float | None:
-        """The next time at which a key must be switched to or expires, or None."""
+        """
+        The next time at which to start using a new cluster key or drop an old one.
+
+        The value is None if neither is scheduled.
+        """
         deadlines = [*self._retired.values(), *self._unused.values()]
         if self.chosen and self.chosen.secret != self.in_use:
             deadlines.append(self._settles_at)

@@ -86,8 +86,8 @@ class RosterSnapshot:
 
         Args:
             device: The device.
-            disputed: The signers of the statements by which the device thinks that it
-                was removed. This node may have had no room for those statements.
+            disputed: The signers of the statements that, according to the device,
+                removed it. This node may have had no room to store those statements.
         """
         roster = self.roster
         pending: list[RosterStatement] = []

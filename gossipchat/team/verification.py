@@ -53,9 +53,11 @@ class VerificationResult(Struct, frozen=True, kw_only=True):
     invalid: tuple[ReceivedStatements, ...]
     """The inputs that contained a malformed or forged statement."""
     dropped: int
-    """The number of statements that did not fit the budgets."""
+    """The number of roster statements that were dropped because of the memory
+    budgets."""
     unreadable_signers: frozenset[AuthorKey]
-    """The signers of the statements that were skipped as a later version's."""
+    """The signers of the statements that were skipped because they may come from a
+    later version of gossipchat."""
 
 
 class VerificationTask(Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""Build the statements that change a roster, including what they keep."""
+"""Build the signed statements that change a roster's people, roles and devices."""
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 
@@ -29,7 +29,8 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.types import AuthorKey
 
 TipsByDevice = Mapping[AuthorKey, Sequence[KeptTip]]
-"""The last entry to keep in each feed of each device, most important feed first."""
+"""For each device being removed, the last log entry that stays valid in each of its
+feeds, most important feed first."""
 
 
 def statements_to_review(
@@ -39,16 +40,20 @@ def statements_to_review(
     discard: Collection[StatementId] = (),
 ) -> list[RosterStatement]:
     """
-    Return the statements that a new grant for a person would keep or take over.
+    Return the earlier statements to review before a person's role is changed.
 
-    Show these to the user. If they reject any, call this again: discarding a thief's
-    grant can restore the statements that an earlier grant kept. Pass the IDs in the
-    final list to ``sign_grant``.
+    These statements lose their authority with the change, unless the new grant lists
+    them as approved. An example is an invitation signed by an admin who is being
+    removed.
+
+    Show them to the user. If the user rejects any, call this again, because discarding
+    a thief's grant can restore statements that an earlier grant approved. Pass the IDs
+    in the final list to ``sign_grant``.
 
     Args:
         roster: The current roster.
         person: The person whose grant will be replaced or removed.
-        rank: The signer's rank. A grant by the root also ends the current owner's.
+        rank: The signer's rank. If it is the root, the current owner is replaced too.
         discard: The statements that the user has rejected so far.
     """
     if discard:
@@ -87,10 +92,11 @@ def sign_grant(
     terms: bytes = b"",
 ) -> RosterStatement:
     """
-    Admit a person, replace their grant, or remove them.
+    Sign a statement that admits a person, changes their role or removes them.
 
-    To stay in the team after a handover, the owner first grants themselves a lower
-    role. That grant takes effect when the root names another owner and keeps it.
+    To stay in the team after transferring ownership, the owner first signs a lower role
+    for themselves. That statement takes effect when the root names another owner and
+    lists the statement as approved.
 
     Args:
         roster: The current roster.
@@ -102,7 +108,7 @@ def sign_grant(
             Any others are discarded, including those that arrived during the review.
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
-        tips: The entries to keep of any device that leaves the roster as a result.
+        tips: The last valid log entries of each device that this change removes.
         handle: The handle of a new person. Anyone else keeps the one that they have.
         team_name: The name of a new team. Later grants by the root repeat it.
         terms: In a room, the encoded ``RoomTerms``.
@@ -175,7 +181,7 @@ def sign_device_list(
         key: The key of the person's primary device.
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
-        tips: The entries to keep of the devices that are removed.
+        tips: The last valid log entries of each device that this change removes.
         leaving: If not None, the statement also asks for the person's removal. See
             ``DeviceList``.
 
@@ -236,7 +242,11 @@ def _owners(roster: TeamRoster) -> list[PersonId]:
 
 
 def _keepers(roster: TeamRoster) -> list[RosterGrant]:
-    """Return the grants whose kept lists have an effect."""
+    """
+    Return the grants that can keep other statements valid by listing them.
+
+    These are the owner's own grant, and the grants in force that the owner signed.
+    """
     owner_grants = {roster.people[key].grant for key in _owners(roster)}
     return [
         statement.body
@@ -259,7 +269,11 @@ def _increment(number: int) -> int:
 def _next_version(
     roster: TeamRoster, person: PersonId, rank: TeamRank, role: TeamRank | None
 ) -> tuple[int, int]:
-    """Return an admission and a number that beat the competing grants of this rank."""
+    """
+    Return the ``admission`` and ``number`` fields for a new grant.
+
+    The values make it win over the competing grants that were signed at this rank.
+    """
     rivals = [
         statement.body
         for statement in roster.counting.values()
@@ -328,7 +342,11 @@ def _require_effect(outcome: TeamRoster, statement: RosterStatement) -> None:
 
 
 def _require_space(roster: TeamRoster, statement: RosterStatement) -> None:
-    """Refuse a statement that could displace an earlier one, such as a removal."""
+    """
+    Refuse a new statement if its signer has reached the limit on statements.
+
+    It could otherwise displace one of the signer's earlier ones, such as a removal.
+    """
     statements = [
         other
         for other in roster.retained.values()
@@ -366,7 +384,11 @@ def _departed_devices(
 
 
 def _lapsed_records(before: TeamRoster, after: TeamRoster) -> list[FormerDevice]:
-    """Return the records of former devices that a new grant has to repeat."""
+    """
+    Return the records of former devices that a change would lose or alter.
+
+    The new grant has to repeat these records to preserve them.
+    """
     return [
         former
         for (person, device), former in before.former_devices.items()
@@ -376,7 +398,12 @@ def _lapsed_records(before: TeamRoster, after: TeamRoster) -> list[FormerDevice]
 
 
 def _truncate(records: Iterable[FormerDevice]) -> tuple[FormerDevice, ...]:
-    """Drop excess history, so that nobody can prevent their removal by creating it."""
+    """
+    Cut the records of former devices down to what fits in one statement.
+
+    Otherwise, a person could create so many devices or feeds that their removal would
+    be too large to sign.
+    """
     truncated = []
     space = MAX_FEED_TIPS
     for record in list(records)[:MAX_FORMER_DEVICES]:

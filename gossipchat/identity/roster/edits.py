@@ -135,8 +135,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         """
         Return the current owner if an edit would replace and remove them, or else None.
 
-        Only the owner can sign the grant that lets them stay in the team after
-        ownership is transferred.
+        A previous owner stays in the team only if they have signed a lower role for
+        themselves. Nobody else can sign it for them.
         """
         if not self._is_handover(edit) or self._is_owner:
             return None
@@ -280,8 +280,8 @@ def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
     """
     List the roster changes that did not take effect, interleaved by signer.
 
-    Grants come before device lists, which any member can sign. Within each kind, the
-    signers take turns.
+    Changes to people and roles come first. Changes to a person's own devices, which any
+    member can sign, come last. Within each group, the signers take turns.
     """
     counts: Counter[AuthorKey] = Counter()
     positions = {}

@@ -27,11 +27,13 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.types import AuthorKey
 
 MAX_SMALL_STATEMENTS = 2048
-"""Maximum number of statements of up to ``SMALL_STATEMENT_BYTES`` under one grant."""
+"""Maximum number of statements of up to ``SMALL_STATEMENT_BYTES`` that a person can
+sign on the authority of one grant of a role."""
 
 MAX_LARGE_STATEMENTS = 64
-"""Maximum number of larger statements under one grant. A single limit in bytes would
-depend on arrival order once a node had discarded a statement that did not fit."""
+"""Maximum number of statements over ``SMALL_STATEMENT_BYTES`` that a person can sign on
+the authority of one grant. With a single limit in bytes instead, the result would
+depend on arrival order once a node had discarded a statement for lack of space."""
 
 SMALL_STATEMENT_BYTES = 8192
 
@@ -41,12 +43,13 @@ _DEVICE_LIST_RANK = 0
 """The precedence of a device list, which is below that of every grant."""
 
 _VOIDED_RANK = -1
-"""The precedence of the record of a voided device. Such a device can be invited again
-and write more entries, so the record must yield to any later removal."""
+"""The precedence of the record of a device whose admission was invalidated. Such a
+device can be invited again and write more entries, so any later removal must override
+the record."""
 
 
 class RosterPerson(Struct, frozen=True, kw_only=True):
-    """A person's role and devices."""
+    """A person's role and devices in a team's roster."""
 
     role: TeamRank
     grant: StatementId
@@ -60,10 +63,11 @@ class RosterPerson(Struct, frozen=True, kw_only=True):
 
 
 class VoidReason(Enum):
-    """Why a statement is not in force."""
+    """Why a roster statement did not take effect."""
 
     NO_AUTHORITY = auto()
-    """The signer's grant has ended, and the statement was not kept."""
+    """The signer no longer holds the role with which they signed, and no higher rank
+    has approved the statement."""
     OVERRULED = auto()
     """A competing statement about the same person won."""
 
@@ -77,10 +81,11 @@ class VoidStatement(Struct, frozen=True, kw_only=True):
 
 class TeamRoster(Struct, frozen=True, kw_only=True):
     """
-    The result of ``evaluate``.
+    The people, roles and devices of a team, as computed by ``evaluate``.
 
-    A removed device can add to ``void`` and ``retained``, within the limits of its
-    former grants. It cannot affect any other field, except through kept statements.
+    Statements that a removed device signs can appear in ``void`` and ``retained``, up
+    to the limits that applied before its removal. They affect no other field, unless a
+    higher rank has explicitly approved them.
     """
 
     team: Team
@@ -89,21 +94,27 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     people: Mapping[PersonId, RosterPerson]
     devices: Mapping[AuthorKey, PersonId]
     former_devices: Mapping[tuple[PersonId, AuthorKey], FormerDevice]
-    """The last kept entries of the devices that have left each person. A stolen key can
-    consent to a second person, so an entry counts only for the person whom it names,
-    and only if that pair is here or in ``devices``."""
+    """For each person and former device, the last log entries that stay valid. A stolen
+    key can be linked to a second person. An entry is therefore valid only for the
+    person whom it names, and only if that person and device are paired here or in
+    ``devices``."""
     label: bytes
-    """The hash of the removals and replacements that count."""
+    """A hash of the valid statements that remove or replace something. When it changes,
+    the team switches to a new cluster key."""
     counting: Mapping[StatementId, RosterStatement]
-    """The statements whose signers hold their grants, and the kept statements."""
+    """The statements that have authority: either the signer still holds the role with
+    which they signed, or a higher rank has approved the statement."""
     in_force: Mapping[PersonId, tuple[RosterStatement, ...]]
-    """For each current or removed person, the winning statement of each rank, from the
-    top down, followed by the winning device list."""
+    """For each current or removed person, the statements that determine their role and
+    devices: the winning statement of each rank, from the top down, and then the winning
+    device list."""
     missing: frozenset[StatementId]
-    """Kept statements that the node should fetch. It must not wait for them."""
+    """The IDs of statements that a grant approves but that this node does not have. The
+    node should fetch them, but must not wait for them."""
     void: tuple[VoidStatement, ...]
     retained: Mapping[StatementId, RosterStatement]
-    """The statements to store and to offer to peers. They give this same roster."""
+    """The statements to store and to offer to peers. Evaluating only these statements
+    gives the same roster."""
 
 
 def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
@@ -130,7 +141,12 @@ def evaluate_in_steps(
 def select_within_limits(
     statements: Iterable[RosterStatement],
 ) -> list[RosterStatement]:
-    """Return those of one grant's statements that fit its limits, lowest hash first."""
+    """
+    Apply the limits on the number of statements that one grant's holder can sign.
+
+    Small and large statements have separate limits. In each group, the statements with
+    the lowest hashes are returned.
+    """
     small = []
     large = []
     for statement in sorted(statements, key=lambda statement: statement.id):
@@ -142,7 +158,7 @@ def select_within_limits(
 
 
 class _Grant(NamedTuple):
-    """A statement whose body is known to be a grant."""
+    """A roster statement that is known to assign a role or to remove a person."""
 
     id: StatementId
     body: RosterGrant
@@ -247,14 +263,21 @@ class _Evaluation:
                 self.grants[person] = winner
 
     def _is_applicable(self, grant: RosterGrant) -> bool:
-        """Check that the signer outranks the person and saw any higher grant."""
+        """
+        Return whether a grant's signer may change the person that it is about.
+
+        The signer must outrank the person. If a higher rank has already decided about
+        the person, the grant must also list that decision in ``replaces``.
+        """
         if not self._outranks(grant.rank, grant.person):
             return False
         higher = self.in_force.get(grant.person)
         return not higher or higher[-1].id in grant.replaces
 
     def _outranks(self, rank: TeamRank, person: PersonId) -> bool:
-        """Check that a rank may decide about a person and their devices."""
+        """
+        Return whether a signer of this rank may change a person's role and devices.
+        """
         if person in self.grants or self.team.signers is not None:
             return rank > self._role_of(person)
         # Someone whom the owner or the root removed is out of the admins' reach, or an
@@ -262,7 +285,7 @@ class _Evaluation:
         return rank > TeamRank.ADMIN or not self._was_removed_above_admins(person)
 
     def _was_removed_above_admins(self, person: PersonId) -> bool:
-        """Given a person without a role, check which rank had the last word."""
+        """Return whether the owner or the root removed a person who now has no role."""
         decisions = _grants_among(self.in_force.get(person, ()))
         return bool(decisions) and decisions[-1].body.rank > TeamRank.ADMIN
 
@@ -312,7 +335,7 @@ class _Evaluation:
         )
 
     def _role_of(self, person: PersonId) -> int:
-        """Return the person's role so far, or 0 if they have none."""
+        """Return a person's role at this stage of the evaluation, or 0 for no role."""
         grant = self.grants.get(person)
         if grant is None or grant.body.role is None:
             return 0
@@ -327,7 +350,9 @@ class _Evaluation:
         return not self._is_removed(grant.body.devices[0].device, grant.body.person)
 
     def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
-        """Return the statements that a grant's holder has made with it."""
+        """
+        Return the statements that a person has signed on the authority of a grant.
+        """
         if grant.id not in self.by_authority:
             return []
         # Filter first, or anyone could use up the limits by naming the grant.
@@ -401,7 +426,12 @@ class _Evaluation:
     def _void(
         self, retained: Mapping[StatementId, RosterStatement]
     ) -> tuple[VoidStatement, ...]:
-        """List the statements that are neither in force nor knowingly replaced."""
+        """
+        List the statements that have no effect, except those that were superseded.
+
+        A statement is superseded if a valid statement names it in ``replaces``,
+        directly or through other statements.
+        """
         settled = {item.id for winners in self.in_force.values() for item in winners}
         pending = list(self.counting.values())
         while pending:
@@ -427,13 +457,21 @@ def _grants_among(statements: Iterable[RosterStatement]) -> list[_Grant]:
 
 
 def _precedence(grant: _Grant) -> tuple[int, bool, int, bytes]:
-    """Sort the winner first. A removal beats every grant of the same admission."""
+    """
+    Return a sort key that puts the winner among competing grants first.
+
+    A removal wins, unless the person has since been invited back to a room.
+    """
     body = grant.body
     return (-body.admission, body.role is not None, -body.number, grant.id)
 
 
 def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
-    """Combine records of one rank. An entry counts if any of the records keeps it."""
+    """
+    Combine the records of one former device that signers of equal rank have made.
+
+    A log entry stays valid if it is valid according to any of the records.
+    """
     return FormerDevice(
         proof=records[0].proof,
         is_removed=any(record.is_removed for record in records),

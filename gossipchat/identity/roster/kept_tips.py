@@ -61,10 +61,12 @@ def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
     """
     Return the records to ignore when several people have listed one removed device.
 
-    A claim is a pair of a person and a device. A claim on a linked device loses if the
-    same key was someone else's first device, because only an admin can admit a first
-    device. The claims of current and former admins never lose, or an admin could admit
-    their stolen linked device as a new person and unhide its entries.
+    Each result is a pair of a person and a device. If a key was one person's first
+    device and another's linked device, the record of the linked device is ignored,
+    because only an admin can admit a first device.
+
+    The records of current and former admins are never ignored. Otherwise, an admin
+    could admit their stolen linked device as a new person and unhide its entries.
     """
     records = roster.former_devices
     first = {key for (_, key), former in records.items() if former.proof.first == key}

@@ -110,11 +110,14 @@ class DeviceEndorsement(Struct, frozen=True, array_like=True):
 
 class DeviceProof(Struct, frozen=True, array_like=True):
     """
-    Evidence that a device and a person have accepted each other. It admits nobody.
+    Signatures that show that a device and a person have accepted each other.
 
-    The endorsements lead from the device that the person's ID is derived from, so an
-    admin cannot pass off a key as someone else's device. The consent prevents a member
-    from claiming a colleague's device and then removing it.
+    They do not by themselves add the device to the roster.
+
+    The endorsements form a chain from the person's first device to this one, so an
+    admin cannot pass off a key as someone else's device. The consent is the device's
+    own signature. It prevents a member from listing a colleague's device as their own
+    and then removing it.
     """
 
     first: _Key
@@ -135,7 +138,7 @@ class DeviceProof(Struct, frozen=True, array_like=True):
 
 
 class KeptTip(Struct, frozen=True, array_like=True, order=True):
-    """The last entry that counts in one feed of a former device."""
+    """The last log entry that stays valid in one feed of a removed device."""
 
     epoch: Annotated[int, Meta(ge=0)]
     seq: Annotated[int, Meta(ge=1)]
@@ -143,18 +146,19 @@ class KeptTip(Struct, frozen=True, array_like=True, order=True):
 
 
 class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):
-    """A device that has left the roster, and the part of its history that counts."""
+    """A device that has left the roster, and the part of its log that stays valid."""
 
     proof: DeviceProof
     is_removed: bool
-    """Whether the device is barred from returning. It is False for a device that only
-    lost its place because the statement that admitted it became void."""
+    """Whether the device is barred from returning. It is False if the device left the
+    roster only because the statement that admitted it was invalidated."""
     tips: tuple[KeptTip, ...] = ()
 
 
 class _Change(Struct, frozen=True, array_like=True, kw_only=True):
     authority: _Id | None
-    """The signer's grant, or None if the signer is the root."""
+    """The ID of the statement that gave the signer their role, or None if the signer is
+    the root (the recovery key, or a room's creator)."""
     person: CheckedPersonId
     number: _Number = 0
     replaces: Annotated[tuple[_Id, ...], Meta(max_length=len(TeamRank))] = ()
@@ -170,7 +174,11 @@ class _Change(Struct, frozen=True, array_like=True, kw_only=True):
 
 
 class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
-    """A higher rank's decision about a person: an admission, replacement or removal."""
+    """
+    A roster statement that admits a person, changes their role or removes them.
+
+    It can also replace the person's devices. The signer must outrank the person.
+    """
 
     rank: TeamRank
     """The signer's rank."""
@@ -179,8 +187,9 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     admission: _Number = 0
     """Increases each time that the person is invited back to a room. 0 in a team."""
     kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
-    """Grants signed at lower ranks that count while this one is in force and its signer
-    has authority."""
+    """The IDs of grants from lower ranks that this grant approves. They stay valid even
+    if their own signers lose their roles, as long as this grant is in force and its
+    signer has authority."""
     handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
     """The handle that the person was given at admission. It is empty in a room."""
     team_name: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
@@ -201,7 +210,9 @@ class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
 
 
 class RosterStatement(Struct, frozen=True, kw_only=True):
-    """A verified statement. Create instances with ``parse`` or ``sign`` only."""
+    """
+    A verified, signed change to a roster. Create one only with ``parse`` or ``sign``.
+    """
 
     id: StatementId
     team_id: bytes
@@ -249,7 +260,7 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
         cls, team: Team, key: Ed25519PrivateKey, body: RosterGrant | DeviceList
     ) -> RosterStatement:
         """
-        Sign a statement as it is. The ``changes`` module builds correct bodies.
+        Sign a statement body unchanged. Use the ``changes`` module to build the body.
 
         Raises:
             UsageError: Other nodes would reject the statement.
