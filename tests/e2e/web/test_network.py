@@ -152,6 +152,6 @@ def backfill_from_a_slow_neighbor(ui: Browser) -> None:
         )
         ui.assert_accessible()
 
-        link.send(encode_frame(batches_frame(*batches)))
+        link.send(b"".join(encode_frame(batches_frame(batch)) for batch in batches))
         ui.wait_for(lambda: not node.status()["behind"], "all entries have arrived")
         ui.wait_for(lambda: not ui.texts(".backfill-banner"), "the banner is gone")
