@@ -1,6 +1,7 @@
 /** The entry point of the web UI. */
 
 import { connect, onConnect, request } from "./api/client.js";
+import { firstSocket } from "./api/first-socket.js";
 import { loadCommands } from "./conversation/commands.js";
 import { followMessages, timelineOf } from "./conversation/messages.js";
 import { flushOutbox, restoreOutbox, sleep } from "./conversation/outbox.js";
@@ -48,5 +49,5 @@ function restoreSession() {
 }
 
 onConnect(() => logIn().catch(showBackgroundError));
-connect(() => loadEssentials().catch(showBackgroundError));
+connect(firstSocket, () => loadEssentials().catch(showBackgroundError));
 render(html`<${App} />`, /** @type {HTMLElement} */ (document.getElementById("root")));

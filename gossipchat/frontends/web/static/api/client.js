@@ -60,11 +60,12 @@ const connection = new Connection({
 /**
  * Sign in to the node, and stay connected from now on.
  *
+ * @param {WebSocket} socket The socket for the first attempt.
  * @param {() => Promise<unknown>} loadFirst Called on every new connection. The callbacks of
  *   `onConnect` wait for it, so that their streams cannot delay it. It must not reject, and
  *   must settle when the connection is lost.
  */
-export function connect(loadFirst) {
+export function connect(socket, loadFirst) {
   loadEssentials = loadFirst;
   history.replaceState(null, "", location.pathname);
   addEventListener("hashchange", () => location.reload());
@@ -72,7 +73,7 @@ export function connect(loadFirst) {
     const hasAnotherTabSignedIn = key === TOKEN_KEY && newValue !== null;
     if (hasAnotherTabSignedIn) location.reload();
   });
-  connection.start(new URL("socket", location.href.replace(/^http/, "ws")));
+  connection.start(socket);
 }
 
 /**

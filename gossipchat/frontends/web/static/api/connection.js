@@ -59,9 +59,9 @@ export class Connection {
     this.#listener = listener;
   }
 
-  /** @param {URL} url */
-  start(url) {
-    this.#connect(url);
+  /** @param {WebSocket} socket An unused socket, which may have opened or failed already. */
+  start(socket) {
+    this.#use(socket.readyState > WebSocket.OPEN ? new WebSocket(socket.url) : socket);
     setInterval(() => this.#ping(), PING_INTERVAL_MS);
   }
 
@@ -89,12 +89,13 @@ export class Connection {
     return this.#state === "open" || this.#state === "unresponsive";
   }
 
-  /** @param {URL} url */
-  #connect(url) {
-    const socket = new WebSocket(url);
-    socket.onopen = () => socket.send(JSON.stringify(this.#listener.credentials()));
+  /** @param {WebSocket} socket */
+  #use(socket) {
+    const signIn = () => socket.send(JSON.stringify(this.#listener.credentials()));
+    if (socket.readyState === WebSocket.OPEN) signIn();
+    else socket.onopen = signIn;
     socket.onmessage = ({ data }) => this.#receive(JSON.parse(data));
-    socket.onclose = () => this.#reconnectLater(url);
+    socket.onclose = () => this.#reconnectLater(socket.url);
     this.#socket = socket;
   }
 
@@ -149,13 +150,13 @@ export class Connection {
     }
   }
 
-  /** @param {URL} url */
+  /** @param {string} url */
   #reconnectLater(url) {
     if (this.#state !== "refused") {
       this.#setState("lost");
       const delay = RETRY_DELAYS_MS[this.#failedAttempts] ?? RETRY_DELAYS_MS.at(-1);
       this.#failedAttempts += 1;
-      setTimeout(() => this.#connect(url), delay);
+      setTimeout(() => this.#use(new WebSocket(url)), delay);
     }
     const handlers = [...this.#handlers.values()];
     this.#handlers.clear();
