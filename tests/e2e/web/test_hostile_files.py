@@ -23,6 +23,8 @@ HOSTILE_FILES = {
     "polyglot.gif": f"GIF89a/*\1\0*/=1;{ATTACK}//<script>{ATTACK}</script>",
 }
 
+FIND_MAIN_SCRIPT = """return document.querySelector("[src$='/main.js']").src"""
+
 LOAD_AS_MODULE = """
     const [url, done] = arguments;
     import(url).then(() => done("ran"), () => done("blocked"));
@@ -66,7 +68,7 @@ def test_svg_html_and_scripts_run_nothing_however_they_are_opened(lab: Lab) -> N
     with open_browsers(anna, sign_in=False) as (ui,):
         driver = ui.driver
         driver.get(ui.url)
-        main_script = driver.execute_script("return document.scripts[0].src")
+        main_script = driver.execute_script(FIND_MAIN_SCRIPT)
         downloads = ui.home / "downloads"
         behavior = {"behavior": "allow", "downloadPath": str(downloads)}
         driver.execute_cdp_cmd("Browser.setDownloadBehavior", behavior)
