@@ -1,5 +1,6 @@
 """The command line of the soak test. Running it needs root, or ``scripts/as-root``."""
 
+import signal
 import sys
 from pathlib import Path
 from random import SystemRandom
@@ -38,6 +39,9 @@ def run_command(
     """Record a new history and check it."""
     if reason := nat_unavailable_reason():
         raise click.ClickException(reason)
+    # Clean up the nodes, mounts and namespaces however the run is interrupted.
+    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, signal.default_int_handler)
     if seed is None:
         seed = SystemRandom().randrange(1 << 32)
     output = output or Path("build", "soak", str(seed))
