@@ -30,6 +30,9 @@ DETECTION_DEADLINE = 30.0
 """Seconds after which an unreachable member must not be listed as alive. The longest
 documented delay is 24 s."""
 
+LIVE_DELAY = 2.0
+"""Seconds within which a message arrives if it is live and not backfilled."""
+
 KEY_CHANGE_DEADLINE = 5.0
 """Seconds in which a running node must switch keys. It is documented to take 0.3 s."""
 
@@ -132,8 +135,9 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
     A reply sorts after its parent, however wrong the clocks are. In a public room, it
     is also streamed after its parent, or flagged as lacking context (guarantee 4).
 
-    The exception is a parent from the same device, whose log is backfilled newest
-    first. Private messages are streamed whenever their keys arrive.
+    Backfill is exempt, because it fetches each log newest first. That covers a reply
+    that arrives late, and a parent from the same device. Private messages are streamed
+    whenever their keys arrive.
     """
     sort_keys = {row.id: row.sort_key for _, row, _ in _all_rows(facts)}
     for device, row, _ in _all_rows(facts):
@@ -147,7 +151,11 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
         parent = facts.writes.get(write.target) if write else None
         if write is None or parent is None or parent.device == write.device:
             continue
-        if facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at:
+        is_live = shown.at < write.started + LIVE_DELAY
+        if (
+            is_live
+            and facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at
+        ):
             yield f"{shown.device} streamed {row.id} before its parent, without a flag"
 
 
