@@ -6,6 +6,7 @@
 #   make test-full                     run the slower tests that CI also requires
 #   make test-trial                    run the integration tests under trial
 #   make test-as-macos                 the same, without the facilities that macOS lacks
+#   make test-windows                  run the Windows tests under Wine (needs micromamba)
 #   make test-all                      run the unit tests on other Python versions
 #   make lint                          run ruff, mypy, Biome and tsc
 #   make docs                          build the documentation site (in build/docs)
@@ -24,6 +25,8 @@ PYTEST_ARGS ?=
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
 .PHONY: docs lint-web optional-web-tools test-as-macos
+.PHONY: docs lint-web optional-web-tools
+.PHONY: test-windows optional-windows
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
@@ -57,6 +60,14 @@ test-trial test-as-macos: .venv/tested
 	$(TRIAL_ENV) $(BIN)/trial --temp-directory=.venv/trial tests.integration \
 		| tee .venv/trial.log
 	@grep -qE '^PASSED \(.*successes=[1-9]' .venv/trial.log
+
+# Once this has set up Python for Windows, test-full includes these tests too.
+test-windows: .venv/tested optional-windows
+	@$(PYTEST) tests/e2e/windows $(PYTEST_ARGS)
+
+optional-windows: .venv/made
+	@$(MAKE) --no-print-directory --silent .venv/windows/ready || \
+		echo "== no Python for Windows: skipping the tests under Wine =="
 
 test-all: .venv/tested
 	scripts/test-all $(PYTEST_ARGS)
@@ -183,6 +194,9 @@ node_modules/installed: package.json package-lock.json
 	mkdir -p $(@D) && cp requirements/irc-clients.json $(@D)/package.json
 	cd $(@D) && npm install --loglevel=error --ignore-scripts --omit=optional --no-audit
 	@touch $@
+
+.venv/windows/ready: .venv/made scripts/setup-windows requirements/test.txt
+	scripts/setup-windows $(@D) $(BIN)/python
 
 .venv/benched: .venv/tested requirements/bench.txt
 	$(BIN)/python -m pip install -q -r requirements/bench.txt

@@ -55,8 +55,9 @@ def join_by_invite(windows: WindowsHost, anna: NodeProcess) -> WindowsNode:
     """The command starts a background node, which restarts itself to join."""
     wendy = WindowsNode(windows, *NODE_OPTIONS)
     code = anna.request("invite")["code"]
+    command = ("accept", "--nick=wendy", "--no-open", *NODE_OPTIONS)
     try:
-        windows.gossipchat("accept", code, "--nick=wendy", "--no-open", *NODE_OPTIONS)
+        windows.gossipchat(*command, stdin=f"{code}\r\n".encode())
     finally:
         # The lab then checks this log for tracebacks too.
         if (wendy.data_dir / "node.log").exists():

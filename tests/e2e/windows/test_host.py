@@ -1,0 +1,91 @@
+"""Discovery, the library, the data directory and unsupported features on Windows."""
+
+import json
+import stat
+from pathlib import Path
+
+import pytest
+
+from tests.e2e.harness import NodeProcess
+from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.harness.wine import GOSSIPCHAT, WindowsHost, WindowsNode, windows_path
+
+pytestmark = [pytest.mark.processes, pytest.mark.minute]
+
+LIBRARY_PROGRAM = Path(__file__).with_name("library_program.py")
+
+UNSUPPORTED = (
+    ("node", "--event-handler=echo"),
+    ("node", "--socket-group=users"),
+    ("demo",),
+)
+
+OVERRUN_TIME_LIMIT = """
+import threading
+from gossipchat.platforms import TIMEOUT_STATUS, limit_process
+print(TIMEOUT_STATUS, flush=True)
+with limit_process(seconds=1, memory_bytes=1 << 30):
+    threading.Event().wait()
+"""
+
+
+def test_windows_host_discovers_its_cluster_embeds_members_and_guards_its_data(
+    wired: NamespaceLab, windows: WindowsHost
+) -> None:
+    windows.gossipchat("keygen", "--write")
+    # Wine translates the directory's ACL to a mode.
+    assert stat.S_IMODE(windows.data_dir.stat().st_mode) == 0o700
+    (key,) = json.loads((windows.data_dir / "keyring.json").read_bytes())
+    wired.install_key(key, "anna")
+    anna = NodeProcess(wired, "anna", ("--irc=none", "--web=none"))
+    anna.listen = "0.0.0.0:7946"
+    wired.host_of("anna")
+    anna.start()
+
+    wendy = WindowsNode(windows, "--name=wendy", "--listen=0.0.0.0:7946")
+    wendy.start()
+    wired.wait_for_all_alive([anna, wendy])
+
+    second_node = windows.python(*GOSSIPCHAT, "node")
+    assert second_node.returncode == 1
+    assert "in use by another node" in second_node.last_line
+    check_library(windows, anna, key)
+    check_unsupported_features(windows)
+    check_time_limit(windows)
+    windows.gossipchat("leave")
+    assert wendy.wait_for_exit() == 0
+    check_shared_directory_is_refused(windows)
+
+
+def check_library(windows: WindowsHost, anna: NodeProcess, key: str) -> None:
+    result = windows.python(windows_path(LIBRARY_PROGRAM), anna.address, key)
+
+    assert result.returncode == 0, result
+    seen_by_blocking, seen_by_asyncio = map(set, result.rows)
+    assert seen_by_blocking >= {"anna", "wendy", "blocking"}
+    assert seen_by_asyncio >= {"anna", "wendy", "blocking", "asyncio"}
+    anna.wait_for_status("asyncio", "left")
+    anna.wait_for_status("blocking", "left")
+
+
+def check_unsupported_features(windows: WindowsHost) -> None:
+    for words in UNSUPPORTED:
+        result = windows.python(*GOSSIPCHAT, *words)
+        assert result.returncode != 0
+        (sentence,) = result.stderr.splitlines()
+        assert "Windows" in sentence
+
+
+def check_time_limit(windows: WindowsHost) -> None:
+    """The image worker relies on this to end a decoder that is stuck."""
+    result = windows.python("-c", OVERRUN_TIME_LIMIT)
+    assert result.returncode == int(result.stdout)
+
+
+def check_shared_directory_is_refused(windows: WindowsHost) -> None:
+    """For this mode, Wine reports an ACL that lets everyone read."""
+    windows.data_dir.chmod(0o755)
+    for command in ("node", "status"):
+        result = windows.python(*GOSSIPCHAT, command)
+        assert result.returncode == 1
+        assert "accessible to other users (S-1-1-0)" in result.last_line

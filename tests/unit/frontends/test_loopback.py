@@ -1,0 +1,115 @@
+"""Tests for the API over loopback TCP, which Windows uses instead of a Unix socket."""
+
+import json
+import os
+import socket
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import msgspec
+import pytest
+import pytest_twisted
+from twisted.internet import reactor
+from twisted.internet.threads import deferToThread
+
+from gossipchat.api import schema
+from gossipchat.api.handshake import (
+    LOOPBACK_HOST,
+    NONCE_BYTES,
+    PROOF_BYTES,
+    SECRET_BYTES,
+    ApiEndpoint,
+)
+from gossipchat.client.connection import Client
+from gossipchat.client.loopback import connect_over_loopback
+from gossipchat.frontends.socket import MAX_HANDSHAKES, LoopbackFrontend
+from tests.fakes import FakeNode
+
+TIMEOUT = 30.0
+
+
+@pytest_twisted.async_yield_fixture()
+async def api_file(tmp_path: Path) -> AsyncIterator[Path]:
+    """Serve a node in a directory where a crashed one has left its file."""
+    path = tmp_path / "api.json"
+    path.write_text("stale")
+    frontend = LoopbackFrontend(FakeNode(), path, reactor)
+    frontend.startService()
+    yield path
+    await frontend.stopService()
+    assert not path.exists()
+
+
+def dial(api_file: Path) -> socket.socket:
+    port = json.loads(api_file.read_bytes())["port"]
+    return socket.create_connection((LOOPBACK_HOST, port), TIMEOUT)
+
+
+def read_until_closed(sock: socket.socket) -> bytes:
+    received = b""
+    with suppress(ConnectionResetError):
+        while chunk := sock.recv(4096):
+            received += chunk
+    return received
+
+
+def say_hello(api_file: Path) -> schema.Sent:
+    with Client(connect_over_loopback(api_file, TIMEOUT), api_file.parent) as client:
+        client.read_greeting()
+        return client.request(schema.SayRequest(room="lobby", text="hello"))
+
+
+async def test_client_that_can_read_the_private_file_is_served(api_file: Path) -> None:
+    assert api_file.stat().st_mode & 0o777 == 0o600
+    assert (await deferToThread(say_hello, api_file)).id
+
+
+async def test_client_that_reflects_the_proof_of_the_node_gets_no_greeting(
+    api_file: Path,
+) -> None:
+    def reflect() -> bytes:
+        with dial(api_file) as sock:
+            sock.sendall(os.urandom(NONCE_BYTES))
+            challenge = sock.recv(NONCE_BYTES + PROOF_BYTES)
+            assert len(challenge) == NONCE_BYTES + PROOF_BYTES
+            sock.sendall(challenge[NONCE_BYTES:] + b'{"v":1,"id":1,"do":"status"}\n')
+            return read_until_closed(sock)
+
+    assert await deferToThread(reflect) == b""
+
+
+async def test_idle_connections_are_evicted_and_do_not_lock_the_owner_out(
+    api_file: Path,
+) -> None:
+    def connect_during_flood() -> None:
+        with ExitStack() as cleanup:
+            idle = [
+                cleanup.enter_context(dial(api_file)) for _ in range(MAX_HANDSHAKES)
+            ]
+            assert say_hello(api_file).id
+            idle[0].setblocking(False)
+            assert read_until_closed(idle[0]) == b""
+
+    await deferToThread(connect_during_flood)
+
+
+async def test_client_sends_only_its_nonce_to_an_impostor(tmp_path: Path) -> None:
+    """After a crash, another user binds the port that the stale file names."""
+    path = tmp_path / "api.json"
+
+    def impersonate() -> bytes:
+        sock, _ = listener.accept()
+        with sock:
+            sock.sendall(os.urandom(NONCE_BYTES + PROOF_BYTES))
+            return read_until_closed(sock)
+
+    with socket.create_server((LOOPBACK_HOST, 0)) as listener:
+        port = listener.getsockname()[1]
+        endpoint = ApiEndpoint(port=port, secret=os.urandom(SECRET_BYTES))
+        path.write_bytes(msgspec.json.encode(endpoint))
+        received = deferToThread(impersonate)
+        with pytest.raises(ConnectionError, match="another program"):
+            await deferToThread(connect_over_loopback, path, TIMEOUT)
+
+        assert len(await received) == NONCE_BYTES
