@@ -31,8 +31,8 @@ TWISTD = ("-c", "from twisted.scripts.twistd import run; run()")
 COMMAND_TIMEOUT = 180.0
 """Seconds for one command. The first one also boots Wine and compiles its imports."""
 
-USER = "root"
-"""Wine names the user after the Unix account, and namespaces require root."""
+USER = "lab"
+"""Wine names the user after ``$USER``, which the lab and the setup script both set."""
 
 
 def wine_unavailable_reason() -> str:

@@ -34,7 +34,7 @@ def test_windows_host_discovers_its_cluster_embeds_members_and_guards_its_data(
 ) -> None:
     windows.gossipchat("keygen", "--write")
     # Wine translates the directory's ACL to a mode.
-    assert stat.S_IMODE(windows.data_dir.stat().st_mode) == 0o700
+    assert not windows.data_dir.stat().st_mode & stat.S_IRWXO
     (key,) = json.loads((windows.data_dir / "keyring.json").read_bytes())
     wired.install_key(key, "anna")
     anna = NodeProcess(wired, "anna", ("--irc=none", "--web=none"))

@@ -9,11 +9,11 @@ import pytest
 from tests.attachments import PLACE, photo
 from tests.e2e.harness import NodeProcess
 from tests.e2e.harness.browser import Browser, open_browsers
-from tests.e2e.harness.invites import found_team, invite
 from tests.e2e.harness.irc import connect_as_owner
 from tests.e2e.harness.namespaces import NamespaceLab
 from tests.e2e.harness.wine import GOSSIPCHAT, WindowsHost, WindowsNode
 from tests.e2e.web.test_attachments import choose, wait_for_images
+from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 
@@ -29,8 +29,7 @@ BINARY = b"\r\n\n\x1a\0" + os.urandom(1 << 20)
 def test_windows_node_joins_chats_shares_files_and_survives_faults(
     wired: NamespaceLab, windows: WindowsHost
 ) -> None:
-    anna = found_team(wired, "anna", "--nick", "anna")
-    bert = invite(anna, "bert", "--nick", "bert")
+    anna, bert = wired.start_team(TeamBuilder.of("anna", "bert"))
     anna.say("before the invite")
 
     wendy = join_by_invite(windows, anna)

@@ -25,6 +25,7 @@ from gossipchat.client.connection import Client
 from gossipchat.client.loopback import connect_over_loopback
 from gossipchat.frontends.socket import MAX_HANDSHAKES, LoopbackFrontend
 from tests.fakes import FakeNode
+from tests.unit.frontends.test_socket import permissions
 
 TIMEOUT = 30.0
 
@@ -61,7 +62,7 @@ def say_hello(api_file: Path) -> schema.Sent:
 
 
 async def test_client_that_can_read_the_private_file_is_served(api_file: Path) -> None:
-    assert api_file.stat().st_mode & 0o777 == 0o600
+    assert permissions(api_file) == 0o600
     assert (await deferToThread(say_hello, api_file)).id
 
 
