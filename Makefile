@@ -25,7 +25,6 @@ PYTEST_ARGS ?=
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
 .PHONY: docs lint-web optional-web-tools test-as-macos
-.PHONY: docs lint-web optional-web-tools
 .PHONY: test-windows optional-windows
 .DELETE_ON_ERROR:
 

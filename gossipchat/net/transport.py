@@ -26,6 +26,7 @@ from gossipchat.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.net.links import LinkManager
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transfers import TransferManager
+from gossipchat.platforms import IS_WINDOWS
 from gossipchat.types import Address
 from gossipchat.wire.packets import PacketCodec
 
@@ -321,9 +322,32 @@ class ThrottledTcpPort(tcp.Port):
 
     def createInternetSocket(self) -> socket.socket:  # noqa: N802
         """Create the listening socket. An IPv6 socket accepts IPv4 connections too."""
-        listener: socket.socket = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        listener: socket.socket
+        if IS_WINDOWS:
+            listener = _ResetTolerantListener(self.addressFamily, self.socketType)
+            listener.setblocking(False)
+        else:
+            listener = super().createInternetSocket()  # type: ignore[no-untyped-call]
         _enable_dual_stack(listener)
         return listener
+
+
+class _ResetTolerantListener(socket.socket):
+    """
+    A listening socket that skips connections that were reset before being accepted.
+
+    Checking whether a member has crashed makes such a connection. Windows reports it as
+    a failure of ``accept``, for which Twisted would log a traceback.
+    """
+
+    def accept(self) -> tuple[socket.socket, Any]:
+        try:
+            return super().accept()
+        except OSError as exc:
+            if exc.errno not in (errno.ECONNRESET, errno.ENOTCONN):
+                raise
+            # If more connections are waiting, the next reactor turn accepts them.
+            raise BlockingIOError(errno.EWOULDBLOCK, exc.strerror) from None
 
 
 def listen_error(address: Address, exc: OSError) -> UsageError:

@@ -6,11 +6,14 @@ namespace. That takes a separate prefix, which shares the large files with the o
 ``scripts/setup-windows`` has made.
 """
 
+import os
+import random
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path, PureWindowsPath
+from typing import IO
 
 import msgspec
 
@@ -66,24 +69,29 @@ class WindowsHost:
         self._prefix = lab.home / f"{name}-wine"
         self.profile = self._prefix / "drive_c" / "users" / USER
         self.data_dir = self.profile / "AppData" / "Local" / "gossipchat"
+        self._cpu = random.choice(sorted(os.sched_getaffinity(0)))
         lab.host_of(name)
         self._create_prefix()
 
     def python(self, *arguments: str, stdin: bytes = b"") -> CommandResult:
-        """Run Python to completion. Its output must be UTF-8."""
-        result = subprocess.run(
+        """Run Python to completion. Its output must be UTF-8, and fit in a pipe."""
+        with subprocess.Popen(
             self._python_command(arguments),
-            input=stdin,
-            capture_output=True,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.PIPE,
             env=self.lab.environment(),
-            timeout=COMMAND_TIMEOUT,
-            check=False,
-        )
-        stdout, stderr = (
-            output.decode().replace("\r\n", "\n")
-            for output in (result.stdout, result.stderr)
-        )
-        return CommandResult(result.returncode, stdout, stderr)
+        ) as process:
+            assert process.stdin and process.stdout and process.stderr
+            with process.stdin as pipe:
+                pipe.write(stdin)
+            try:
+                process.wait(COMMAND_TIMEOUT)
+            finally:
+                process.kill()
+            stdout = _read_available(process.stdout)
+            stderr = _read_available(process.stderr)
+        return CommandResult(process.returncode, stdout, stderr)
 
     def gossipchat(self, *words: str, stdin: bytes = b"") -> CommandResult:
         """Run ``gossipchat WORDS``, and assert that it succeeds."""
@@ -105,7 +113,12 @@ class WindowsHost:
         """Start Wine's server and services."""
         # If the tests are killed, the server follows, and then so do its clients.
         server = ("setpriv", "--pdeathsig=KILL", "wineserver", "--foreground", "-p")
-        self._server = self.lab.spawn(*self._wrap(*server), output=subprocess.DEVNULL)
+        process = self.lab.spawn(*self._wrap(*server), output=subprocess.DEVNULL)
+        # Starting a node takes 60,000 round trips to the server, and on a busy machine
+        # each would wait for other programs. A real-time server on the client's CPU
+        # responds immediately, as a kernel would.
+        with suppress(PermissionError):
+            os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
         self.lab.wait_for(lambda: any(self.lab.home.glob("wine-*/server-*/socket")))
         # The services inherit the first program's output, and would keep a pipe open.
         command = self._wrap("wine", "cmd", "/c", "exit")
@@ -137,6 +150,7 @@ class WindowsHost:
     def _wrap(self, *command: str) -> tuple[str, ...]:
         return (
             *self.lab.command_prefix(self.name),
+            *("taskset", "--cpu-list", str(self._cpu)),
             *("env", f"--chdir={self.profile}", f"WINEPREFIX={self._prefix}"),
             *("WINEDEBUG=-all", "WINEDLLOVERRIDES=mscoree,mshtml="),
             f"WINEPATH={windows_path(INSTALLATION / 'python' / 'Library' / 'bin')}",
@@ -199,3 +213,9 @@ class WindowsNode(NodeProcess):
         client = Client(sock, self.data_dir)
         client.read_greeting()
         return JsonClient(client)
+
+
+def _read_available(pipe: IO[bytes]) -> str:
+    # Wine leaks these pipes to a background node, so they may never reach their end.
+    os.set_blocking(pipe.fileno(), False)
+    return (pipe.read() or b"").decode().replace("\r\n", "\n")
