@@ -23,12 +23,14 @@ from typing import Self
 
 from msgspec import Struct, field
 from twisted.internet.task import deferLater
+from twisted.internet.threads import deferToThreadPool
 from twisted.logger import Logger
 
 from gossipchat.errors import DecodeError
 from gossipchat.net.addresses import NetworkInterface, interfaces_for, udp_socket
 from gossipchat.net.connections import NetContext
 from gossipchat.net.transport import UdpPort
+from gossipchat.platforms import IS_WINDOWS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 
@@ -135,7 +137,8 @@ class Discovery(Struct):
         last_sent_at = 0.0
         try:
             while True:
-                self._set_interfaces(interfaces_for(self.bound.host)[:MAX_INTERFACES])
+                interfaces = await self._list_interfaces()
+                self._set_interfaces(interfaces[:MAX_INTERFACES])
                 now = self.net.reactor.seconds()
                 if self.live_keys():
                     self._interval = 0.0
@@ -151,6 +154,16 @@ class Discovery(Struct):
                 await deferLater(self.net.reactor, delay)
         finally:
             self._set_interfaces([])
+
+    async def _list_interfaces(self) -> list[NetworkInterface]:
+        if not IS_WINDOWS:
+            return interfaces_for(self.bound.host)
+        # Windows takes too long for one turn of the reactor.
+        reactor = self.net.reactor
+        interfaces: list[NetworkInterface] = await deferToThreadPool(
+            reactor, reactor.getThreadPool(), interfaces_for, self.bound.host
+        )
+        return interfaces
 
     def _set_interfaces(self, interfaces: list[NetworkInterface]) -> None:
         """Open and close multicast ports to match the given interfaces."""

@@ -105,7 +105,7 @@ def recover_from_kill(ui: Browser, wendy: WindowsNode, anna: NodeProcess) -> Non
     node_pids = [pid for pid, line in windows.processes().items() if " node " in line]
     assert len(node_pids) == 2
     os.kill(min(node_pids, key=start_time_of), signal.SIGKILL)
-    anna.wait_for_status("wendy", "failed")
+    anna.wait_for_status("wendy", "dead")
     anna.say("while Wendy was down")
     assert "no node is running" in windows.python(*GOSSIPCHAT, "status").stderr
 
@@ -124,8 +124,8 @@ def recover_from_partition(
     lab.partition(["wendy"], ["anna", "bert"])
     ui.say("from the Windows side")
     anna.say("from the Linux side")
-    anna.wait_for_status("wendy", "failed")
-    ui.node.wait_for_status("anna", "failed")
+    anna.wait_for_status("wendy", "dead")
+    ui.node.wait_for_status("anna", "dead")
     assert "from the Windows side" not in anna.texts()
 
     lab.heal()
