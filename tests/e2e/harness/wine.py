@@ -11,7 +11,7 @@ import random
 import shutil
 import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path, PureWindowsPath
 from typing import IO
 
@@ -69,6 +69,8 @@ class WindowsHost:
         self._prefix = lab.home / f"{name}-wine"
         self.profile = self._prefix / "drive_c" / "users" / USER
         self.data_dir = self.profile / "AppData" / "Local" / "gossipchat"
+        # Starting a node takes 60,000 round trips to Wine's server. On a busy machine,
+        # they are much faster if both ends share a CPU.
         self._cpu = random.choice(sorted(os.sched_getaffinity(0)))
         lab.host_of(name)
         self._create_prefix()
@@ -113,12 +115,7 @@ class WindowsHost:
         """Start Wine's server and services."""
         # If the tests are killed, the server follows, and then so do its clients.
         server = ("setpriv", "--pdeathsig=KILL", "wineserver", "--foreground", "-p")
-        process = self.lab.spawn(*self._wrap(*server), output=subprocess.DEVNULL)
-        # Starting a node takes 60,000 round trips to the server, and on a busy machine
-        # each would wait for other programs. A real-time server on the client's CPU
-        # responds immediately, as a kernel would.
-        with suppress(PermissionError):
-            os.sched_setscheduler(process.pid, os.SCHED_FIFO, os.sched_param(1))
+        self.lab.spawn(*self._wrap(*server), output=subprocess.DEVNULL)
         self.lab.wait_for(lambda: any(self.lab.home.glob("wine-*/server-*/socket")))
         # The services inherit the first program's output, and would keep a pipe open.
         command = self._wrap("wine", "cmd", "/c", "exit")
