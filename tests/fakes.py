@@ -537,8 +537,13 @@ class FakeNode(ChatNode):
         return self.watch_members(report)
 
     def info(self) -> dict[str, object]:
-        sections = {"event_handlers": [], "runtime": {}, "serf": {}, "tags": {}}
-        return {"agent": {"name": self.name}, **sections}
+        return {
+            "agent": {"name": self.name},
+            "event_handlers": [],
+            "runtime": {},
+            "serf": {},
+            "tags": {},
+        }
 
     def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
         """Pretend that every seed responds, except for those on port 1."""
