@@ -25,7 +25,13 @@ async function loadEssentials() {
   if (currentConversation.value) return;
   const conversationId = restoreSession();
   // The node reads the history while the browser renders the rest of the page.
-  await Promise.race([timelineOf(conversationId).loadLatest(), sleep(HISTORY_HEAD_START_MS)]);
+  const shown = timelineOf(conversationId).loadLatest().then(nextPaint);
+  await Promise.race([shown, sleep(HISTORY_HEAD_START_MS)]);
+}
+
+/** Resolve after the next frame has been painted. A hidden tab has no frames. */
+function nextPaint() {
+  return new Promise((resolve) => requestAnimationFrame(() => setTimeout(resolve)));
 }
 
 /** Go online and send what is waiting. This runs again after every reconnection. */

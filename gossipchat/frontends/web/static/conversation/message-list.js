@@ -117,9 +117,12 @@ function useScrolling(timeline) {
     } else {
       scroller.restore();
     }
-    if (isConnected) loadWhatIsMissing();
+    if (isConnected && !timeline.isLoaded) loadWhatIsMissing();
     else setAtEnd(timeline.anchor === null);
   });
+
+  // Further pages wait until the rows that are already here have been painted.
+  useEffect(loadWhatIsMissing);
 
   useLayoutEffect(() => {
     const list = /** @type {HTMLElement} */ (listRef.current);
