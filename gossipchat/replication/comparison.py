@@ -57,7 +57,7 @@ class Divergence(NamedTuple):
     first_hash: bytes
 
 
-class Outcome(Struct):
+class ComparisonOutcome(Struct):
     """The result of comparing an incoming batch with a stored feed and its branches."""
 
     new: Ranges
@@ -91,12 +91,12 @@ class Comparison:
         self._batch = batch
         inventory = state.inventory
         self._feeds = inventory.branches(batch.signed) or [inventory[batch.signed]]
-        self._outcome = Outcome(new=span(batch.first, batch.last))
+        self._outcome = ComparisonOutcome(new=span(batch.first, batch.last))
         # For each feed, the entries that it is known to share with the batch's chain.
         # They can include the entry just before the batch.
         self._shared: dict[FeedId, Ranges] = {}
 
-    def run(self) -> Outcome:
+    def run(self) -> ComparisonOutcome:
         """
         Compare the batch with every segment that it overlaps or touches.
 

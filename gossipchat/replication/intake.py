@@ -34,8 +34,8 @@ from gossipchat.replication import progress, pull, push
 from gossipchat.replication.comparison import (
     MAX_WORK_PER_EVENT,
     Comparison,
+    ComparisonOutcome,
     NotCachedError,
-    Outcome,
     PostponedError,
     work_of,
 )
@@ -233,7 +233,7 @@ def _charge_for(state: ReplicationState, batch: Batch) -> None:
 
 
 def _wait_for_pending_copies(
-    state: ReplicationState, local: Batch, outcome: Outcome
+    state: ReplicationState, local: Batch, outcome: ComparisonOutcome
 ) -> None:
     """
     Postpone a local batch while a received copy of its entries awaits a disk write.
@@ -344,7 +344,9 @@ class _Intake:
         self._add(batch)
         return self._finish()
 
-    def accept_new_entries(self, batch: Batch, outcome: Outcome) -> list[Effect]:
+    def accept_new_entries(
+        self, batch: Batch, outcome: ComparisonOutcome
+    ) -> list[Effect]:
         """Accept the parts of a batch that a comparison has found to be new."""
         if not outcome.new and not outcome.repairs:
             return self.drop_duplicate(found_in=outcome.found_in)
@@ -415,7 +417,7 @@ class _Intake:
             self._sender.unlearn(self._offered.feed, self._offered.span)
         return [Count(counter)]
 
-    def _add_to_branches(self, batch: Batch, outcome: Outcome) -> None:
+    def _add_to_branches(self, batch: Batch, outcome: ComparisonOutcome) -> None:
         """Add the new entries of a forked feed, each to the branch where it belongs."""
         inventory = self._inventory
         signed = batch.signed
