@@ -1,11 +1,11 @@
 """
 Describe a file that is attached to a message.
 
-A file appears twice in its uploader's log. The message has an ``Attachment``, with the
-name and the key, which is encrypted wherever the message is. The next entry is a
-``FileRecord``, which is never encrypted and tells every node that the file exists. The
-record has the same lock (the hash of a deletion key) as the message, so deleting the
-message erases both entries.
+A file appears twice in its uploader's log. The message has an ``Attachment``, which
+holds the file's name and key. If the message is encrypted, so is its ``Attachment``.
+The next entry is a ``FileRecord``, which is never encrypted and tells every node that
+the file exists. Deleting the message erases the content of both entries, because one
+deletion key applies to both.
 """
 
 import re
@@ -120,7 +120,11 @@ def clean_attachment(attachment: Attachment) -> Attachment:
 
 
 def clean_file_name(name: str) -> str:
-    """Return a non-blank file name without directories, controls or leading dots."""
+    """
+    Sanitize a file name, falling back to "file" if nothing is left of it.
+
+    Directories, control characters and leading dots are removed.
+    """
     base = name.replace("\\", "/").rpartition("/")[2]
     if not base.isprintable():
         base = "".join(

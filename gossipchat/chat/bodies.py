@@ -46,7 +46,7 @@ class MessageKind(StrEnum):
 
 
 class _Body(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="kind"):
-    """The options that all bodies share. The tag of a body is its kind."""
+    """The base class of message bodies. Each is encoded with its kind as the tag."""
 
     kind: ClassVar[MessageKind]
 
@@ -172,7 +172,7 @@ class Archive(_Body, frozen=True, kw_only=True, tag="archive"):
 
 
 class Void(_Body, frozen=True, kw_only=True, tag="void"):
-    """Stands in for a message that its author had no right to send."""
+    """A placeholder for a message that its author had no right to send."""
 
     kind = MessageKind.VOID
 

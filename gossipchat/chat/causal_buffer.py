@@ -46,7 +46,12 @@ class IncomingBatch(Struct, eq=False):
 
 
 def dependencies_of(batch: Batch, seq: int) -> tuple[EntryId, ...]:
-    """Return an entry's causal references, and its predecessor in an earlier batch."""
+    """
+    Return the IDs of the entries that should arrive before entry ``seq`` of a batch.
+
+    These are the entries in its ``after`` field. The first entry of a batch also
+    depends on the entry before it in the feed.
+    """
     after = batch.entries()[seq - batch.first].after
     if seq == batch.first and seq > 1:
         return (batch.feed.entry(seq - 1), *after)
@@ -87,7 +92,7 @@ class CausalBuffer:
 
     @property
     def deadline(self) -> float:
-        """The time at which the next held batch is due, or infinity if none is held."""
+        """When the next held batch stops waiting, or infinity if no batch is held."""
         return next(iter(self._held.values()), inf)
 
     def waiting(self, feed: FeedId) -> list[Batch]:
@@ -100,7 +105,8 @@ class CausalBuffer:
         """
         Add new batches, and yield the batches that are now ready, in causal order.
 
-        If too many are ready, the others stay held with a deadline in the past.
+        The number of entries that one call releases is limited. If ready batches are
+        left over, ``deadline`` is in the past, and the next call continues with them.
         """
         self._entries_left = MAX_RELEASED_ENTRIES
         # Register them all first, so that a batch can wait for a later one in the list.

@@ -117,7 +117,7 @@ def build_direct_message(
 
 
 def postponed(message: ChatMessage) -> ChatMessage:
-    """Mark a message that is dated too far ahead with the time at which it is due."""
+    """Return a copy of a future-dated message, marked with the time to show it."""
     return replace(message, due_ms=milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS)
 
 
@@ -145,7 +145,7 @@ def _is_forged(
 
 
 def _can_precede(parent: Reference, reply: Entry) -> bool:
-    """Return whether a reply's parent is valid and sorts before it."""
+    """Return whether a reply's parent reference is valid and predates the reply."""
     is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
     return is_earlier and _is_valid_reference(parent)
 

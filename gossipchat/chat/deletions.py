@@ -1,9 +1,10 @@
 """
-Make messages erasable, and publish the keys that delete them.
+Make messages erasable, and publish the keys that authorize erasing them.
 
-``gossipchat.log.entry`` describes locks and deletion keys, and
-``gossipchat.store.erasure`` applies them. This module decides what goes into an entry's
-header, which is never encrypted:
+Publishing a message's *deletion key* lets every node erase the message's content. The
+hash of that key is called the message's *lock*. ``gossipchat.log.entry`` describes
+both, and ``gossipchat.store.erasure`` does the erasing. This module decides what goes
+into an entry's header, which is never encrypted:
 
 - A message that can be deleted gets a lock of its own.
 - An edit gets the lock of its message, and so does the record of an attached file.
@@ -11,9 +12,9 @@ header, which is never encrypted:
 - Everything else is permanent.
 
 A key is derived from a *deletion secret*, which belongs to one person on one device.
-The person's devices hand their secrets to each other (see ``handovers``), so each of
-them can erase the messages of the others. The caller must have checked that the person
-who edits or deletes a message is also the one who sent it.
+The person's devices hand their secrets to each other (see ``handovers``), so any of
+them can erase a message that was sent from another. The caller must have checked that
+the person who edits or deletes a message is also the one who sent it.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
@@ -74,7 +75,10 @@ class DeletionSecrets(Protocol):
 
 class Locksmith:
     """
-    Add locks and deletion keys to the headers of local entries.
+    Add the header fields with which local messages are erased when they are deleted.
+
+    A message's header gets a *lock*, which is the hash of a secret *deletion key*. The
+    entry that deletes the message publishes that key.
 
     Args:
         secrets: The deletion secrets of this device and of the owner's other devices.
@@ -110,7 +114,13 @@ class Locksmith:
             )
 
     def complete(self, entry: Entry, entry_id: EntryId, request: SendRequest) -> Entry:
-        """Return the entry with the lock or deletion key that its body needs."""
+        """
+        Return the entry with the header fields that deleting a message relies on.
+
+        A deletable message or an edit gets the hash of the message's deletion key, and
+        a redaction gets the key itself. Other entries are returned unchanged, as is an
+        edit or redaction for which this device lacks the key.
+        """
         body = request.body
         if isinstance(body, Deletable):
             secret = self._secrets.current_deletion_secret(request.sender)
@@ -164,9 +174,9 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
 
     A message is erased by publishing its *deletion key*. A removed device can still
     derive some of its person's deletion keys, and could pass them to a member. A key is
-    therefore honored only if one of that person's devices published it. The member
-    could also claim the removed device as theirs, so devices that several people claim
-    are excluded.
+    therefore honored only if one of that person's devices published it. That member
+    could also list the removed device as one of their own, so a device that several
+    people list is excluded.
 
     Returns None in the usual case that the batch erases only its author's messages.
     """
@@ -207,7 +217,7 @@ def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
 
 def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
     """
-    Return the device whose secret derives the key that erases an entry.
+    Return the device that holds the secret from which an entry's deletion key comes.
 
     This is the entry's author, except that an edit or a file record is erased with the
     same key as the message that it belongs to.
@@ -216,7 +226,11 @@ def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
 
 
 def check_target(body: Body) -> None:
-    """Raise ``UsageError`` if the key for a body's target cannot be derived."""
+    """
+    Raise ``UsageError`` if an edit or deletion lacks the timestamp of its target.
+
+    The key that erases a message cannot be derived without that timestamp.
+    """
     if isinstance(body, Edit | Redaction) and body.target.hlc is None:
         raise UsageError(
             f"cannot {body.kind} message {body.target.id} without its timestamp"
@@ -225,7 +239,7 @@ def check_target(body: Body) -> None:
 
 def is_allowed_in(entry: Entry, body: Body) -> bool:
     """
-    Return whether a body is valid in an entry, given whether that entry is erasable.
+    Return False if an entry is erasable but its kind of body must be permanent.
 
     If an author could erase a ban or a topic, the nodes that had already applied it
     would disagree with the nodes that arrive later.
@@ -245,7 +259,7 @@ def erase_batch(stored: StoredBatch, keys: Mapping[bytes, bytes]) -> StoredBatch
 
     Args:
         stored: The batch and its messages.
-        keys: The known deletion keys, by lock.
+        keys: The known deletion keys, indexed by their hashes.
 
     Returns:
         The erased copy, or ``stored`` itself if none of the keys applies.

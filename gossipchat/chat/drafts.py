@@ -67,13 +67,15 @@ class UnencryptedMessage(_Pending, frozen=True, kw_only=True):
 
 
 class UnplannedChange(_Pending, frozen=True, kw_only=True):
-    """A change to a private room's members that has yet to be divided into steps."""
+    """
+    A requested change to a private room's members, not yet turned into log entries.
+    """
 
     request: RoomRequest | SendRequest
 
 
 class KeylessJoin(_Pending, frozen=True, kw_only=True):
-    """The acceptance of an invitation, for which a room key has yet to be created."""
+    """A queued request to join a private room. The joiner's key is not created yet."""
 
     request: JoinRoomRequest
 
@@ -109,7 +111,11 @@ class Drafter:
         return UnplannedChange(request_id=request.request_id, request=request)
 
     def prepare_step(self, step: Step) -> Pending:
-        """Prepare one step of a change to a private room. It completes no request."""
+        """
+        Turn one step of a change to a private room into an item for the signing queue.
+
+        The item has no request ID, so writing it does not complete a client's request.
+        """
         if isinstance(step, EntryDraft):
             return ready_entry(step)
         if isinstance(step, JoinRoomRequest):

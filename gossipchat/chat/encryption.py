@@ -126,7 +126,12 @@ class NodeCipher:
     def make_envelope(
         self, context: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
     ) -> tuple[bytes, Envelope]:
-        """Return a new key and its envelope. ``pad`` is the note's block size."""
+        """
+        Create a key, and return it with an envelope that the nodes in ``to`` can open.
+
+        The envelope also contains ``note``, which is padded to a multiple of ``pad``
+        bytes and encrypted with the new key.
+        """
         key = self.random_bytes(KEY_BYTES)
         associated_data = DOMAIN + context + self.local_key
         ephemeral_secret = self.random_bytes(KEY_BYTES)
@@ -235,7 +240,11 @@ class MessageCipher:
 
 
 def key_seq(body: bytes) -> int:
-    """Return the sequence number of an encrypted message's key, in the same feed."""
+    """
+    Return the sequence number of the entry that published a room message's key.
+
+    That entry is in the same feed as the message.
+    """
     return int.from_bytes(body[:_SEQ_BYTES])
 
 

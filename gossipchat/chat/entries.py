@@ -27,7 +27,8 @@ class EntryKind(StrEnum):
     """
     The kinds of entry that this version writes.
 
-    The tests in ``tests/e2e/hostile`` require a flood for each of them.
+    The tests in ``tests/e2e/hostile`` require every kind to have a test that floods a
+    node with such entries.
     """
 
     INTRODUCTION = "open"

@@ -110,7 +110,11 @@ class OrderKey(NamedTuple):
 
 
 class RoomRecord(NamedTuple):
-    """A change, key or welcome of a private room. It outlives the batch it came in."""
+    """
+    A log entry with a private room's membership change, key or invitation data.
+
+    The record is stored separately, so it remains after retention deletes its batch.
+    """
 
     id: EntryId
     """The ID that the entry was signed with, even if it is now in a branch."""
@@ -191,7 +195,8 @@ class SendRequest(Struct, frozen=True):
     A local person's request to send a message.
 
     The request completes with the message's ID once the message is on disk. If the body
-    has a target, the caller has checked that it exists and the sender may amend it.
+    refers to another message, as an edit does, the caller must have checked that this
+    message exists and that the sender may amend it.
     """
 
     request_id: Hashable
@@ -313,7 +318,11 @@ class PersistFailed(Struct, frozen=True):
 
 
 class Revealed(Struct, frozen=True):
-    """The response to ``Reveal``: the due messages, with new arrival numbers."""
+    """
+    The response to ``Reveal``: future-dated messages that can now be shown.
+
+    The messages have new arrival numbers.
+    """
 
     messages: tuple[ChatMessage, ...]
     next_due_ms: int | None
@@ -464,7 +473,7 @@ class ApplyKept(Struct, frozen=True, kw_only=True):
     Ask the store to update which of a device's messages are hidden.
 
     Removing a device from the team hides its messages, except for the entries that the
-    removal keeps. Each request processes a limited number of messages.
+    removal lists as still valid. Each request processes a limited number of messages.
 
     The store responds with ``KeptApplied``.
     """
@@ -558,8 +567,9 @@ class Reveal(Struct, frozen=True):
     """
     Ask the store for the future-dated messages that are now due.
 
-    The store responds with ``Revealed``. ``now_ms`` is the reference time, which
-    decides what is due. ``wall_ms`` is the local time, recorded as the arrival time.
+    The store responds with ``Revealed``. ``now_ms`` decides which messages are due, and
+    is the median of our clock and our neighbors' clocks. ``wall_ms`` is the local time,
+    recorded as the arrival time.
     """
 
     now_ms: int

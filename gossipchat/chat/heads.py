@@ -49,14 +49,24 @@ class Heads:
     def dependencies_for(
         self, feed: FeedId, conversation: ConversationId
     ) -> tuple[EntryId, ...]:
-        """Return the heads to reference. The hash chain implies the feed's own head."""
+        """
+        Return the IDs of a conversation's latest entries, for a new entry to depend on.
+
+        Entries of ``feed`` itself are omitted, because its hash chain already orders
+        them.
+        """
         ids = {position.id for position in self._heads.get(conversation, ())}
         return tuple(sorted(id for id in ids if id.feed != feed))
 
     def add(
         self, conversation: ConversationId, position: OrderKey, after: Sequence[EntryId]
     ) -> None:
-        """Add a head that replaces those in ``after`` and earlier ones of its feed."""
+        """
+        Record an entry as one of the latest in its conversation (a *head*).
+
+        It replaces the heads that it lists in ``after``, and any earlier head from the
+        same feed.
+        """
         known = self._heads.get(conversation, [])
         if len(known) == MAX_AFTER and position < known[0]:
             return  # A backfilled entry that is older than all of the current heads.
@@ -104,7 +114,12 @@ class Heads:
                 self._remove(conversation, feed)
 
     def _charge(self, conversation: ConversationId, head: OrderKey) -> None:
-        """Account for the head of an additional feed, and enforce both limits."""
+        """
+        Charge a new head to its author's memory budget, and evict any excess heads.
+
+        A *head* is one of a conversation's latest entries. Both their number per
+        conversation and their total memory are limited.
+        """
         self.budget.charge(head.author, (conversation, head.epoch), HEAD_BYTES)
         heads = self._heads[conversation]
         if len(heads) > MAX_AFTER:

@@ -9,8 +9,8 @@ messages, the rules of rooms and the names of people to match, for one device at
 1. The store moves the hidden messages to the table of future-dated messages, where no
    query sees them. Messages that are no longer hidden are released from there, and are
    then delivered like future-dated messages that have become due.
-2. The store reads the rule changes and name statements that the hidden ones overrode,
-   and chat applies them again.
+2. The store reads the rule changes and name statements that the hidden entries
+   overrode, and chat applies them again.
 
 Both parts proceed in small steps. The work is repeated at every start, which is cheap
 if there is nothing left to move.

@@ -122,10 +122,11 @@ class BatchDecoder:
 
     def step(self) -> tuple[list[StoredBatch], list[HandlingFailed]]:
         """
-        Do one turn's work, and return the finished batches and any failures.
+        Decode for one reactor turn, and return the finished batches and any failures.
 
-        A turn that resumes a batch ends with that batch. The decoder is therefore
-        regularly between batches, even under constant load (see ``Chat._reread``).
+        A turn that resumes a partly decoded batch does not start another one. Even
+        under constant load, there are therefore regular moments when no batch is partly
+        decoded, which ``Chat._reread`` waits for.
         """
         self._microseconds_left = MICROSECONDS_PER_TURN
         is_resuming = self.is_mid_batch
@@ -261,7 +262,12 @@ class BatchDecoder:
 
 
 def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> IncomingBatch:
-    """Add a batch's private room records, and determine whether it is recent."""
+    """
+    Prepare a remote batch for the causal buffer, noting whether it is recent.
+
+    Any membership changes and keys of private rooms in the batch are added to
+    ``rooms``.
+    """
     newest_ms = milliseconds(state.clock.highest_seen)
     behind_ms = newest_ms - milliseconds(batch.entries()[-1].hlc)
     return IncomingBatch(
@@ -325,7 +331,11 @@ def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
 
 
 def _arrived_out_of_order(log: LogView, batch: Batch) -> bool:
-    """Return whether the gap before a batch was probably requested on another link."""
+    """
+    Return whether a batch seems to have overtaken earlier batches of its feed.
+
+    The missing entries before it were then probably requested on another link.
+    """
     contiguous_end = log.contiguous_end(batch.feed)
     beyond = batch.feed.entry(contiguous_end + NEWEST_FIRST_ENTRIES + 1)
     return contiguous_end < batch.first < beyond.seq and not log.holds(beyond)

@@ -82,7 +82,7 @@ class KnownRoom:
 
     Args:
         id: The room's ID.
-        inviter: The node that published our first welcome. The room's memory is
+        inviter: The node that first invited this node to the room. The room's memory is
             charged to that node.
         people: Supplies the devices of the room's members.
         local_key: The key of this node.
@@ -268,7 +268,7 @@ class KnownRoom:
                 self._index(statement)
 
     def evaluate(self) -> Iterator[None]:
-        """Compute the members again, yielding wherever the work can be paused."""
+        """Recompute the room's members, yielding wherever the work can be paused."""
         admitted = frozenset(self.statements)
         visible = {
             id: item for id, item in self.statements.items() if id not in self.hidden

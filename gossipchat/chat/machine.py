@@ -277,7 +277,11 @@ class Chat:
         return []
 
     def _flush_people(self) -> list[Effect]:
-        """Carry out the changes to people. A removed account leaves its rooms."""
+        """
+        Persist, publish and report the pending changes to the table of people.
+
+        If a local account has been removed, it also leaves its private rooms.
+        """
         result = self._names.flush()
         if any(map(self._is_local_removal, result)):
             for name in self.private_rooms.by_name:
@@ -383,7 +387,9 @@ class Chat:
         return writes + state.call_later(0, self._admit_remaining)
 
     def _admit_remaining(self) -> list[Effect]:
-        """Continue ``_admit`` now, even if its own timer is running."""
+        """
+        Release more batches from the causal buffer, without waiting for its timer.
+        """
         return self._admit()
 
     def _decode(self) -> list[Effect]:
@@ -448,7 +454,11 @@ class Chat:
         return self._hiding.handle_applied(applied) + self._reveal()
 
     def _hide_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
-        """Hide entries that were stored or decrypted after their device's removal."""
+        """
+        Hide newly written entries that their device's removal had already invalidated.
+
+        Such an entry was stored or decrypted only after the device left the team.
+        """
         devices = dict.fromkeys(id.author for id in written if self.is_hidden(id))
         return [effect for key in devices for effect in self._hiding.recheck(key)]
 
@@ -670,7 +680,12 @@ class Chat:
     def _apply_rules(
         self, changes: list[ChatMessage], *, is_local: bool
     ) -> list[Effect]:
-        """Apply a write's rule changes. Excess remote changes wait in the backlog."""
+        """
+        Apply the changes to room rules that a completed write contains.
+
+        Only ``RULE_ENTRIES_PER_TURN`` remote changes are applied now. The rest are
+        queued.
+        """
         if not is_local:
             self._rule_backlog += changes[RULE_ENTRIES_PER_TURN:]
             changes = changes[:RULE_ENTRIES_PER_TURN]
@@ -728,7 +743,7 @@ class Chat:
         return self._state.call_later(delay, self._reveal)
 
     def _reveal(self) -> list[Effect]:
-        """Ask the store for the messages that are now due, if there are any."""
+        """Ask the store for any future-dated messages that can now be shown."""
         state = self._state
         # Postponed messages may still have to be marked as hidden.
         if self._next_due_ms > state.reference_ms or not self._hiding.is_idle:
@@ -736,7 +751,9 @@ class Chat:
         return [events.Reveal(now_ms=state.reference_ms, wall_ms=state.wall_ms)]
 
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
-        """Index and show messages that were on disk, but postponed or encrypted."""
+        """
+        Index and show stored messages that have just become due or been decrypted.
+        """
         shown = tuple(each for each in messages if not self.is_hidden(each.id))
         for message in shown:
             self._state.clock.witness(message.hlc)
@@ -761,7 +778,7 @@ def _changes_rules(message: ChatMessage) -> bool:
 
 
 def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
-    """Return whether to acknowledge a batch without being asked to."""
+    """Return whether to send a batch's author a receipt without being asked for one."""
     entries = batch.entries()
     if entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False

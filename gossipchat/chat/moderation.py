@@ -176,9 +176,9 @@ class Moderation:
         """
         Stop untrusted operators from hiding messages that predate their promotion.
 
-        Anyone can claim a room that has no operator, and could otherwise hide its whole
-        history. The restriction applies to guests and, in a team, to operators whom no
-        admin appointed.
+        Anyone can make themselves the operator of a room that has none, and could
+        otherwise hide its whole history. The restriction applies to guests and, in a
+        team, to operators whom no admin appointed.
         """
         people = self._state.people
         rank = self.rules(room).registers[RuleKey(name="o", person=operator)]
@@ -220,9 +220,10 @@ class Moderation:
         self, person: PersonId, room: Room, *, is_claiming: bool = False
     ) -> None:
         """
-        Raise RefusedError unless the person is an operator or is claiming that rank.
+        Raise RefusedError unless the person is an operator or may make themselves one.
 
-        Anyone can claim the rank in a public room that has no operator.
+        ``is_claiming`` means that the person is giving themselves mode ``+o``. Anyone
+        may do that in a public room that has no operator.
         """
         if self.is_operator(person, room):
             return
@@ -235,7 +236,7 @@ class Moderation:
 
     def _has_operator(self, room: PublicRoom) -> bool:
         """
-        Return whether a room has an operator, so that nobody else can claim it.
+        Return whether a room has an operator. If not, anyone may become one.
 
         Outside a team, only an operator who is in the room and reachable counts, since
         there is no other way to replace one who has gone. In a team, an admin can

@@ -213,7 +213,11 @@ def _changes_for(
 
 
 def _list_change(word: ModeWord, people: PeopleLookup) -> ModeChange:
-    """Build a change that names a person if its mask is just a known nick."""
+    """
+    Build a change to a ban or exception list from a word in a mode command.
+
+    If the mask is just a known nick, the change refers to that person by ID.
+    """
     mask = full_mask(word.argument)
     person = None
     if mask.endswith(_ANY_USER_AND_HOST):
@@ -229,7 +233,10 @@ def _removals_of_listed(
     change: ModeChange, mask: str, people: PeopleLookup, rules: RoomRules
 ) -> Iterator[ModeChange]:
     """
-    Yield a removal for each list item that is shown as ``mask`` or names its person.
+    Yield changes that remove the bans or exceptions that a typed mask refers to.
+
+    An item is removed if it is displayed as ``mask``, or if it is for the same person
+    as ``change``.
 
     The nick in a mask may have belonged to someone else, or to nobody, when the item
     was added, so parsing the mask again does not always give the same item.

@@ -1,11 +1,12 @@
 """
 Connect the table of people to the log, the store and the frontends.
 
-Every node keeps the statements that it has seen, regardless of retention. A newcomer,
-however, can learn a name only from an entry that is still in the log. A node therefore
-repeats a statement when retention has deleted its entry. It also repeats the statement
-from time to time while the person is sending, so that the name lasts about as long as
-the messages even if the node never returns.
+A person's name is announced in a log entry, called a name *statement*. Every node
+stores the statements that it has seen, regardless of retention. A newcomer, however,
+can learn a name only from an entry that is still in the log. A node therefore repeats a
+statement when retention has deleted its entry. It also repeats the statement from time
+to time while the person is sending, so that the name lasts about as long as the
+messages even if the node never returns.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -70,7 +71,7 @@ class Names:
 
     def before_write(self, request: Persist) -> list[Effect]:
         """
-        Return the effects that must precede a write of batches.
+        Return the effects that persist pending name changes before a batch is written.
 
         Names have to reach the disk no later than the batches that they came in, which
         will never be fetched again. ``incoming`` has applied any remote statements.
@@ -83,7 +84,7 @@ class Names:
         return [] if write is None else [write]
 
     def handle_local_write_failed(self, batch: Batch) -> None:
-        """Forget the entries of a batch whose IDs are about to be reused."""
+        """Mark the names in a local batch as unpublished, because its write failed."""
         for entry_id, statement in _statements_in(batch):
             person = self._people.person_on(entry_id.author, statement.account)
             self._people.mark_unpublished(person)
@@ -91,7 +92,9 @@ class Names:
         self._published.clear()
 
     def repeat_for(self, sender: PersonId) -> list[EntryDraft]:
-        """Return the sender's statement if it is due to accompany a new message."""
+        """
+        Return an entry that announces the sender's name again, if a repeat is due.
+        """
         published = self._published.get(sender)
         if published is not None:
             published_at, seq = published

@@ -96,7 +96,7 @@ class _NextBatch(Struct):
 
     def can_take(self, pending: Pending) -> bool:
         """
-        Return whether an item can be part of this batch.
+        Return whether a queued item can be added to the batch that is being built.
 
         A change to a private room takes effect only once it is on disk. A message that
         may depend on such a change therefore waits for the next batch, and so does a
@@ -337,7 +337,11 @@ class LocalFeed:
         return replace(ready_entry(key), request_id=join.request_id)
 
     def _encrypt(self, message: UnencryptedMessage, id: EntryId) -> list[ReadyEntry]:
-        """Encrypt a message, after a new key if needed. The first entry gets ``id``."""
+        """
+        Encrypt a room message, and return its entry, preceded by a new key if needed.
+
+        ``id`` is the ID that the first returned entry will get.
+        """
         request = message.request
         *keys, encrypted = self._rooms.encrypt(
             message.room, request.sender, message.plaintext, id
@@ -354,13 +358,17 @@ class LocalFeed:
         return [*map(ready_entry, keys), last]
 
     def _republish_changes(self, room: PrivateRoom, sender: PersonId) -> None:
-        """Republish the changes that readers of a new key need to verify it."""
+        """
+        Republish a room's expired membership changes, so others can verify a new key.
+        """
         self.enqueue_entries(self._rooms.changes_to_republish(room, sender))
 
     # --- Signing ----------------------------------------------------------------------
 
     def _timestamped(self, ready: Sequence[ReadyEntry]) -> Iterator[Entry]:
-        """Yield the log entries, with their timestamps, causal references and locks."""
+        """
+        Yield the log entries, with timestamps, causal references and deletion fields.
+        """
         state = self._state
         feed = self._author.feed
         referenced: set[ConversationId] = set()
@@ -425,7 +433,9 @@ def _written_in(pending: Pending) -> Written | None:
 
 
 def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
-    """Describe a local batch from its requests, which saves decrypting it again."""
+    """
+    Build a local ``StoredBatch`` from the original requests, to avoid decrypting it.
+    """
     messages = []
     broadcasts = []
     pairs = zip(ready, batch.entries(), strict=True)

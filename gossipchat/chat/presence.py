@@ -99,7 +99,12 @@ class PresenceTable:
         return Counter(room for listed in reachable for room in listed.rooms)
 
     def has_session(self, person: PersonId) -> bool:
-        """Return whether a local person is online, and not merely a speaker."""
+        """
+        Return whether a local person has a client open.
+
+        A person who is listed as online only because they recently sent a message does
+        not.
+        """
         account = self._people.local_account(person)
         return account in self._local.profiles and account not in self._speakers
 
@@ -137,7 +142,9 @@ class PresenceTable:
         return effects + self._refresh_node(member.key)
 
     def forget(self, name: NodeName) -> list[Effect]:
-        """Take the people of a forgotten member offline."""
+        """
+        Mark a member's people as offline, because it was dropped from the member list.
+        """
         key = self._keys_by_name.pop(name, None)
         if key is None:
             return []
@@ -167,7 +174,11 @@ class PresenceTable:
         return self._set_profiles(feed.author, updated.values())
 
     def _refresh_node(self, key: AuthorKey) -> list[Effect]:
-        """Refresh a node's people now, and again when its grace period ends."""
+        """
+        Report any change in the presence of a node's people.
+
+        If the node is unreachable, this runs again when its grace period ends.
+        """
         node = self._nodes.get(key)
         if node is None:
             return []
@@ -256,7 +267,11 @@ class PresenceTable:
     def record_speaker(
         self, person: PersonId, conversation: Conversation
     ) -> list[Effect]:
-        """List a sender without a session as online for a while, if a slot is free."""
+        """
+        Briefly list a person as online who sent a message without a client open.
+
+        Nothing happens if this node already lists as many people as it can.
+        """
         linger = self._state.config.speaker_linger
         account = self._people.local_account(person)
         if account is None or linger <= 0:
@@ -282,7 +297,11 @@ class PresenceTable:
         return effects + self._expire_speaker(account)
 
     def _expire_speaker(self, account: AccountId) -> list[Effect]:
-        """Take a speaker offline if their time is up, or schedule the next check."""
+        """
+        Stop listing a recent sender who has no client open, once their time is up.
+
+        If their time is not up yet, another check is scheduled.
+        """
         if account not in self._speakers:
             return []
         remaining = self._speakers[account] - self._state.now
@@ -302,7 +321,7 @@ class PresenceTable:
         return effects + self._registers.publish()
 
     def _update(self, profile: Profile, reason: str | None = None) -> list[Effect]:
-        """Store a local profile. ``reason`` explains leaving a room or the chat."""
+        """Store a local profile. ``reason`` says why the person left a room or quit."""
         previous = self._local_profile(profile.account)
         if profile == previous:
             return []

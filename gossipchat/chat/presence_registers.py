@@ -70,7 +70,7 @@ class LocalRegisters:
 
     def handle_own_batch(self, epoch: int, batch: Batch) -> list[Effect]:
         """
-        Overwrite one of our registers that a neighbor has sent to us.
+        Republish a presence register after a neighbor sent us another version of it.
 
         The batch comes from before a restart, or from another process with our key.
         """

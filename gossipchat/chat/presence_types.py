@@ -86,4 +86,6 @@ class SessionsChanged(Struct, frozen=True, kw_only=True):
 
 
 class PeopleEdited(Struct, frozen=True):
-    """A local user has changed ``People``, and the changes have to be carried out."""
+    """
+    A local user has changed ``People``. The changes must be persisted and published.
+    """

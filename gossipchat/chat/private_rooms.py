@@ -131,7 +131,7 @@ Each one adds a gap to the feed, and a feed can have only a few gaps."""
 
 
 class _RoomField(Struct):
-    """The one field that changes, keys and welcomes have in common."""
+    """The room ID, which is the one field that all private room records share."""
 
     room: RoomId
 
@@ -319,7 +319,9 @@ class PrivateRooms:
             self._start_loading(welcome.room, record.id.author)
 
     def _add_change(self, room: KnownRoom, record: RoomRecord) -> None:
-        """Add a record's membership statement to a room, if it is valid and fits."""
+        """
+        Add a record's membership statement to a room, if it is valid and memory allows.
+        """
         change = try_decode(record.body, RoomChange)
         if change is None:
             return
@@ -553,7 +555,9 @@ class PrivateRooms:
         return bool(self._dirty_rooms or self._updates or self._effects)
 
     def apply_changes(self) -> list[events.Effect]:
-        """Update the rooms that have new records, as far as one turn allows."""
+        """
+        Update the rooms that have new records, up to the work limit of a reactor turn.
+        """
         self._checks_left = CHECKS_PER_TURN
         work_left = STATEMENT_STEPS_PER_TURN
         while work_left > 0 and self._checks_left > 0:
@@ -687,7 +691,7 @@ class PrivateRooms:
 
     def _charge_room(self, room: KnownRoom) -> None:
         """
-        Update a room's share of the memory budget, and unload rooms that do not fit.
+        Charge a room to the memory budget, and unload any rooms that exceed the budget.
         """
         if room.size > MAX_ROOM_BYTES:
             self._joined.record_overflow()
@@ -704,7 +708,9 @@ class PrivateRooms:
             self._unload(self._rooms[id])
 
     def _unload(self, room: KnownRoom) -> None:
-        """Drop a room from memory until the next invitation to it or restart."""
+        """
+        Drop a room from memory until this node restarts or is invited to it again.
+        """
         for record in list(room.key_records):
             self._forget_key(record)
         del self._rooms[room.id]
@@ -809,8 +815,8 @@ class PrivateRooms:
         The inviter lists them in the *welcome*, the encrypted entry that accompanies an
         invitation, because their original log entries have expired. Only the first
         inviter and the owner's other devices may vouch for statements in this way. A
-        later inviter therefore cannot change what this node believes. Until an inviter
-        is known, one welcome from each person is a candidate.
+        later inviter therefore cannot change what this node believes. Until the first
+        inviter is known, one list from each person is saved in case it is needed.
 
         Returns False if this reactor turn has no time left to decrypt the welcome. The
         record is then read from disk again later.
@@ -920,8 +926,9 @@ class PrivateRooms:
         """
         Choose a room's local name, adding a suffix if the name is taken.
 
-        The first room to arrive keeps a name, whatever its date and even after we leave
-        it. A message to ``&family`` therefore never goes to a different group.
+        A name belongs to the first room that this node saw with it, even if another
+        room is older or we have left the first. A message to ``&family`` therefore
+        never goes to a different group.
         """
         try:
             base = new_private_room_name(wanted)
@@ -1026,7 +1033,11 @@ class PrivateRooms:
     # --- Rereading stored messages ----------------------------------------------------
 
     def _schedule_reread(self, room: KnownRoom, id: EntryId, room_key: RoomKey) -> None:
-        """Schedule a reread for a key that is new, or whose member's status changed."""
+        """
+        Schedule the messages that were encrypted with a room key to be decoded again.
+
+        This is needed when the key is new, or when its member's status has changed.
+        """
         self._key_cache.pop(id, None)
         if room.name is not None and room_key.by in room.evaluated:
             spans = self._standing_of(room, room_key).spans or {}
@@ -1041,11 +1052,15 @@ class PrivateRooms:
                     self._schedule_reread(room, record.id, room_key)
 
     def may_validate_removed_messages(self, batch: Batch) -> bool:
-        """Return whether a batch may prove that a removed member's messages count."""
+        """
+        Return whether a batch may prove that a removed member's messages are valid.
+        """
         return self._rereads.may_validate_removed_messages(batch)
 
     def handle_write_done(self, batch: Batch) -> None:
-        """Restart a feed's reread if the persisted batch could change its result."""
+        """
+        Decode a feed's room messages again if a new batch could change their validity.
+        """
         self._rereads.handle_write_done(batch)
 
     @property
@@ -1054,16 +1069,22 @@ class PrivateRooms:
         return self._rereads.is_idle and not self._loads and not self.has_changes
 
     def next_reread(self, wall_ms: int, reference_ms: int) -> Reread | None:
-        """Return the next reread step, unless one is in progress."""
+        """
+        Return the next request to decode stored messages again, unless one is running.
+        """
         return self._rereads.next_step(wall_ms, reference_ms)
 
     def handle_reread_done(self, remaining: Reread | None) -> None:
-        """Finish a reread step, and queue what remains of its feed."""
+        """
+        Handle the store's response to a ``Reread``, and queue the rest of that feed.
+        """
         self._rereads.handle_step_done(remaining)
 
 
 def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
-    """Return the changes, keys and welcomes in a batch."""
+    """
+    Return a batch's private room records: membership changes, keys and invitation data.
+    """
     # A record is permanent. If its author could erase it, a node that received it late
     # would compute different members.
     return tuple(

@@ -130,13 +130,17 @@ class Receipts:
             self._keys_by_name.setdefault(member.name, set()).add(member.key)
 
     def forget(self, name: NodeName) -> None:
-        """Stop counting a member that has been forgotten."""
+        """
+        Stop expecting receipts from a member that was dropped from the member list.
+        """
         for key in self._keys_by_name.pop(name, ()):
             del self._members[key]
             self._clear_caches()
 
     def forget_removed(self) -> None:
-        """Stop counting the devices that are no longer on the team's roster."""
+        """
+        Stop expecting receipts from devices that are no longer on the team's roster.
+        """
         for key in list(self._members):
             if key != self._local_key and not self._state.people.is_admitted(key):
                 self._unindex(key)
@@ -178,7 +182,9 @@ class Receipts:
         return self._state.call_later(FIRST_REPORT_DELAY, self._report)
 
     def _report(self) -> list[Effect]:
-        """Send the receipts that are owed, at most one per author and interval."""
+        """
+        Send the pending receipts, at most one to each author per ``REPORT_INTERVAL``.
+        """
         due = [author for author in self._unreported if author not in self._reported]
         if not due:
             return []
@@ -304,7 +310,12 @@ class Receipts:
         self._reports_to.cache_clear()
 
     def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
-        """Return the members that report to an author, plus the author if a member."""
+        """
+        Return the members whose receipts are tallied for an author's messages.
+
+        At most ``MAX_REPORTERS`` others are chosen. The author is included if it is a
+        member.
+        """
         others = [key for key in self._members if key != author]
         if len(others) > MAX_REPORTERS:
             others = nsmallest(
@@ -319,7 +330,7 @@ class Receipts:
 
     def _is_counted(self, author: AuthorKey) -> bool:
         """
-        Return whether this node is among ``_choose_counted(author)``.
+        Return whether this node is one of those chosen to send receipts to an author.
 
         This runs for every author that sends, so it stops as early as it can instead of
         hashing all members.
@@ -340,7 +351,7 @@ class Receipts:
         return sorted(self._room_nodes(tally.room))
 
     def _unresponsive(self, tally: Tally) -> list[AuthorKey]:
-        """Return the counted members that are reachable but have not reported."""
+        """Return the reachable members from which a tally still expects a receipt."""
         silent = (key for key in self._counted_in(tally) if key not in tally.has)
         members = self._members
         return [key for key in silent if key in members and members[key].is_reachable]
@@ -362,7 +373,9 @@ class Receipts:
 
 
 def _rank(author: AuthorKey, member: AuthorKey) -> bytes:
-    """Return the hash by which an author's reporters are chosen, lowest first."""
+    """
+    Return the hash that decides who sends receipts to an author. The lowest are chosen.
+    """
     return sha256(author + member).digest()
 
 

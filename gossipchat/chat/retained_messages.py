@@ -1,10 +1,10 @@
 """
 Decide which messages of a private room's former member remain valid.
 
-A removed member could sign new entries with old sequence numbers and dates, so a
-removal cannot use a cutoff. Instead, it lists the ranges (*spans*) of the member's log
-that the remover's node has, each with the hash of its last entry. An entry remains
-valid, or is *retained*, if the log's hash chain leads from it to such a hash.
+A removed member could sign new entries with old sequence numbers and dates, so a cutoff
+number or date would not stop them. Instead, a removal lists the ranges (*spans*) of the
+member's log that the remover's node has, each with the hash of its last entry. An entry
+remains valid, or is *retained*, if the log's hash chain leads from it to such a hash.
 """
 
 from __future__ import annotations

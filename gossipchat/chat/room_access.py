@@ -145,9 +145,9 @@ class RoomAccess:
         """
         Return the timestamp of our invitation, and the topic and rules sent with it.
 
-        Only the earliest current invitation of a local person is trusted, and a
-        timestamp in the future counts as 0. Otherwise, no operator could change the
-        rules that it contains.
+        Of the invitations of the room's current local members, only the earliest is
+        trusted. A timestamp in the future is replaced with 0, because the invitation's
+        rules would otherwise override every change that an operator makes.
         """
         roster = known.roster
         invitations = [

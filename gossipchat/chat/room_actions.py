@@ -179,7 +179,9 @@ class RoomActions:
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
 
     def handle_write_failed(self) -> None:
-        """Discard the current keys and queued changes, which may not be on disk."""
+        """
+        Discard the current room keys and queued changes, which might not be on disk.
+        """
         self._keys.clear()
         self._queued.clear()
 
@@ -187,10 +189,13 @@ class RoomActions:
         self, known: KnownRoom, sender: PersonId, feed: FeedId
     ) -> bool:
         """
-        Return whether a sender's latest key is usable and for the current members.
+        Return whether a sender's latest room key can still be used to encrypt.
 
-        Comparing the readers would not be enough. Someone who came and went in the
-        meantime may have received the key along with the history.
+        The key must have been made for the room's current member list.
+
+        It is not enough that the room has the same members as when the key was made.
+        Someone who joined and left in the meantime may have received the key along with
+        the history.
         """
         key = self._keys.get((known.id, sender))
         return (
@@ -201,7 +206,12 @@ class RoomActions:
         )
 
     def _check_unambiguous(self, room: PrivateRoom, sender: PersonId) -> None:
-        """Guard against an attacker who takes a room's name by inviting us first."""
+        """
+        Raise RefusedError if the sender may mean another private room of the same name.
+
+        An attacker could otherwise take over a room's name by inviting us first. The
+        check applies only until the sender has joined ``room``.
+        """
         known, grant = self.access.require_member(room, sender)
         if known.has_joined(grant):
             return
@@ -378,7 +388,9 @@ class RoomActions:
             raise RefusedError(f"{room.name} is archived; restore it to invite people")
 
     def _host_of(self, person: PersonId) -> AccountHost | None:
-        """Return a person's node and account, unless the team's roster lists them."""
+        """
+        Return the node and account of a person who is not on a team's roster, or None.
+        """
         for device in self._people.devices_of(person):
             account = self._people.account_on(person, device)
             if account is not None and (
@@ -535,7 +547,9 @@ class RoomActions:
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement
     ) -> Iterator[EntryDraft]:
-        """Leave on behalf of a removed account, so that this node gets no new keys."""
+        """
+        Make a removed local account leave a room, so this node gets no new keys for it.
+        """
         if self._people.get(grant.person).is_removed and self._queue_once(grant.id):
             yield from self._leave_entries(known, grant)
 
@@ -545,9 +559,9 @@ class RoomActions:
         """
         Yield removals of the admins who have left a room, to end their authority.
 
-        Leaving does not end that authority by itself. The admin would have to list
-        which of their own membership changes stay valid, and could then undo the
-        removals that they had signed, or withhold invitations for later.
+        Leaving does not end that authority by itself. If it did, the admin would be the
+        one to list which of their membership changes stay valid. They could then undo
+        the removals that they had signed, or withhold invitations for later.
         """
         roster = known.roster
         for person, decision in roster.decisions.items():
@@ -650,8 +664,9 @@ class RoomActions:
         """
         Sign a statement that gives a person a role in a room, or removes them.
 
-        The known statements that the person has signed are listed as still valid. The
-        change is refused if it exceeds the signer's memory budget.
+        The new statement lists the known statements that ``person`` has signed, so that
+        those remain valid. The change is refused if it exceeds the signer's memory
+        budget.
         """
         statement = sign_grant(
             known.roster.roster,

@@ -62,7 +62,8 @@ def decrypt_batch(
         reference_ms: The time against which future-dated messages are judged.
         batch: The batch.
         tip: The hash of the batch's last entry.
-        chains: The hash chains of the spans that removals of the author retain.
+        chains: The hash chains of the log ranges that stay valid after the author's
+            removal from a room.
     """
     for seq, entry in enumerate(batch.entries(), batch.first):
         needed = key_seq_of(entry)
@@ -82,7 +83,12 @@ def decrypt_entry(
     chains: Chains,
     seq: int,
 ) -> ChatMessage | None:
-    """Decrypt an entry, or return None if no key fits or its validity is unknown."""
+    """
+    Decrypt a room message, or return None if none of the keys can decrypt it.
+
+    The result is also None if the sender is invalid, or if it is not yet known whether
+    the message survives its sender's removal from the room.
+    """
     entry = batch.entries()[seq - batch.first]
     for key in keys:
         if key.cipher.id.seq >= seq:

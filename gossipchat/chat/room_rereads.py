@@ -21,7 +21,7 @@ from gossipchat.types import EntryId, FeedId
 
 
 class _StaleFeed(Struct, kw_only=True):
-    """The keys in a feed whose messages need a reread, by sequence number."""
+    """The room keys in one feed whose messages have to be decoded again."""
 
     keys: set[int] = field(default_factory=set)
     next_step: Reread | None = None
@@ -29,7 +29,7 @@ class _StaleFeed(Struct, kw_only=True):
 
 
 class _RemovedFeed(Struct, kw_only=True):
-    """A feed that is named in a removal."""
+    """A feed of a member who was removed from a private room."""
 
     keys: set[int] = field(default_factory=set)
     """The keys of the removed member, by sequence number."""
@@ -39,7 +39,9 @@ class _RemovedFeed(Struct, kw_only=True):
 
 class RereadQueue:
     """
-    The feeds that are waiting for a reread. They take turns, one step each.
+    The feeds whose stored messages have to be decoded again (*reread*).
+
+    The feeds take turns, one step each.
 
     Args:
         readable_keys: Returns the usable keys that were published with an ID.
@@ -77,7 +79,7 @@ class RereadQueue:
             removed.last = max(removed.last, *ends)
 
     def forget_key(self, key: EntryId) -> None:
-        """Drop the work for a key that is no longer in memory."""
+        """Stop decoding messages again for a room key that is no longer in memory."""
         for table in (self._removed, self._stale):
             if key.feed in table:
                 table[key.feed].keys.discard(key.seq)
@@ -89,17 +91,23 @@ class RereadQueue:
         self._stale.clear()
 
     def may_validate_removed_messages(self, batch: Batch) -> bool:
-        """Return whether a batch may prove that a removed member's messages count."""
+        """
+        Return whether a batch may prove that a removed member's messages are valid.
+        """
         removed = self._removed.get(batch.signed)
         return removed is not None and batch.first <= removed.last
 
     def handle_write_done(self, batch: Batch) -> None:
-        """Restart a feed's reread if the persisted batch could change its result."""
+        """
+        Decode a feed's room messages again if a new batch could change their validity.
+        """
         if self.may_validate_removed_messages(batch):
             self._restart(batch.signed, self._removed[batch.signed].keys)
 
     def next_step(self, wall_ms: int, reference_ms: int) -> Reread | None:
-        """Return the next step, unless one is in progress."""
+        """
+        Return the next request to decode stored messages again, unless one is running.
+        """
         if self._in_progress is not None or not self._stale:
             return None
         feed = next(iter(self._stale))
@@ -122,7 +130,9 @@ class RereadQueue:
         )
 
     def handle_step_done(self, remaining: Reread | None) -> None:
-        """Finish a step, and queue what remains of its feed."""
+        """
+        Handle the store's response to a ``Reread``, and queue the rest of that feed.
+        """
         if self._in_progress is not None and remaining is not None:
             feed, keys = self._in_progress
             if feed in self._stale:

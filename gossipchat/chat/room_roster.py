@@ -9,12 +9,12 @@ survive a removal, and whether the member left voluntarily.
 
 A *leave* is a removal that a person signs for themselves. It gives nobody any authority
 and takes none away, so it is not passed to ``evaluate``. The person stops being a
-member, but stays on the roster, where a higher rank can still remove them.
+member, but stays on the roster, where someone of higher rank can still remove them.
 
 A statement *lapses* if its device is removed from the team and the removal does not
-keep it. Whoever signs that removal chooses what to keep, and need not have any rights
-in the room. A lapsed statement therefore grants nothing, but a membership that it ended
-stays ended.
+list the statement as still valid. Whoever signs that removal chooses what to list, and
+need not have any rights in the room. A lapsed statement therefore grants nothing, but a
+membership that it ended stays ended.
 """
 
 from __future__ import annotations
@@ -390,10 +390,11 @@ class RoomRoster:
         """
         Return the hybrid timestamp from which a local member may read the history.
 
-        Encryption keeps a node from reading what was sent before its invitation. That
-        does not separate the people on one node, because they share its keys and its
-        database. The result is 0 unless the node may have decrypted earlier messages
-        for someone else.
+        Encryption keeps a node from reading what was sent before its invitation. The
+        people on one node share its keys and its database, though, so this timestamp
+        has to keep a newcomer from reading what the node decrypted for others. The
+        result is 0 unless the node may have decrypted earlier messages for another
+        person.
         """
         if person not in self.members:
             return 0

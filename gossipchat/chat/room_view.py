@@ -9,7 +9,9 @@ from gossipchat.identity.person import PersonId
 
 
 class RoomState(StrEnum):
-    """A local person's standing in a private room."""
+    """
+    Whether a local person is invited to, is in, has left or was removed from a room.
+    """
 
     INVITED = "invited"
     JOINED = "joined"

@@ -77,7 +77,7 @@ _NO_ENTRY = EntryId(author=AuthorKey(b""), epoch=0, seq=0)
 
 
 class RuleSubject(NamedTuple):
-    """A person, in the form that rules are checked against."""
+    """A person's ID and IRC mask, which a room's rules are checked against."""
 
     id: PersonId
     mask: str
@@ -85,7 +85,7 @@ class RuleSubject(NamedTuple):
 
 
 class RuleKey(NamedTuple):
-    """Identifies one register among the rules of a room."""
+    """Identifies one rule of a room, such as a mode, a ban or a person's rank."""
 
     name: str
     """The letter of a mode, or the name of a rule that IRC has no mode for."""
@@ -95,14 +95,16 @@ class RuleKey(NamedTuple):
 
     @classmethod
     def of(cls, change: ModeChange) -> RuleKey:
-        """Return the key of the register that a change writes to."""
+        """Return the key of the rule that a mode change sets or unsets."""
         if change.mode in LIST_MODES and change.person is None:
             return cls(name=change.mode, mask=change.value.casefold())
         return cls(name=change.mode, person=change.person)
 
 
 class Register(NamedTuple):
-    """The latest write to one rule."""
+    """
+    The latest change to one rule of a room, which is the change that is in effect.
+    """
 
     position: tuple[int, EntryId]
     """The position of the write in the total order."""
@@ -121,7 +123,7 @@ class Register(NamedTuple):
         return self.position[1].author
 
     def applies_to(self, subject: RuleSubject) -> bool:
-        """Return whether this list item names a person or matches their mask."""
+        """Return whether this ban or exception matches a person, by ID or by mask."""
         return self.person == subject.id or matches(self.value, subject.mask)
 
 
@@ -302,7 +304,9 @@ class RoomRules:
     # --- Updates ----------------------------------------------------------------------
 
     def write(self, key: RuleKey, register: Register) -> None:
-        """Write to a register, unless it has a write that is later in the order."""
+        """
+        Set a rule, unless it already has a change that is later in the total order.
+        """
         if self.created_ms is None or register.wall_ms < self.created_ms:
             self.created_ms = register.wall_ms
         known = self._registers.get(key)
@@ -310,7 +314,7 @@ class RoomRules:
             self._registers[key] = register
 
     def forget(self, key: RuleKey) -> None:
-        """Remove a register, as if it had never been written."""
+        """Remove a rule, as if it had never been set."""
         del self._registers[key]
 
 
@@ -430,7 +434,7 @@ def is_well_formed(change: ModeChange) -> bool:
 
 
 def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
-    """Yield one change for each register that a message writes to."""
+    """Yield one ``ModeChange`` for each rule that a message sets or unsets."""
     match body:
         case ModeChanges():
             yield from filter(is_well_formed, body.changes)
@@ -446,7 +450,7 @@ def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
 
 
 def _initial_register(change: ModeChange, hlc: int) -> Register:
-    """Build a register for a private room's rule, dated at this node's invitation."""
+    """Build the value of a private room's rule, dated at this node's invitation."""
     return Register(
         position=(hlc, _NO_ENTRY),
         is_set=change.is_set,

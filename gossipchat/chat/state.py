@@ -43,7 +43,9 @@ class LogView(Protocol):
         """Return a batch that is not yet persisted, labeled with its current feed."""
 
     def signed_feed(self, feed: FeedId) -> FeedId:
-        """Return the ID that a feed's entries were signed for."""
+        """
+        Return the feed ID in a feed's signatures, which for a branch is not its own ID.
+        """
 
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """Return the feed that was signed with this ID, and its branches."""
@@ -132,12 +134,16 @@ class ChatState:
 
     @property
     def reference_ms(self) -> int:
-        """The wall time, adjusted to the median of ours and our neighbors' clocks."""
+        """
+        The median of our wall clock and our neighbors' clocks, in Unix milliseconds.
+        """
         return self.wall_ms + (self.ahead_ms or 0)
 
     def correct_clock(self) -> None:
         """
-        Undo the effect of a wall clock that was far ahead. Call this before signing.
+        Move the hybrid clock back if a wrong wall clock had pushed it far ahead.
+
+        Call this before signing.
 
         If there are no neighbors to compare with, the local clock is trusted unless it
         is implausibly far in the past.

@@ -55,7 +55,9 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
 
 def validate_text(text: str, limit: int, noun: str = "message") -> str:
     """
-    Return a text without trailing line breaks. Errors call the text ``noun``.
+    Return a text without trailing line breaks, after checking that it is valid.
+
+    ``noun`` is the word for the text in error messages.
 
     Raises:
         UsageError: The text is blank, invalid or longer than ``limit`` bytes.
@@ -98,7 +100,7 @@ def validate_token_and_tags(token: str | None, tags: str) -> None:
 
 
 def is_oversized(body: SendableBody) -> bool:
-    """Return whether a remote body has a longer emoji or reason than nodes send."""
+    """Return whether a remote body's emoji or reason exceeds the length limit."""
     if isinstance(body, Reaction):
         return len(body.emoji) > MAX_EMOJI_CHARACTERS
     if isinstance(body, Hide | Kick):

@@ -52,7 +52,7 @@ def add_links(spans: Spans) -> Spans:
 
 
 class _LinkFinder:
-    """Finds the links in the parts of one message, until its allowance is used up."""
+    """Finds the links in the parts of one message, up to ``MAX_LINK_CHARACTERS``."""
 
     def __init__(self) -> None:
         self._characters_left = MAX_LINK_CHARACTERS
@@ -77,7 +77,11 @@ class _LinkFinder:
 
 
 def _match_url(candidate: str) -> tuple[str, str]:
-    """Return the URL that starts a text, as typed and in full. Both can be empty."""
+    """
+    Return the URL at the start of a text, both as typed and with its scheme.
+
+    Both strings are empty if the text does not start with a safe URL.
+    """
     if len(candidate) > MAX_URL_CHARACTERS:
         return "", ""
     scheme = "https://" if candidate[:4].lower() == "www." else ""

@@ -100,23 +100,25 @@ def parse_markdown(text: str) -> Spans:
 
 
 class _Work(Struct):
-    """The remaining allowance of the message that is being parsed."""
+    """The amount of parsing work that may still be spent on the current message."""
 
     allows_quotes: bool
     allowance: int = ALLOWANCE
 
     def spend(self, cost: int) -> bool:
-        """Deduct a cost, and return whether the allowance covered it."""
+        """
+        Deduct a cost from the parser's work limit, and return False if it ran out.
+        """
         self.allowance -= cost
         return self.allowance >= 0
 
 
 def _block_guard(state: StateBlock, line: int, end: int, silent: bool) -> bool:
     """
-    Charge each block and line to the allowance.
+    Count each block and line toward the message's limit on parsing work.
 
-    Once the allowance is used up, the rest of the text becomes one paragraph. The
-    parser calls this with ``silent`` to ask whether a line ends the current block.
+    Once the limit is reached, the rest of the text becomes one paragraph. The parser
+    calls this with ``silent`` to ask whether a line ends the current block.
     """
     work: _Work = state.env["work"]
     if silent:
@@ -179,7 +181,7 @@ def _traceback(state: StateBlock, line: int, end: int, silent: bool) -> bool:
 
 
 def _literal_text(state: StateInline, silent: bool) -> bool:
-    """Consume text up to the next marker, and charge for the step."""
+    """Consume text up to the next Markdown marker, and count it as parsing work."""
     end = state.posMax
     if state.env["work"].spend(INLINE_COST):
         end = min(end, _end_of_literal(state.src, state.pos))
