@@ -39,7 +39,8 @@ class FileWanted(Struct, frozen=True):
     """
     A user wants a file. The node keeps trying until it succeeds or the disk fails.
 
-    Repeating this event retries immediately. It is ignored if the file is stored.
+    Repeating this event triggers an immediate retry. The event is ignored if the file
+    is already stored.
     """
 
     file: FileRef
@@ -83,9 +84,11 @@ class OpenDownload(Struct, frozen=True):
     """
     Make room for a file, and respond with ``DownloadOpened``.
 
-    The file may already be on disk, partly or completely. Any member can ask this node
-    for a replica, so the store must refuse one that is not recorded in the uploader's
-    log, or that it has evicted before.
+    The file may already be on disk, partly or completely.
+
+    Any member can ask this node to store a backup copy (a *replica*) of a file. The
+    store must therefore refuse a replica if the uploader's log does not announce the
+    file, or if the store has evicted the file before.
     """
 
     file: FileRef

@@ -2,9 +2,10 @@
 One attempt to fetch the missing blocks of a file from whichever members have it.
 
 A fetch asks a few members at a time whether they have the file, starting with those
-that should. It requests blocks from one *source* at a time, because each sender adds
-its own queueing delay to our downlink. Every source gets a trial, and the fastest is
-used from then on, so a member that sends slowly or not at all cannot stall a download.
+most likely to have it. It requests blocks from one *source* at a time, because each
+sender adds its own queueing delay to our downlink. Every source gets a trial, and the
+fastest is used from then on, so a member that sends slowly or not at all cannot stall a
+download.
 """
 
 from collections import deque

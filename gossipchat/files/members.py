@@ -1,4 +1,6 @@
-"""The member list as file transfers see it, and the ranking that places replicas."""
+"""
+The member list as file transfers see it, and the choice of who backs up each file.
+"""
 
 from collections.abc import Iterator
 from hashlib import sha256

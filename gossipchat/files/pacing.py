@@ -6,13 +6,15 @@ Chat messages and pings would wait in the same queue. A sender therefore limits 
 unacknowledged bytes to a *window*, and adjusts that window so that the round trip stays
 ``TARGET_DELAY`` above its minimum, as in LEDBAT (RFC 6817).
 
-All of a node's connections share that one allowance, because they measure the same
+A node's connections together add only ``TARGET_DELAY``, because they measure the same
 queue and steer it toward the same length. This requires each of them to know the round
-trip with an *empty* queue. A latecomer would mistake the others' queue for distance and
-add its own on top, so the sender pauses all connections briefly to let it measure.
+trip with an *empty* queue. A connection that starts late would mistake the existing
+queueing delay for the path's own latency, and add more delay on top. The sender
+therefore pauses all connections briefly, so that the new one can measure an empty
+queue.
 
 A connection sends *segments*, whose size follows the window, rather than whole blocks.
-On a slow uplink, a single block would exceed the allowance.
+On a slow uplink, sending a single block would take longer than ``TARGET_DELAY``.
 """
 
 from collections import deque
