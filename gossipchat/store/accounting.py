@@ -50,7 +50,9 @@ rules and one for membership changes, so fewer than 64 signers cannot fill the s
 
 
 class UsageAccount(StrEnum):
-    """A part of an author's usage. Retention treats each part differently."""
+    """
+    A category of an author's disk usage. Retention treats each category differently.
+    """
 
     BATCHES = "batches"
     """Batches, together with the messages, conversations and search terms in them."""
@@ -67,7 +69,11 @@ EVICTABLE = f"account IN ('{UsageAccount.BATCHES}', '{UsageAccount.STATE}')"
 
 
 class Charge(NamedTuple):
-    """How to charge a table's rows, as SQL expressions in which ``{row}`` is a row."""
+    """
+    The SQL expressions that charge a table's rows to their authors' disk usage.
+
+    In each expression, ``{row}`` stands for the row.
+    """
 
     author: str
     account: str
@@ -154,7 +160,7 @@ class DiskBudget(NamedTuple):
 
     @classmethod
     def of(cls, max_bytes: int) -> DiskBudget:
-        """Divide ``max_bytes``, which is 0 if there is no limit."""
+        """Derive the individual limits from ``max_bytes``, where 0 means unlimited."""
 
         def part(divisor: int, at_most: int) -> int:
             return min(max_bytes // divisor, at_most) if max_bytes else at_most
@@ -169,7 +175,12 @@ class DiskBudget(NamedTuple):
 
     @property
     def statements_per_signer(self) -> int:
-        """The limit on each of a signer's two protected accounts."""
+        """
+        The bytes of one signer's rule changes that are protected from retention.
+
+        The same limit applies separately to the signer's changes to private room
+        membership.
+        """
         return self.statements // STATEMENT_SHARES
 
 

@@ -36,7 +36,7 @@ class _BatchRow(NamedTuple):
 def has_other_entry(
     database: sqlite3.Connection, feed_row: int, change: Rename
 ) -> bool:
-    """Return whether the entry at the start of a move is not the expected one."""
+    """Return whether the first entry to be moved to a branch has an unexpected hash."""
     first = change.part.first
     row = _find_batch(database, feed_row, first)
     batch = row.parse() if row else None
@@ -48,7 +48,7 @@ def has_other_entry(
 
 
 def move_cost(database: sqlite3.Connection, change: Rename) -> int:
-    """Estimate the size of the rows that a move rewrites."""
+    """Estimate the bytes that are rewritten when entries move to another feed ID."""
     cost = fetch_value(
         database,
         "SELECT sum(cost) FROM feeds CROSS JOIN runs ON feed = id"
@@ -90,7 +90,7 @@ def move_entries(
 
 
 def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
-    """Ensure that a row starts at the given entry, by making two excerpts of one."""
+    """Split a stored batch into two rows if necessary, so that one starts at ``at``."""
     row = _find_batch(database, feed_row, at.first - 1)
     if row is None or row.last < at.first:
         return
@@ -137,10 +137,12 @@ def _move_floor(
     database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
 ) -> None:
     """
-    Move the floor along with the entries, if retention has just deleted some of them.
+    Carry a feed's retention floor over to the feed that its entries have moved to.
 
-    If it stayed behind, the deleted entries would be fetched again under the new ID,
-    and the old ID would refuse entries that it never had.
+    The *floor* is the last sequence number that retention has deleted. It moves only if
+    retention has just deleted some of the moved entries. If the floor stayed behind,
+    those entries would be fetched again under the new ID, and the old ID would refuse
+    entries that it never had.
     """
     floor, floor_tip, root_first = database.execute(
         "SELECT floor, floor_tip, root_first FROM feeds WHERE id = ?", (old_row,)

@@ -185,7 +185,12 @@ class Eraser:
         return count * WAL_BYTES_PER_DELETION + self.step(newest_first=True)
 
     def handle_late_message(self, message: ChatMessage) -> None:
-        """Look for a missing placeholder if a redaction is readable only now."""
+        """
+        Queue a deleted message for erasure again, now that its redaction is readable.
+
+        The message's placeholder is built from the redaction, so it could not be added
+        earlier. This does nothing unless ``message`` is a redaction.
+        """
         if isinstance(message.body, Redaction):
             target = message.body.target.id
             self._enqueue_messages(target.author, [target])
@@ -198,7 +203,9 @@ class Eraser:
         return erased
 
     def _keys_for(self, *batches: Batch) -> dict[bytes, bytes]:
-        """Return the known keys for the bodies in some batches, by their locks."""
+        """
+        Return the known deletion keys for the batches' entries, indexed by key hash.
+        """
         locks: dict[AuthorKey, list[str]] = {}
         for batch in batches:
             for entry in batch.whole.entries():
@@ -277,7 +284,12 @@ class Eraser:
         return written_bytes + ROW_BYTES * len(erased)
 
     def _erase_rows(self, run: _Run, erased: Mapping[int, Entry]) -> dict[int, Entry]:
-        """Empty the rows of entries, by sequence number, and return those with none."""
+        """
+        Clear the content from the message rows of erased entries.
+
+        ``erased`` maps sequence numbers to entries. The result is the part of it for
+        which the ``entries`` table has no row.
+        """
         execute = self._database.execute
         numbers = [run.number_of(seq) for seq in erased]
         execute(f"DELETE FROM edits WHERE n IN {_ITEMS}", (json.dumps(numbers),))
@@ -303,11 +315,12 @@ class Eraser:
 
     def _insert_placeholders(self, run: _Run, erased: Mapping[int, Entry]) -> None:
         """
-        Add rows for the messages whose bodies this node never had.
+        Add placeholder rows for messages that were erased before they arrived here.
 
         The conversation and the sender were part of the body, so they are taken from
-        the redaction. A node that cannot read the redaction gets no row. Chat has
-        already voided any redaction from a device of another person.
+        the redaction. No row is added if this node cannot read the redaction. Chat has
+        already invalidated any redaction that did not come from a device of the
+        message's sender.
         """
         batch = run.batch
         references = {
@@ -361,7 +374,9 @@ class Eraser:
 
 
 def edit_rows(batch: Batch, first_n: int) -> Iterator[tuple[int, AuthorKey, str]]:
-    """Yield a row of the ``edits`` table for each edit in a batch that has its body."""
+    """
+    Yield a row of the ``edits`` table for each unerased edit or file record in a batch.
+    """
     for n, entry in enumerate(batch.entries(), start=first_n):
         if entry.target is not None and entry.lock is not None and not entry.is_erased:
             yield n, entry.target.author, entry.lock.hex()

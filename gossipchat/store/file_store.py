@@ -1,8 +1,8 @@
 """
 Keep encrypted attachments on disk, within a quota.
 
-The directory describes itself, so it needs no index and survives the loss of the
-database::
+Each file's path contains its metadata, so the directory needs no index and survives the
+loss of the database::
 
     files/UPLOADER/DIGEST-SIZE-LOCK.ROLE
     files/drafts/RANDOM
@@ -193,8 +193,8 @@ class FileStore:
 
     Call ``load`` first and ``close`` last.
 
-    Methods raise ``RefusedError`` if a file does not fit, and ``StoreError`` if the
-    disk fails.
+    Methods raise ``RefusedError`` if there is not enough space for a file, and
+    ``StoreError`` if the disk fails.
 
     Args:
         directory: The directory, which is created with the first file.
@@ -589,10 +589,10 @@ class FileStore:
         replica never evicts the files of an uploader who uses less space, so a member
         who floods the cluster with uploads soon evicts only their own files.
 
-        A local user's request can also evict any download. A local download can evict
-        any kept file, but only while kept files fill more than half of the quota.
-        Otherwise one huge file that everyone opens would displace every copy of every
-        other file.
+        A local user's upload or download can also evict any cached or partial download.
+        Their download can evict any kept file too, but only while kept files fill more
+        than half of the quota. Without that limit, one huge file that everyone opens
+        would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
         for is_kept in (False, True):

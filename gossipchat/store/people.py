@@ -16,7 +16,9 @@ _DECODER = msgpack.Decoder(PersonRecord)
 
 
 def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
-    """Save and delete records."""
+    """
+    Save the changed records in the ``people`` table, and delete the forgotten ones.
+    """
     database.executemany(
         "DELETE FROM people WHERE id = ?", [(id,) for id in request.forgotten]
     )
@@ -34,7 +36,11 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:
-    """Return all records. A corrupt one is skipped, to be learned again."""
+    """
+    Return the stored record of every person.
+
+    A corrupt record is skipped, because the node can learn it again.
+    """
     records = []
     for id, encoded in database.execute("SELECT id, record FROM people"):
         try:

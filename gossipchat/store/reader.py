@@ -126,7 +126,7 @@ Amendments = Mapping[EntryId, list[ChatMessage]]
 
 
 class PartialRoom(Struct, frozen=True, kw_only=True):
-    """A private room without its earlier messages."""
+    """A private room whose messages may be read only from ``first_hlc`` onward."""
 
     room: PrivateRoom
     first_hlc: int
@@ -179,7 +179,11 @@ class PageLimiter:
         self._size = 0
 
     def fit(self, message: ChatMessage) -> ChatMessage:
-        """Return the page's next message, with ``is_elided`` if the page is full."""
+        """
+        Return the page's next message, stripped of its content if the page is full.
+
+        A stripped message has ``is_elided`` set.
+        """
         if self._size >= MAX_PAGE_BYTES:
             return replace(_without_content(message), is_elided=True)
         self._size += message.content_size
@@ -469,7 +473,10 @@ class Reader:
         self, conversation: Conversation, max_n: int | None, max_wall_ms: int | None
     ) -> tuple[int, int | None]:
         """
-        Find the last message with text to arrive in a conversation, within limits.
+        Find the message with text that arrived last in a conversation.
+
+        ``max_n`` and ``max_wall_ms``, if given, are upper bounds on its arrival number
+        and its wall time.
 
         Returns:
             The message's arrival number and wall time, or 0 and None if there is none.
@@ -733,7 +740,7 @@ def scope_filter(scope: Scope) -> ScopeFilter:
 
 
 def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
-    """Narrow a condition on whole conversations to the parts that are in a scope."""
+    """Extend an SQL condition to exclude the room history that a scope may not read."""
     condition, parameters = whole
     if isinstance(scope, PartialRoom):
         # The unary plus keeps SQLite from changing the index that a query uses.

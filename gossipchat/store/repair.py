@@ -280,7 +280,12 @@ def _recover_facts(old: sqlite3.Connection) -> list[tables.Fact | RoomRecord]:
 
 
 def _recover_deletions(old: sqlite3.Connection) -> dict[AuthorKey, list[bytes]]:
-    """Read the deletions, so that no body returns from a node that has missed one."""
+    """
+    Read the deletion keys from a corrupt database.
+
+    Without them, a deleted message could be fetched again from a node that missed its
+    deletion.
+    """
     deletions: dict[AuthorKey, list[bytes]] = {}
     with suppress(Exception):
         deletions.update(read_deletions(old))
@@ -288,7 +293,11 @@ def _recover_deletions(old: sqlite3.Connection) -> dict[AuthorKey, list[bytes]]:
 
 
 def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
-    """Read the rules that have outlived their batches, and so cannot be salvaged."""
+    """
+    Read the room rules whose batches retention deleted, from a corrupt database.
+
+    Salvaging the batches would not bring these rules back.
+    """
     rules: list[tables.Row] = []
     with suppress(Exception):
         rules.extend(

@@ -5,8 +5,9 @@ Entries are deleted in whole batches, from the start of their feed. The sequence
 of the last deleted entry is the feed's *floor*. A node neither keeps nor requests
 entries at or below it.
 
-What each author uses is recorded by ``accounting``. ``size_limit`` decides when space
-has to be freed, and ``statements`` rescues the rows that control access.
+``accounting`` records how much space each author uses. ``size_limit`` decides when
+space has to be freed, and ``statements`` protects the rows that control access to rooms
+from deletion.
 """
 
 from __future__ import annotations
@@ -153,7 +154,9 @@ class Step(Struct):
 
 
 class _Usage(NamedTuple):
-    """An author's evictable data. The fields are in the order that ranks authors."""
+    """
+    An author's evictable data. The author whose tuple sorts highest loses data first.
+    """
 
     pays_first: bool
     """Whether the author is flooding and is not established."""
@@ -270,17 +273,17 @@ class Retention:
 
     def evict(self, needed_bytes: int) -> Step:
         """
-        Free up to about ``needed_bytes``, at the expense of the largest authors.
+        Free up to about ``needed_bytes``, taking it from the authors who use the most.
 
         Deleting the oldest entries instead would let one author erase everyone else's
         history. Ranking authors only by what they have stored is not enough either: a
         flood from many identities would reduce every author to the same small size.
-        Authors who have recently sent a lot therefore come first, however much of that
-        has already been deleted.
+        Authors who have recently sent a lot therefore lose data first, however much of
+        that has already been deleted.
 
         If many identities start at once, each has still sent little when the database
         fills up. The authors that have been known the longest are therefore
-        *established*, and pay only after the others who have sent a lot.
+        *established*, and lose data only after the newer authors who have sent a lot.
 
         Every author keeps a *reserve* of half the average usage. A busy author thus
         never loses everything, and the reserves cannot add up to more than half of the
@@ -301,7 +304,11 @@ class Retention:
         return step
 
     def _rank_authors(self) -> tuple[list[_Usage], int]:
-        """Return the authors in the order in which they lose data, and the reserve."""
+        """
+        Return the authors in the order in which they lose data, and a minimum size.
+
+        No author's data is reduced below that size, which is in bytes.
+        """
         rows = self._database.execute(_SELECT_USAGE).fetchall()
         all_bytes = sum(total for _, total, _ in rows)
         reserve = all_bytes // (2 * len(rows) or 1)
@@ -325,7 +332,12 @@ class Retention:
         return sorted(ranking, reverse=True), reserve
 
     def _evict_from(self, step: Step, usage: _Usage, excess: int) -> None:
-        """Delete from an author's two evictable accounts, starting with the larger."""
+        """
+        Delete about ``excess`` bytes of an author's batches and longer-lived rows.
+
+        The longer-lived rows (``UsageAccount.STATE``) go first if they take up most of
+        the author's space.
+        """
         author = usage.author
         deleted = step.deleted_bytes
         self._delete_rows(step, author, _DELETE_OBSOLETE_KEYS)
@@ -386,7 +398,9 @@ class Retention:
     def _first_batches(
         self, feed_row: int, accept: Callable[[int], bool]
     ) -> Iterator[_StoredBatch]:
-        """Yield a feed's batches in order, as long as their times are accepted."""
+        """
+        Yield a feed's batches in order, until ``accept`` rejects a batch's timestamp.
+        """
         rows = self._database.execute(
             "SELECT last, tip, cost, length(encoded), hlc"
             " FROM runs WHERE feed = ? ORDER BY first",
@@ -441,7 +455,7 @@ class Retention:
     # --- Deleting the state that outlives batches -------------------------------------
 
     def _delete_state(self, step: Step, author: AuthorKey, excess: int) -> None:
-        """Delete from an author's ``UsageAccount.STATE``, least valuable rows first."""
+        """Delete an author's rows that outlive their batches, least valuable first."""
         goal = step.deleted_bytes[author] + excess
 
         def is_enough() -> bool:

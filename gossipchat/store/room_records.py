@@ -94,7 +94,7 @@ def load_room(database: sqlite3.Connection, request: LoadRoom) -> RoomLoaded:
 
 
 def load_keys(database: sqlite3.Connection, request: LoadKeys) -> KeysLoaded:
-    """Return those of the requested keys that are stored."""
+    """Return the requested keys of private rooms, omitting any that are not stored."""
     records = []
     for key_id in request.ids:
         rows = database.execute(

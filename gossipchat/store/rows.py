@@ -142,9 +142,10 @@ def conversation_from_id(conversation_id: str) -> Conversation:
 
 def reply_marker(device: AuthorKey) -> str:
     """
-    Return the word in the ``mentions`` column for a reply to a device's message.
+    Return the token in the ``mentions`` column for a reply to a device's message.
 
-    A reference names only the device. The person is unknown until the parent arrives.
+    The token identifies a device rather than a person, because the person is unknown
+    until the replied-to message arrives.
     """
     return f">{device[:8].hex()}"
 

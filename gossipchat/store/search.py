@@ -86,7 +86,7 @@ class _Backlog(NamedTuple):
 
     @property
     def condition(self) -> str:
-        """An SQL condition that selects the entries."""
+        """An SQL condition that selects the entries in this unindexed range."""
         shards = ", ".join(map(str, self.shards))
         return f"n > {self.after} AND n <= {self.last} AND {_SHARD} IN ({shards})"
 
@@ -127,7 +127,9 @@ def search(
 def _select_candidates(
     reader: Reader, terms: Sequence[Term], scope: Scope, sender: PersonId | None
 ) -> Iterator[ChatMessage]:
-    """Yield the messages and edits that match as they were written, newest first."""
+    """
+    Yield the messages and edits whose original text matches a search, newest first.
+    """
     in_scope, parameters = scope_filter(scope)
     conditions = [in_scope, kind_in((*HISTORY_KINDS, MessageKind.EDIT))]
     if sender is not None:
@@ -149,7 +151,7 @@ def _select_candidates(
 def _current_messages(
     reader: Reader, candidates: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
-    """Yield the messages that still have the text with which they matched."""
+    """Yield the search matches whose text has not since been edited or deleted."""
     while page := list(islice(candidates, CANDIDATES_PER_PAGE)):
         for original, amended in zip(page, reader.apply_amendments(page), strict=True):
             message = _message_showing(reader, original.text, amended)

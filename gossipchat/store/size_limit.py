@@ -5,7 +5,8 @@ The database gets whatever the write-ahead log (WAL) and the other files leave o
 limit. That amount is its *capacity*. The writer measures the database after every
 transaction:
 
-- Above 15/16 of the capacity, it frees space between writes, until 14/16 is left.
+- Above 15/16 of the capacity, it frees space between writes, until the database is down
+  to 14/16.
 - Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
   retention.
 
@@ -52,7 +53,7 @@ class SizeLimit:
 
     Attributes:
         has_work: Whether ``free_space`` should be called.
-        is_full: Whether writes should wait for it.
+        is_full: Whether writes should wait until space has been freed.
         excess_bytes: By how much the data that cannot be deleted exceeds its part of
             the limit. The directory can be larger than the limit by this amount.
     """
@@ -129,7 +130,7 @@ class SizeLimit:
             self.is_full = self.has_work
 
     def free_space(self) -> Step:
-        """Do one step of the work. Call this inside a transaction."""
+        """Free a limited amount of disk space. Call this inside a transaction."""
         database = self._database
         step = Step(remaining_bytes=0)
         if self._should_shrink():

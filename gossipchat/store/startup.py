@@ -262,8 +262,9 @@ def _highest_hlcs(
     Return the hybrid logical times from which the node's clock is restored.
 
     The first value is normally the highest time of any entry, and the second is 0. If
-    some entries are dated far in the future, the first value covers the other authors
-    and the second covers this node, so that the clock can judge the two separately.
+    some entries are dated far in the future, the first value is the highest time of the
+    other authors' entries and the second is that of this node's, so that the clock can
+    decide separately whether to trust each.
     """
     highest_local = fetch_value(database, _SELECT_HIGHEST_LOCAL_HLC, local_author)
     highest_message = fetch_value(database, _SELECT_HIGHEST_MESSAGE_HLC)

@@ -1,13 +1,13 @@
 """
-Protect the statements that grant or revoke access from retention.
+Keep retention from deleting the statements that grant or revoke access to rooms.
 
 A *statement* is a change to a room's rules (such as a mode or a kick) or to the
 members of a private room. It starts out like any other row: charged to an author, and
 safe unless retention picks that author. When retention does reach a statement, the
 statement moves to a protected account, from which no other author can displace it.
 
-Protection is limited per signer and in total (see ``DiskBudget``). A statement
-that does not fit is refused, and is then deleted like a message.
+Protection is limited per signer and in total (see ``DiskBudget``). A statement that
+would exceed either limit is deleted like a message.
 """
 
 import sqlite3
@@ -57,13 +57,16 @@ def protect_rules(
     last: int,
 ) -> int:
     """
-    Copy the rule changes in a feed, up to entry ``last``, to ``old_rules``.
+    Save a feed's rule changes in ``old_rules`` before retention deletes their batches.
+
+    The changes up to entry ``last`` are copied.
 
     A later rule overrides an earlier one, so a signer who exceeds the limit keeps the
     newest rules. That choice does not depend on the order of arrival.
 
     Returns:
-        The number of the author's rule changes that did not fit.
+        The number of the author's rule changes that were lost because of the limits on
+        protected space.
     """
     parameters = {
         "author": author,
@@ -95,9 +98,10 @@ def protect_change(
     cost: int,
 ) -> bool:
     """
-    Protect a membership change if it fits, and return whether it did.
+    Exempt a private room's membership change from retention, if space allows.
 
-    Unlike a rule, a change never displaces an earlier one. A signer could otherwise
+    Returns False if the signer's or the total limit on protected space has been
+    reached. A change never displaces an earlier one, because a signer could then
     retract a removal by sending more changes.
     """
     used = fetch_value(

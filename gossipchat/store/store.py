@@ -352,7 +352,7 @@ class Store:
         self._queue(self._write_queue, job)
 
     def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
-        """Publish the future-dated messages that are now due."""
+        """Make the future-dated messages that are now due visible to queries."""
         self._queue_write(lambda: self._tables.reveal(request), done)
 
     def apply_kept(
@@ -737,7 +737,11 @@ class Store:
         return False
 
     def _refuse(self, job: _Job) -> _Job:
-        """Return a job that fails in place of the given one, to keep their order."""
+        """
+        Return a job that reports a full database, to run in place of the given job.
+
+        Using a job for the failure keeps the callbacks in their original order.
+        """
         self.counts = self.counts + Counter({"refused.writes": 1})
         error = StoreError(
             self.failure
@@ -803,7 +807,9 @@ class Store:
         return time.monotonic() >= min(quiet_at, deadline)
 
     def _erase(self) -> None:
-        """Do one step of each kind of erasing that is due."""
+        """
+        Do one step of erasing deleted messages, and of removing their leftover copies.
+        """
         if self._tables.eraser.has_backlog:
             self._write([_Job(work=self._tables.erase_queued, done=_ignore)])
         if self._is_erasure_due():
@@ -830,7 +836,9 @@ class Store:
             self._scrub(self._round_started_at)
 
     def _scrub(self, round_started_at: float) -> None:
-        """Do one step of the last stage of erasing, a pass over the whole file."""
+        """
+        Zero the unused space in the next few pages, the last stage of erasing messages.
+        """
         try:
             offset = scrub(
                 self._connection, self.path, self._file.fileno(), self._scrub_offset
@@ -863,7 +871,9 @@ class Store:
     # --- Checkpoints ------------------------------------------------------------------
 
     def _limit_wal(self) -> bool:
-        """Keep the WAL within its part of ``max_bytes``, or return False."""
+        """
+        Truncate the WAL if it is over its size limit, and return False if that fails.
+        """
         if not self._budget.directory or not self._is_wal_too_large():
             return True
         return self._try_to_truncate_wal()
@@ -872,7 +882,11 @@ class Store:
         return stat_file(self.path, "-wal").st_size >= self._budget.wal
 
     def _try_to_truncate_wal(self) -> bool:
-        """Truncate the WAL, without waiting a second time for the same reader."""
+        """
+        Truncate the WAL, and return False if a reader prevents that.
+
+        If the previous attempt was blocked too, this one does not wait for the reader.
+        """
         connection = self._connection
         if self._is_wal_pinned:
             connection.execute("PRAGMA busy_timeout = 0")

@@ -262,7 +262,7 @@ class LogTables:
         )
 
     def erase_queued(self) -> None:
-        """Do one step of erasing the batches that did not fit into a ``put``."""
+        """Erase deleted messages from a few of the batches that ``put`` left queued."""
         self.written_bytes += self.eraser.step()
 
     def _overlapping_feeds(self, batches: Sequence[StoredBatch]) -> set[FeedId]:
@@ -287,7 +287,12 @@ class LogTables:
     def _find_overlap(
         self, feed: _FeedRow, first: int, last: int
     ) -> tuple[int, int, int, bytes] | None:
-        """Return ``n``, the range and the tip of a stored batch within a range."""
+        """
+        Find a stored batch that overlaps a range of sequence numbers, if there is one.
+
+        The result is the batch's arrival number, its first and last sequence numbers,
+        and its last hash.
+        """
         if first > feed.last:
             return None
         row: tuple[int, int, int, bytes] | None = self.database.execute(
@@ -376,7 +381,9 @@ class LogTables:
     # --- Messages that are shown after their batch was stored -------------------------
 
     def reveal(self, request: events.Reveal) -> events.Revealed:
-        """Publish the future-dated messages that are due, with new arrival numbers."""
+        """
+        Make the future-dated messages that are due visible, with new arrival numbers.
+        """
         cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
             " WHERE due <= ? AND NOT is_hidden ORDER BY due, future.rowid LIMIT ?",
@@ -558,7 +565,12 @@ class LogTables:
     def _links_in(
         self, signed: FeedId, held: HeldSpan
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield the start and the hashes at both ends of each batch within a span."""
+        """
+        Yield the first sequence number and end hashes of each batch in a log range.
+
+        The hashes are those of the entry before the batch, and of the batch's last
+        entry within the range.
+        """
         rows = self._select_signed_batches(
             f"first, {PREV_HASH}, tip, iif(last > {held.last}, encoded, NULL)",
             signed,
@@ -600,7 +612,11 @@ class LogTables:
         return kind
 
     def _postpone(self, feed_row: int, message: ChatMessage) -> bool:
-        """Update or add a message in ``future``, or return False if it is due."""
+        """
+        Store a message in the table of future-dated messages, if it belongs there.
+
+        Returns False if the message is not already in that table and can be shown now.
+        """
         updated = self.database.execute(
             "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
             (msgpack.encode(message), feed_row, message.id.seq),
@@ -807,7 +823,8 @@ def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
     """
     Yield the changes to the rules of rooms in display order.
 
-    If they exceed ``MAX_LOADED_RULE_BYTES``, the largest authors' oldest are omitted.
+    If the changes exceed ``MAX_LOADED_RULE_BYTES`` in total, the authors who use the
+    most space have their oldest changes omitted.
     """
     budget = Budget[AuthorKey, int]("stored_rules", MAX_LOADED_RULE_BYTES)
     changes: dict[int, ChatMessage] = {}
@@ -899,7 +916,9 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
 
 
 def trim_members(database: sqlite3.Connection, max_bytes: int) -> None:
-    """Delete the members that are least useful for rejoining, until the rest fit."""
+    """
+    Delete the members least useful for rejoining, until the rest fit in ``max_bytes``.
+    """
     members = list(read_facts(database, PersistMember))
     # The size of each row. Those that remain in here at the end are deleted.
     sizes = dict(
@@ -921,7 +940,7 @@ def trim_members(database: sqlite3.Connection, max_bytes: int) -> None:
 
 def read_facts(database: sqlite3.Connection, fact_type: type[FactT]) -> Iterator[FactT]:
     """
-    Yield the stored facts of one type.
+    Yield the stored records of one type, such as members or counters.
 
     Members are in the order in which they were first written, and other facts in the
     order in which they were last written.

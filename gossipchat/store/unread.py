@@ -52,7 +52,7 @@ _UNREAD_KINDS = kind_in((MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE)
 
 
 class UnreadQuery(Struct, frozen=True, kw_only=True):
-    """Everything that a count depends on, apart from the stored messages."""
+    """The inputs for counting a person's unread messages in one conversation."""
 
     person: PersonId
     conversation: Conversation
@@ -68,7 +68,7 @@ class UnreadQuery(Struct, frozen=True, kw_only=True):
 
 
 class Unread(Struct, frozen=True, kw_only=True):
-    """The result of a count. Messages are listed by arrival number, newest first."""
+    """A person's unread messages and mentions, as arrival numbers, newest first."""
 
     query: UnreadQuery
     newest: int
@@ -162,7 +162,11 @@ def recent_mentions(
 
 
 def is_mention(message: ChatMessage, person: PersonId) -> bool:
-    """Return whether another's message is direct, or mentions or answers a person."""
+    """
+    Return whether a message is a direct message to, mention of or reply to a person.
+
+    The person's own messages and deleted messages never are.
+    """
     if message.sender == person or message.redacted:
         return False
     if not isinstance(message.body, MarkedUp):
