@@ -406,6 +406,9 @@ class FakeNode(ChatNode):
     def members(self) -> list[Member]:
         return [self._members[name] for name in sorted(self._members)]
 
+    def knows_other_members(self) -> bool:
+        return any(name != self.name for name in self._members)
+
     def names(self) -> list[NodeName]:
         self.member_listings += 1
         return sorted(map(NodeName, self._members))

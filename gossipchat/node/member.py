@@ -478,12 +478,16 @@ class RunningMember:
         settings = self.settings
         if self.keyring is not None or settings.open or settings.seeds:
             return AdmissionMode.SHARED_KEY
-        if any(
-            member.key != self.key and member.status is not Status.LEFT
-            for member in self.peer.membership.state.members.others()
-        ):
+        if self.knows_other_members():
             return AdmissionMode.SHARED_KEY
         return AdmissionMode.ALONE
+
+    def knows_other_members(self) -> bool:
+        """Return whether the member list has another node that has not left."""
+        return any(
+            member.key != self.key and member.status is not Status.LEFT
+            for member in self.peer.membership.state.members.others()
+        )
 
     @property
     def is_leaving(self) -> bool:
