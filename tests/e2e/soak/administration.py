@@ -101,7 +101,10 @@ class Administration:
             self._deck.pop(0)()
 
     def _shuffle_deck(self) -> None:
-        """Order the changes. The riskiest come first, so that a short run has them."""
+        """
+        Shuffle the changes to make, with the riskiest first so that short runs have
+        them.
+        """
         first = [self._remove_person, self._kick, self._link_device]
         rest = [
             self._invite_person,
@@ -184,7 +187,9 @@ class Administration:
             self._remove(primary, [linked], linked.name)
 
     def _remove(self, by: Device, devices: list[Device], name: str | None) -> None:
-        """Remove the devices' person, or only the device with the given name."""
+        """
+        Remove the device called ``name`` from the team, or its person if it is None.
+        """
         person = devices[0].person
         device_count = sum(d.person == person for d in self._team.current_devices)
 

@@ -36,7 +36,7 @@ def check(events: Sequence[Event]) -> list[Violation]:
 
 
 def why_not_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> str:
-    """Return what is wrong with a checkpoint that is not recorded yet, or ""."""
+    """Return the first violation of a recovery rule at a proposed checkpoint, or ""."""
     facts = Facts([*events, checkpoint])
     return next(
         (text for rule in RECOVERY_RULES for text in rule(facts, checkpoint)), ""
@@ -44,13 +44,15 @@ def why_not_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> str:
 
 
 def is_safe(events: Sequence[Event]) -> bool:
-    """Return whether a history is free of the violations that waiting cannot cure."""
+    """
+    Return whether a history obeys the safety rules, whose violations are permanent.
+    """
     facts = Facts(events)
     return not any(any(rule(facts)) for rule in SAFETY_RULES)
 
 
 def count_events(events: Sequence[Event]) -> Counter[str]:
-    """Count what a run has done, since an idle run would violate no rule."""
+    """Count a run's events, to show that it did not pass merely by being idle."""
     counts: Counter[str] = Counter()
     people = set()
     for event in events:

@@ -103,7 +103,9 @@ class Facts:
         return is_acknowledged and not self.may_be_void(write, at)
 
     def may_be_void(self, write: Write, at: float) -> bool:
-        """Return whether a removal or a kick of its sender may have undone a write."""
+        """
+        Return whether removing or kicking a write's sender may have undone the write.
+        """
         for expulsion in self._expulsions_of_sender(write, at):
             received_at = self.first_shown.get((expulsion.by, write.id), at)
             was_received = received_at < expulsion.started
@@ -126,7 +128,9 @@ class Facts:
     # --- Who reads a write ------------------------------------------------------------
 
     def must_read(self, device: str, write: Write, at: float) -> bool:
-        """Return whether a current device must be able to read a write that counts."""
+        """
+        Return whether a device on the team must be able to read a given valid write.
+        """
         person = self.person_of[device]
         if not write.conversation.startswith("&"):
             return self._is_party_to(person, write.conversation)

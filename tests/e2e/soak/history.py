@@ -213,7 +213,7 @@ class Malfunction(Event, frozen=True, kw_only=True):
 
 
 class RecoveryPending(Event, frozen=True, kw_only=True):
-    """An attempt at a checkpoint came too early. This explains a slow recovery."""
+    """A record that the team has not recovered yet, so the checkpoint is postponed."""
 
     reason: str
 

@@ -288,7 +288,7 @@ def streams_have_no_gaps(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def latest_edit_wins(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """All readers of a message and its edits show the same text, which is the last."""
+    """Every device that can read a message and all its edits shows the latest edit."""
     at = checkpoint.at
     texts: dict[str, set[str]] = defaultdict(set)
     for device, row, write in _current_rows(facts, checkpoint):
@@ -309,7 +309,7 @@ def latest_edit_wins(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def deleted_text_is_erased(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """A deleted message and its edits are shown by no node, and are in no file."""
+    """No node shows a deleted message or its edits, or has their text in any file."""
     at = checkpoint.at
     erased: set[str] = set()
     for write in facts.writes.values():
@@ -326,8 +326,10 @@ def deleted_text_is_erased(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def removals_take_effect(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    The team agrees on its roster, and on a key that no removed device has had. Those
-    devices learn of their removal, and their later messages are hidden (guarantee 7).
+    All nodes agree on the roster, and on a cluster key that no removed device has had.
+
+    Removed devices learn of their removal, and the messages that they send afterward
+    are hidden (guarantee 7).
     """
     at = checkpoint.at
     current = facts.current(checkpoint)
@@ -366,7 +368,10 @@ def private_rooms_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """A file can be downloaded if its uploader is there, or it was shown as safe."""
+    """
+    A file can be downloaded if its uploader is still in the team, or if a node has
+    reported the file as safe (stored by both of its replicas).
+    """
     at = checkpoint.at
     safe = {
         marker
@@ -385,7 +390,7 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def receipts_are_complete(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """The receipt for a message that everyone has lists everyone (guarantee 6)."""
+    """If every member has a message, its receipt lists them all (guarantee 6)."""
     snapshots = facts.current(checkpoint)
     expected = {snapshot.device for snapshot in snapshots}
     for snapshot in snapshots:
@@ -472,7 +477,7 @@ def _falsification(facts: Facts, row: Row, write: Write, at: float) -> str:
 
 
 def _was_interrupted(facts: Facts, listing: MembersListed, since: float) -> bool:
-    """Return whether the device that made a listing was down shortly before."""
+    """Return whether a device was down shortly before it listed the members."""
     return any(
         fault.device == listing.device
         and fault.started < listing.at

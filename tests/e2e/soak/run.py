@@ -120,7 +120,7 @@ class _Run:
         return Random(f"{self._options.seed} {purpose}")
 
     def _complete(self, step: Callable[[], None]) -> bool:
-        """Take a step and a checkpoint, and return whether all rules still hold."""
+        """Run ``step``, take a checkpoint, and return whether all rules still hold."""
         try:
             step()
             self._take_checkpoint()
@@ -171,7 +171,11 @@ class _Run:
             worker.result()
 
     def _take_checkpoint(self) -> None:
-        """Take snapshots until the team has recovered or time is up. Keep the last."""
+        """
+        Snapshot all devices repeatedly until the team has recovered or time is up.
+
+        Record the last set of snapshots as the checkpoint.
+        """
         for device in self._team.devices:
             device.node.wait_until_up()
         started = self._recorder.now()

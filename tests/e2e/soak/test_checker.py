@@ -177,7 +177,9 @@ def test_saved_history_is_loaded_unchanged(story: Story, tmp_path: Path) -> None
     assert h.load_history(tmp_path / "history") == recorder.events()
 
 
-def test_missing_message_is_worth_waiting_for_but_a_leak_is_not(story: Story) -> None:
+def test_missing_message_only_delays_recovery_but_a_leak_violates_safety(
+    story: Story,
+) -> None:
     assert not why_not_recovered(story.events, story.last_checkpoint())
 
     story.drop_row(story.public, "carl")
@@ -217,7 +219,7 @@ def test_internal_error_is_a_violation(story: Story) -> None:
     assert story.violated_rules() == {"nodes_keep_running"}
 
 
-def test_only_the_senders_own_full_disk_excuses_a_refusal(story: Story) -> None:
+def test_node_may_refuse_a_message_only_if_its_own_disk_is_full(story: Story) -> None:
     story.send("anna", "#lobby", outcome=Outcome.REFUSED, id="")
     story.fault(FaultKind.FULL_DISK, 0, 100, device="bert")
     assert story.violated_rules() == {"chat_depends_on_no_other_node"}
@@ -287,13 +289,15 @@ def test_reused_id_is_a_violation(story: Story) -> None:
     assert "messages_have_one_id" in story.violated_rules()
 
 
-def test_different_order_is_a_violation(story: Story) -> None:
+def test_nodes_listing_messages_in_different_orders_is_a_violation(
+    story: Story,
+) -> None:
     story.alter("carl", rows=story.snapshots["carl"].rows[::-1])
 
     assert story.violated_rules() == {"order_is_the_same_everywhere"}
 
 
-def test_different_sort_key_is_a_violation(story: Story) -> None:
+def test_nodes_disagreeing_on_a_sort_key_is_a_violation(story: Story) -> None:
     story.alter_row(story.file, "carl", sort_key="z")
 
     assert story.violated_rules() == {"order_is_the_same_everywhere"}
@@ -307,7 +311,7 @@ def test_reply_that_sorts_before_its_parent_is_a_violation(story: Story) -> None
 
 
 @pytest.mark.parametrize("is_flagged", [False, True])
-def test_reply_is_streamed_before_its_parent_only_with_a_flag(
+def test_reply_may_be_streamed_before_its_parent_only_if_it_is_flagged(
     story: Story, is_flagged: bool
 ) -> None:
     story.events = [
@@ -426,7 +430,7 @@ def test_new_member_reads_earlier_messages_exactly_if_invited_with_history(
     assert story.violated_rules() == expected
 
 
-def test_kicked_member_may_read_a_message_only_if_its_sender_did_not_know(
+def test_kicked_member_may_read_a_message_only_if_the_sender_missed_the_kick(
     story: Story,
 ) -> None:
     story.kick_bert()
@@ -444,7 +448,7 @@ def test_kicked_member_must_leave_the_list_of_members(story: Story) -> None:
     assert story.violated_rules() == {"private_rooms_agree"}
 
 
-def test_removed_device_may_receive_messages_only_until_everyone_knows(
+def test_removed_device_may_get_messages_only_until_all_know_of_its_removal(
     story: Story,
 ) -> None:
     story.remove_carl()
@@ -465,7 +469,7 @@ def test_remover_must_immediately_stop_encrypting_for_the_removed_device(
     assert story.violated_rules() == {"private_text_stays_private"}
 
 
-def test_removal_may_hide_only_the_messages_that_its_signer_lacked(
+def test_removal_may_hide_only_messages_that_the_remover_had_not_received(
     story: Story,
 ) -> None:
     story.send("carl", "#lobby", to=("carl",))
@@ -536,6 +540,7 @@ def test_unavailable_file_is_a_violation(story: Story) -> None:
 def test_file_must_outlive_its_uploader_only_if_it_was_shown_as_safe(
     story: Story, is_safe: bool
 ) -> None:
+    """A file is *safe* once both of its replicas have stored it."""
     file = story.send("carl", "#lobby", to=EVERYONE, kind=WriteKind.FILE)
     story.alter("carl", safe_files=(file.marker,) if is_safe else ())
     story.checkpoint()
@@ -596,7 +601,7 @@ def test_unreachable_member_may_be_listed_as_alive_only_until_the_deadline(
         {"anna": "alive", "bert": "alive", "carl-91c0": "alive"},
     ],
 )
-def test_member_that_is_not_back_under_its_name_is_a_violation(
+def test_incorrect_member_list_after_recovery_is_a_violation(
     story: Story, members: dict[str, str]
 ) -> None:
     story.alter("anna", members=members)

@@ -321,7 +321,12 @@ def download_digest(client: Client, message_id: str) -> str:
 
 
 def _token_for(write: Write) -> str:
-    """Return an idempotency token. Deleting keeps it, so it must not be the marker."""
+    """
+    Return the idempotency token for a write.
+
+    The token stays on disk after the message is deleted, so it must differ from the
+    marker that identifies the text.
+    """
     return write.marker.upper()
 
 

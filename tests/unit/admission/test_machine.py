@@ -138,7 +138,7 @@ def invited_by_different_admins() -> tuple[Device, Device]:
     return devices[0], devices[1]
 
 
-def test_devices_that_know_each_other_exchange_only_verdicts() -> None:
+def test_devices_that_know_each_other_link_without_exchanging_statements() -> None:
     team = TeamBuilder.of("anna", "bert")
     anna, bert = Device(team, "anna"), Device(team, "bert")
 
@@ -169,7 +169,7 @@ def test_new_device_is_admitted_by_a_peer_with_an_outdated_roster(
     assert newcomer.is_linked
 
 
-def test_devices_invited_by_admins_unknown_to_the_other_link_through_a_seed() -> None:
+def test_devices_can_link_even_if_neither_knows_the_others_inviter() -> None:
     dora, emil = invited_by_different_admins()
 
     connect(dora, emil, JoinClusterRequest(SEED))
@@ -249,7 +249,7 @@ def test_device_whose_removal_is_overruled_is_admitted_again(
     assert anna.is_linked
 
 
-def test_device_learns_its_removal_is_void_from_peer_that_cannot_store_it() -> None:
+def test_device_learns_its_removal_was_undone_from_a_peer_that_has_no_space() -> None:
     """
     Bert removes Carl, but Anna overrules that by removing Bert. Carl must learn this
     from Anna, although her node has no space to store overruled statements.
@@ -295,7 +295,7 @@ def test_links_that_never_finish_admission_are_limited_and_time_out() -> None:
     assert [end.link for end in anna.of(EndLink)] == list(range(10))
 
 
-def test_peer_cannot_submit_evidence_without_limit() -> None:
+def test_link_is_closed_if_an_unadmitted_peer_keeps_sending_statements() -> None:
     team = TeamBuilder.of("anna", "bert")
     anna = Device(team, "anna")
     anna.handle(LinkOpened(LINK, team.device("bert"), dialed=False))
@@ -307,7 +307,7 @@ def test_peer_cannot_submit_evidence_without_limit() -> None:
     assert anna.of(EndLink) == [EndLink(LINK, "error")]
 
 
-def test_join_waits_for_a_shared_key_but_not_forever() -> None:
+def test_join_waits_a_limited_time_for_the_teams_cluster_key() -> None:
     team = TeamBuilder.of("anna", "bert")
     bert = Device(team, "bert")
     connect(bert, Device(team, "anna"), JoinClusterRequest(SEED))
@@ -323,7 +323,7 @@ def test_join_waits_for_a_shared_key_but_not_forever() -> None:
     assert bert.of(JoinClusterRequest) == [JoinClusterRequest(SEED)]
 
 
-def test_unreachable_seed_fails_the_join_but_our_own_address_does_not() -> None:
+def test_join_fails_if_the_seed_is_unreachable_unless_it_is_our_own_address() -> None:
     anna = Device(TeamBuilder.of("anna"), "anna")
 
     for is_local in (False, True):

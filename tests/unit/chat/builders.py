@@ -105,7 +105,7 @@ class FakeLog:
         return entry in self.held
 
     def contiguous_end(self, feed: FeedId) -> int:
-        """Look no further than the feed's first entry."""
+        """Return 1 if the log has the feed's first entry, and otherwise 0."""
         return int(feed.entry(1) in self.held)
 
     def with_current_feed(self, batch: Batch) -> Batch:

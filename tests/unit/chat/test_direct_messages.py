@@ -109,7 +109,7 @@ def test_longest_text_fits_in_a_direct_message_with_all_optional_fields() -> Non
 
 
 @pytest.mark.parametrize("body", ROOM_ONLY_BODIES)
-def test_room_only_body_is_neither_sent_nor_shown_as_a_direct_message(
+def test_body_meant_for_rooms_is_neither_sent_nor_shown_as_a_direct_message(
     body: SendableBody,
 ) -> None:
     ann, bob = acquainted_nodes()
@@ -142,7 +142,9 @@ def test_direct_message_to_an_unknown_person_is_rejected() -> None:
     assert "no key is known" in FakeChatNode().start().rejection("hi", ANN_AND_BOB)
 
 
-def test_only_a_deletion_can_be_sent_to_a_removed_account() -> None:
+def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion() -> (
+    None
+):
     ann, _ = acquainted_nodes()
     zoe = ann.chat.people.create(AccountId("1"), PersonKind.ACCOUNT, "zoe")
     with_zoe = DirectConversation.between(ann.owner, zoe.id)

@@ -196,7 +196,8 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_turns(text: str) -> No
     assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
 
 
-def test_message_is_flagged_if_its_dependency_fails_while_it_is_decoded() -> None:
+def test_message_is_marked_with_a_gap_if_the_previous_batch_fails_to_persist() -> None:
+    """The write of the previous batch fails while this batch is being decoded."""
     ann = FakeChatNode()
     bob = Author(BOB, 9)
     lost = ann.begin_write(next_batch(bob, "lost"))
@@ -417,8 +418,11 @@ def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() ->
     assert [stored.batch for write in writes for stored in write.batches] == batches
 
 
-def test_batch_full_of_rules_is_applied_over_several_turns() -> None:
-    """The batch counts as pending meanwhile, so the backlog cannot grow unnoticed."""
+def test_batch_of_many_bans_is_applied_over_several_reactor_turns() -> None:
+    """
+    The batch is not reported as persisted until all of its bans are applied, so the
+    backlog cannot grow unnoticed.
+    """
     ann = FakeChatNode()
     bans = (ModeChange(mode="b", is_set=True, value=f"{n}!*@*") for n in range(100))
     entries = [lobby_entry(ModeChanges(changes=(ban,))) for ban in bans]

@@ -212,7 +212,7 @@ def test_mention_shows_the_current_nick_whatever_the_sender_typed() -> None:
     assert plain_text(with_current_nicks(spans, lambda _person: "anna")) == "@anna"
 
 
-def test_rename_does_not_reword_a_message_that_has_the_nick_as_a_word() -> None:
+def test_rename_changes_a_mention_but_not_the_same_word_in_ordinary_text() -> None:
     spans = parse_markup("I will go, @will", {"will": ANNA})
 
     assert spans is not None

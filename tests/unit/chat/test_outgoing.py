@@ -92,7 +92,7 @@ def test_failed_write_rejects_both_in_flight_and_queued_requests() -> None:
     assert ann.feed(say("three")) and completed_seqs(ann) == {"three": 2}
 
 
-def test_messages_are_signed_immediately_until_the_burst_is_used_up() -> None:
+def test_messages_are_signed_immediately_until_the_signing_rate_limit_is_hit() -> None:
     ann = FakeChatNode(signing_burst=3)
     published_counts = [
         len(of_type(effects.Publish, ann.feed(say(text)))) for text in "abcde"
@@ -144,7 +144,7 @@ def test_invalid_request_is_rejected_with_a_reason(
     assert reason in rejection.reason
 
 
-def test_reason_is_limited_to_400_bytes() -> None:
+def test_reason_for_kicking_or_hiding_is_limited_to_400_bytes() -> None:
     ann = FakeChatNode().start()
     claim = ModeChange(mode="o", is_set=True, person=ann.owner)
     assert not ann.rejection(ModeChanges(changes=(claim,)))
@@ -251,7 +251,9 @@ def test_oversized_broadcast_is_rejected() -> None:
     assert "30001 bytes" in rejection.reason
 
 
-def test_only_the_next_local_message_references_a_remote_message() -> None:
+def test_remote_message_is_referenced_only_by_the_first_local_message_after_it() -> (
+    None
+):
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 9), "a question"))
     published = of_type(
@@ -262,9 +264,13 @@ def test_only_the_next_local_message_references_a_remote_message() -> None:
 
 
 @pytest.mark.parametrize("position_of_reference", range(3))
-def test_last_message_of_a_batch_replaces_the_heads_that_any_of_them_references(
+def test_new_message_omits_a_reference_that_a_received_batch_already_has(
     position_of_reference: int,
 ) -> None:
+    """
+    Some message in Bob's batch references Carl's question. Ann's next message therefore
+    needs to reference only the last message in Bob's batch.
+    """
     question = next_batch(Author(CARL, 9), "a question")
     entries = [lobby_entry(Say(text="an answer"))] * 3
     entries[position_of_reference] = replace(

@@ -355,7 +355,10 @@ def test_guest_releases_their_handle_by_going_offline(ann: Node) -> None:
 def test_five_hundred_people_on_one_node_are_visible_on_another(
     ann: Node, bob: Node
 ) -> None:
-    """A speaker gives up their slot to the 500th person, and the 501st is refused."""
+    """
+    A node lists at most 500 people as online. The owner, who sent a message without
+    opening a session, gives up their slot to the 500th session. The 501st is refused.
+    """
     ann.speak(ann.owner)
     for number in range(501):
         ann.set_sessions(ann.add(f"user{number}"), IN_LOBBY)

@@ -36,8 +36,11 @@ def reply_to(parent: ChatMessage) -> Say:
     return Say(text="answer", reply_to=Reference(parent.id, parent.hlc))
 
 
-def test_reply_waits_for_a_parent_that_is_no_longer_among_the_heads() -> None:
-    """Newer concurrent messages have displaced the parent, and none depends on it."""
+def test_reply_waits_for_its_parent_even_if_newer_messages_are_concurrent() -> None:
+    """
+    A message references only a few of the newest messages. Here, the parent is not one
+    of those, and none of those depends on it.
+    """
     question = next_batch(Author(BOB, 1), "question")
     others = [
         next_batch(Author(BOB, epoch), "other", wall_ms=WALL + epoch)
@@ -57,7 +60,7 @@ def test_reply_waits_for_a_parent_that_is_no_longer_among_the_heads() -> None:
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 23 * HOUR_MS + 60_000])
 def test_reply_sorts_after_a_parent_from_a_fast_clock(ahead_ms: int) -> None:
-    """The last parent is too far ahead to advance Ann's clock when it arrives."""
+    """In the last case, the parent is dated too far ahead to advance Ann's clock."""
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
 

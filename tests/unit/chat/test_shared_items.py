@@ -72,6 +72,7 @@ def test_only_a_persons_own_devices_can_read_or_write_their_shared_keys(
 def test_keys_from_a_removed_device_are_accepted_but_preferences_are_not(
     team: TeamBuilder,
 ) -> None:
+    """The keys and preferences are those that one person's devices share."""
     body = write_handover(*device(team, "phone"), [MUTE, *KEYS]).body
     team.unlink("phone", by="anna")
 
@@ -111,7 +112,7 @@ def test_key_does_not_appear_when_an_item_is_logged() -> None:
     assert repr(KEY)[2:-1] not in repr(HeldItem(KEYS[0], frozenset()))
 
 
-def test_item_of_an_unknown_kind_does_not_invalidate_the_rest_of_a_handover() -> None:
+def test_shared_item_of_an_unknown_kind_is_skipped_and_the_others_are_decoded() -> None:
     note = {"items": [["sticker", b"name", b"value", 0], *KEYS], "later": True}
 
     assert decode_items(msgpack.encode(note)) == KEYS

@@ -67,7 +67,9 @@ def test_chunk_is_rejected_at_another_position_or_with_another_key() -> None:
             decrypt_chunk(key, number, chunk)
 
 
-def test_damage_is_confined_to_a_chunk_or_to_the_chunks_of_a_page() -> None:
+def test_corruption_invalidates_only_its_chunk_or_the_chunks_of_its_index_page() -> (
+    None
+):
     file, stored = encrypt(bytes((CHUNKS_PER_PAGE + 2) * CHUNK_BYTES))
     first_page = file.page_of(0)
     last_page = file.page_of(CHUNKS_PER_PAGE)

@@ -60,7 +60,9 @@ def test_ascii_shortcut_agrees_with_the_full_table() -> None:
         assert slow == skeletons(character + "a")
 
 
-def test_every_character_in_the_standard_looks_like_its_prototype() -> None:
+def test_every_unicode_confusable_is_detected_as_a_look_alike_of_its_prototype() -> (
+    None
+):
     pairs = confusables_table.read_prototypes().items()
     # The standard decomposes text first, so it never looks up a composed character.
     missed = [
@@ -99,7 +101,9 @@ def test_invalid_handle_is_rejected(handle: str) -> None:
 
 
 @given(st.text(max_size=40))
-def test_suggested_handle_is_valid_and_equals_itself_in_any_case(text: str) -> None:
+def test_suggested_handle_is_valid_and_looks_like_its_casefolded_form(
+    text: str,
+) -> None:
     handle = suggest_handle(text)
     assert validate_handle(handle) == handle
     assert look_alike(handle, casefold_handle(handle))

@@ -91,7 +91,9 @@ def node() -> Node:
 # --- Names ----------------------------------------------------------------------------
 
 
-def test_rename_keeps_the_id_and_survives_a_restart_without_a_nick(node: Node) -> None:
+def test_rename_keeps_the_id_and_survives_a_restart_without_the_nick_option(
+    node: Node,
+) -> None:
     owner = node.people.owner
     node.people.rename(owner, handle="ann", name="Ann Lee")
 
@@ -113,9 +115,10 @@ def test_nick_option_overrides_a_rename_only_if_the_option_has_changed(
 
 
 @pytest.mark.parametrize(("is_default", "expected"), [(True, "old"), (False, "new")])
-def test_name_from_before_a_lost_database_beats_only_a_default_handle(
+def test_handle_recovered_from_the_log_replaces_only_a_default_handle(
     is_default: bool, expected: str
 ) -> None:
+    """The node has lost its database, and receives its own earlier name statement."""
     people = People(device(0))
     people.name_owner("new", is_default=is_default)
     people.apply(NameStatement(number=7, handle="old"), EntryId(device(0), 1, 1))
@@ -176,9 +179,10 @@ def test_handle_of_an_offline_person_cannot_be_taken(
     assert [person.nick for person in node.people.all()] == ["anna", "bert"]
 
 
-def test_claims_rank_as_original_handle_then_rename_then_account_then_guest(
+def test_disputed_handle_goes_to_its_original_holder_and_others_get_a_suffix(
     node: Node,
 ) -> None:
+    """The other three are a renamed person, an account and a guest."""
     admitted = node.hear(1, "bert")
     renamed = node.hear(2, "bert", is_renamed=True)
     account = node.hear(3, "bert", ACCOUNT)
@@ -191,7 +195,7 @@ def test_claims_rank_as_original_handle_then_rename_then_account_then_guest(
         assert node.people.resolve(node.nick(loser)).id == loser
 
 
-def test_holder_is_reported_when_it_gains_and_loses_a_suffix(node: Node) -> None:
+def test_change_is_reported_when_a_nick_gains_or_loses_its_suffix(node: Node) -> None:
     bert = node.hear(1, "bert")
     node.people.take_changes()
 
@@ -216,7 +220,7 @@ def test_typo_does_not_select_a_person_with_a_similar_handle(node: Node) -> None
 def test_id_that_is_brute_forced_to_match_a_suffix_gets_a_longer_suffix(
     node: Node, handle: str
 ) -> None:
-    """The familiar short form must then mean neither of the two."""
+    """The familiar nick with the short suffix must then match neither person."""
     node.hear(1, "boss", BOT)
     boss = node.hear(2, "boss", BOT)
     familiar = node.nick(boss)
@@ -243,7 +247,7 @@ def test_bots_on_different_nodes_share_a_handle_without_a_warning(node: Node) ->
         node.create(BOT, "cron")
 
 
-def test_guest_holds_a_handle_only_while_online_and_only_against_guests(
+def test_guests_handle_is_reserved_only_while_online_and_only_from_other_guests(
     node: Node,
 ) -> None:
     guest = node.hear(1, "zoe", GUEST)
@@ -289,7 +293,7 @@ STATEMENTS = st.builds(
 
 
 @given(st.lists(st.tuples(st.integers(1, 3), STATEMENTS), max_size=12), st.randoms())
-def test_any_arrival_order_gives_unique_nicks_that_differ_only_for_changed_keys(
+def test_nicks_are_unique_and_depend_on_arrival_order_only_if_a_key_changed(
     updates: list[tuple[int, NameStatement]], rng: Random
 ) -> None:
     tables = []
@@ -318,7 +322,7 @@ def test_any_arrival_order_gives_unique_nicks_that_differ_only_for_changed_keys(
 
 @pytest.mark.parametrize("handle", ["bert", "Bert", CYRILLIC_BERT])
 @pytest.mark.parametrize("kind", list(PersonKind))
-def test_second_key_for_a_handle_stays_blocked_across_restarts(
+def test_second_key_for_a_handle_stays_untrusted_across_restarts(
     node: Node, handle: str, kind: PersonKind
 ) -> None:
     bert = node.hear(1, "bert")
@@ -333,7 +337,7 @@ def test_second_key_for_a_handle_stays_blocked_across_restarts(
 
 
 @pytest.mark.parametrize("kind", [PersonKind.OWNER, ACCOUNT, BOT])
-def test_new_key_with_a_stronger_claim_does_not_take_over_a_familiar_nick(
+def test_new_key_does_not_take_over_a_known_nick_even_if_it_has_precedence(
     node: Node, kind: PersonKind
 ) -> None:
     node.hear(1, "boss", kind, is_renamed=True)
@@ -345,7 +349,7 @@ def test_new_key_with_a_stronger_claim_does_not_take_over_a_familiar_nick(
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_released_handle_counts_as_a_changed_key_for_its_next_holder(
+def test_next_person_to_use_a_released_handle_is_flagged_as_a_changed_key(
     node: Node, is_removed: bool
 ) -> None:
     node.hear(1, "cara", ACCOUNT)
@@ -354,7 +358,7 @@ def test_released_handle_counts_as_a_changed_key_for_its_next_holder(
     assert node.is_flagged(node.hear(2, "cara"))
 
 
-def test_renaming_away_and_back_clears_a_dispute_only_for_the_first_holder(
+def test_impostor_who_renames_away_and_back_is_flagged_again_unlike_the_original(
     node: Node,
 ) -> None:
     bert = node.hear(1, "bert")
@@ -377,7 +381,7 @@ def test_bot_that_shares_a_handle_is_flagged_when_it_becomes_an_account(
     assert node.is_flagged(impostor)
 
 
-def test_accepting_a_reinstalled_node_gives_it_the_handle_until_the_next_new_key(
+def test_accepted_key_gets_the_handle_and_a_later_new_key_is_flagged(
     node: Node,
 ) -> None:
     old = node.hear(1, "bert")
@@ -409,7 +413,9 @@ def test_reinstalled_node_takes_its_handle_back_by_accepting_its_own_key(
     assert node.people.warnings() == []
 
 
-def test_accepting_by_handle_is_refused_if_two_keys_are_new(node: Node) -> None:
+def test_accepting_a_key_by_handle_is_refused_if_the_handle_has_two_new_keys(
+    node: Node,
+) -> None:
     for sender in (1, 2, 3):
         node.hear(sender, "bert")
     with pytest.raises(AmbiguousHandleError):
@@ -440,7 +446,7 @@ def test_flood_of_people_is_bounded_and_displaces_no_established_person(
     assert all(person in node.people for person in [*team, newcomer])
 
 
-def test_departed_guests_make_room_for_new_local_people_but_accounts_do_not(
+def test_removed_guests_do_not_count_toward_the_limit_on_local_people(
     node: Node,
 ) -> None:
     node.people.remove(node.create(GUEST, "visitor"))

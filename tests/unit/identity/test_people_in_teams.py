@@ -260,7 +260,7 @@ def test_handle_of_a_removed_person_goes_to_the_next_one_who_is_invited_with_it(
     assert removed.nick.startswith("bert~")
 
 
-def test_member_who_renames_to_a_removed_persons_handle_has_a_changed_key(
+def test_member_who_takes_a_removed_persons_handle_is_flagged_as_a_changed_key(
     team: TeamBuilder,
 ) -> None:
     team.remove("bert")

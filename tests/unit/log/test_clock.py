@@ -49,7 +49,9 @@ def test_logical_counter_overflows_into_the_next_millisecond() -> None:
     assert clock.tick(5) == timestamp(6)
 
 
-def test_correction_discards_a_faulty_wall_time_but_keeps_witnessed_times() -> None:
+def test_clock_correction_discards_a_faulty_wall_time_but_not_remote_timestamps() -> (
+    None
+):
     clock = HybridClock()
     clock.tick(NOW_MS + 3 * DAY_MS)
     clock.witness(timestamp(NOW_MS + 5))
@@ -82,7 +84,7 @@ def test_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
 
 
 @given(timestamps, timestamps, st.integers(0, MAX_WALL_MS))
-def test_rollback_undoes_a_tick_but_keeps_timestamps_witnessed_after_it(
+def test_rollback_undoes_a_tick_but_not_remote_timestamps_received_after_it(
     start: int, remote: int, wall_ms: int
 ) -> None:
     never_ticked = HybridClock(start)

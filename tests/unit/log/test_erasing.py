@@ -57,7 +57,7 @@ def test_erased_batch_verifies_with_the_same_hashes_and_lacks_body_and_salt() ->
     assert erased.erase(KEYS) is erased
 
 
-def test_excerpt_loses_a_deleted_body_that_is_outside_its_range() -> None:
+def test_excerpt_erases_a_deleted_body_even_outside_its_range_of_entries() -> None:
     excerpt = compose(ERASABLE, PERMANENT).excerpt(2, 2)
     assert PASSWORD in excerpt.encoded
 
@@ -73,7 +73,10 @@ def test_excerpt_loses_a_deleted_body_that_is_outside_its_range() -> None:
 def test_body_cannot_be_withheld_without_its_deletion_key(
     entry: Entry, key: bytes
 ) -> None:
-    """The forgery has the right hashes and signature, so only the key gives it away."""
+    """
+    The forged batch has the right hashes and signature. Only the wrong deletion key
+    shows that the author never deleted the body.
+    """
     batch = compose(entry)
     (content,) = batch.contents
     rest = entry.salt + entry.body
@@ -128,7 +131,7 @@ def test_entry_with_inconsistent_fields_cannot_be_encoded(entry: Entry) -> None:
         entry.encode()
 
 
-def test_deletion_key_survives_a_restart_and_fits_only_one_message() -> None:
+def test_deletion_key_survives_a_restart_and_is_unique_to_one_message() -> None:
     author = Author(PRIVATE_KEY, epoch=1)
     restarted = Author(PRIVATE_KEY, epoch=2)
     stranger = Author(Ed25519PrivateKey.generate(), epoch=1)

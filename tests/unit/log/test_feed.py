@@ -47,7 +47,7 @@ def test_removing_batches_is_idempotent_and_undoes_adding_them(
         pytest.param([5], id="enclosing"),
     ],
 )
-def test_batch_from_another_hash_chain_does_not_fit_beside_a_segment(
+def test_feed_rejects_an_adjacent_batch_from_another_hash_chain(
     lengths: list[int],
 ) -> None:
     entries_3_and_4 = feed_with(BATCHES[1])

@@ -103,7 +103,7 @@ def test_reply_does_not_quote_a_message_from_before_the_invitation() -> None:
 
 @pytest.mark.parametrize("in_room", [True, False])
 def test_hidden_history_does_not_shorten_a_page(in_room: bool) -> None:
-    """A client takes a short page for the end of the messages."""
+    """A client assumes that a page with fewer messages than requested is the last."""
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
 
@@ -151,7 +151,9 @@ def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     assert shared.texts_for(shared.eve) == {"new word"}
 
 
-def test_account_cannot_use_up_the_changes_that_its_removal_needs() -> None:
+def test_account_cannot_prevent_its_kick_by_using_up_the_membership_change_quota() -> (
+    None
+):
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
     own_room = shared.wait(shared.eve.create_private_room("&mine"))
@@ -180,7 +182,7 @@ def test_account_cannot_flood_the_log_with_renames() -> None:
     assert people.rename(shared.eve.id, handle="eva").nick == "eva"
 
 
-def test_guest_who_claims_a_room_cannot_hide_its_earlier_messages() -> None:
+def test_guest_who_becomes_operator_cannot_hide_the_rooms_earlier_messages() -> None:
     shared = SharedNode()
     node = shared.node
     guest = node.view(node.people.create(PersonKind.GUEST, "stranger").id)

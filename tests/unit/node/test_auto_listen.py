@@ -104,7 +104,9 @@ def test_invalid_saved_address_is_ignored(tmp_path: Path, content: str) -> None:
     assert planned_address(tmp_path) is None
 
 
-def test_node_with_an_advertised_port_must_use_the_default_port(tmp_path: Path) -> None:
+def test_advertised_port_overrides_the_saved_port_and_allows_no_fallback(
+    tmp_path: Path,
+) -> None:
     save_listen_address(tmp_path, Address(ALL_INTERFACES, 4000))
 
     result = plan(tmp_path, "10.0.0.1:1", advertise="192.0.2.1:7946")

@@ -127,8 +127,9 @@ def test_session_that_ends_during_a_kick_does_not_undo_the_kick(
     node: MockedNode,
 ) -> None:
     """
-    Frontends see the kick message before the node gets the ``Kicked`` event. If one
-    ends a session in between, it publishes a state that still includes the room.
+    Frontends see the kick message before the node gets the ``Kicked`` event. If a
+    frontend ends a session in between, the person's published presence still includes
+    the room.
     """
     node.people.go_online(BOB).join(LOBBY)
     node.people.go_online(BOB).end()
@@ -222,7 +223,7 @@ def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None
     assert "too many copies of this node" in status.warnings[0].text
 
 
-def test_status_reports_what_retention_deleted_and_cannot_delete(
+def test_status_reports_retentions_deletions_and_any_excess_over_max_bytes(
     node: MockedNode,
 ) -> None:
     store: Any = node.store
@@ -296,7 +297,7 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
     assert changes == expected_changes.split()
 
 
-def test_burst_of_messages_causes_one_recount_and_none_without_watchers(
+def test_burst_of_messages_causes_one_unread_count_query_or_none_if_unwatched(
     node: MockedNode,
 ) -> None:
     (message,) = stored_batch(make_author().compose([make_entry()])).messages

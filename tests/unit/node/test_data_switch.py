@@ -35,7 +35,7 @@ def contents(directory: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("moves_before_crash", range(MOVE_COUNT + 1))
-def test_committed_switch_is_completed_after_a_crash_at_any_step(
+def test_committed_change_of_team_is_completed_after_a_crash_at_any_step(
     tmp_path: Path, moves_before_crash: int
 ) -> None:
     write(tmp_path, OLD | UNAFFECTED)

@@ -20,7 +20,7 @@ KEY = AuthorKey(b"\x1a\x2b" * 16)
         (None, True, "x" * 40 + "-7", "x" * 30 + "-7"),
     ],
 )
-def test_only_the_main_node_of_a_personal_login_takes_the_login_name(
+def test_default_handle_is_the_login_name_only_on_a_persons_main_node(
     login: str | None, is_main_node: bool, name: str | None, expected: str
 ) -> None:
     handle = default_handle(
@@ -37,7 +37,7 @@ def test_only_the_main_node_of_a_personal_login_takes_the_login_name(
     ("login", "expected"),
     [("al", "al"), ("A " + "x" * 50, "A" + "x" * 31), (" ", None), ("root", None)],
 )
-def test_login_name_is_cleaned_and_is_ignored_if_many_hosts_have_it(
+def test_login_name_is_sanitized_and_generic_login_names_are_ignored(
     monkeypatch: pytest.MonkeyPatch, login: str, expected: str | None
 ) -> None:
     monkeypatch.setenv("LOGNAME", login)

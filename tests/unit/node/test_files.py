@@ -96,7 +96,7 @@ def written_upload(device: Device) -> Upload:
     return upload
 
 
-def test_file_with_a_caption_can_answer_a_message_be_edited_and_survive_a_crash(
+def test_captioned_file_can_be_a_reply_can_be_edited_and_survives_a_crash(
     devices: Devices,
 ) -> None:
     anna = devices.laptop
@@ -279,7 +279,7 @@ def test_retention_removes_a_file_together_with_its_message(devices: Devices) ->
     assert count_files(bert) == 0
 
 
-def test_files_outlive_the_database_and_are_served_once_their_records_return(
+def test_files_survive_database_loss_and_are_served_once_their_messages_return(
     devices: Devices,
 ) -> None:
     bert = devices.bert
@@ -317,7 +317,7 @@ def test_refused_message_can_be_sent_again_without_repeating_the_upload(
     assert anna.entry(sent._replace(seq=sent.seq + 1)).kind == EntryKind.FILE
 
 
-def test_file_is_on_disk_before_its_message_and_is_dropped_if_that_is_never_sent(
+def test_file_is_stored_before_its_message_and_deleted_if_the_message_is_lost(
     devices: Devices,
 ) -> None:
     anna = devices.laptop

@@ -86,7 +86,7 @@ def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> 
 
 
 @pytest.mark.parametrize("keys_first", [False, True])
-def test_earlier_messages_reach_a_device_that_is_never_online_with_the_first(
+def test_new_device_gets_earlier_messages_without_meeting_the_first_device(
     team: Devices, *, keys_first: bool
 ) -> None:
     """
@@ -320,7 +320,7 @@ def test_removed_device_cannot_erase_later_messages_or_use_an_accomplice(
 
 
 @pytest.mark.parametrize("is_unlinked_again", [False, True])
-def test_member_who_links_a_stolen_key_cannot_erase_or_edit_its_messages(
+def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     team: Devices, is_unlinked_again: bool
 ) -> None:
     laptop, bert = team.laptop, team.bert
@@ -357,7 +357,7 @@ def test_member_who_links_a_stolen_key_cannot_erase_or_edit_its_messages(
     assert laptop.texts(LOBBY) == ["from the phone"]
 
 
-def test_deletion_secret_is_not_reused_after_a_removal_has_become_void(
+def test_deletion_secret_is_not_reused_after_a_device_removal_is_undone(
     team: Devices,
 ) -> None:
     """
@@ -611,7 +611,9 @@ def test_devices_converge_after_random_crashes_and_partial_exchanges(
 # --- Presence -------------------------------------------------------------------------
 
 
-def test_person_is_online_once_for_as_long_as_any_device_is(team: Devices) -> None:
+def test_person_is_listed_once_and_is_online_while_any_of_their_devices_is(
+    team: Devices,
+) -> None:
     laptop, bert = team.laptop, team.bert
     phone = team.link("phone")
     changes: list[Presence] = []

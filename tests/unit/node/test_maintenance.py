@@ -86,7 +86,7 @@ def test_check_runs_once_in_steps_and_reports_corrupt_batches(
     assert list(harness.maintenance.warnings.values()) == expected_warnings
 
 
-def test_trim_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
+def test_retention_job_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
     """Every second trim fails, and the job must keep running regardless."""
     harness = Harness(StoreError(), False, StoreError(), False)
     config = StoreConfig()
@@ -99,7 +99,7 @@ def test_trim_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
         assert ("retain only the newest 64 MiB" in warnings) == should_warn
 
 
-def test_trim_continues_while_it_deletes_and_stops_when_canceled() -> None:
+def test_retention_job_repeats_until_nothing_is_deleted_and_can_be_canceled() -> None:
     harness = Harness(True, True, False, "not before the next interval")
     job = harness.start(harness.maintenance.trim(StoreConfig()))
 

@@ -37,7 +37,10 @@ def test_large_file_is_not_mistaken_for_a_pid_file(tmp_path: Path) -> None:
 def test_pid_file_is_kept_only_if_it_names_another_twistd_application(
     tmp_path: Path, plugin: str, is_kept: bool
 ) -> None:
-    """A node that has not locked the file merely has the same PID as its old owner."""
+    """
+    A gossipchat process that has not locked the PID file is not the file's owner. It
+    has merely been given the same PID.
+    """
     path = tmp_path / "twistd.pid"
     program = "import sys; print(flush=True); sys.stdin.read()"
     command = [sys.executable, "-c", program, "/usr/bin/twistd", plugin]

@@ -409,7 +409,7 @@ def test_removal_hides_later_entries_everywhere_and_after_a_restart(
     )
 
 
-def test_node_that_stopped_before_hiding_anything_does_so_at_its_next_start(
+def test_node_that_stopped_before_applying_a_removal_hides_entries_at_startup(
     vandalized: InlineTeam,
 ) -> None:
     bert = vandalized["bert"]

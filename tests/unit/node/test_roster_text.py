@@ -26,7 +26,7 @@ def test_device_name_cannot_pose_as_part_of_the_sentence() -> None:
     assert f"({team.device('bert').hex()[:16]}), invited carl" in described
 
 
-def test_request_to_leave_does_not_hide_the_devices_that_it_lists() -> None:
+def test_description_of_a_request_to_leave_names_the_devices_that_it_lists() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("planted", to="bert")
     request = sign_device_list(

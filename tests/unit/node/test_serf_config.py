@@ -58,7 +58,7 @@ def test_serf_configuration_keys_become_node_settings(tmp_path: Path) -> None:
     assert "sesame" not in repr(settings)
 
 
-def test_empty_configuration_has_serfs_defaults_but_opens_nothing(
+def test_empty_configuration_uses_serfs_defaults_but_opens_no_rpc_port(
     tmp_path: Path,
 ) -> None:
     settings = settings_from(tmp_path, {})

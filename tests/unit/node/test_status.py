@@ -210,8 +210,10 @@ def test_full_memory_budget_causes_a_warning_that_names_the_largest_contributor(
     ]
 
 
-def test_status_warns_before_ordinary_restarts_cause_feeds_to_be_refused() -> None:
-    """Fifty people restart their nodes on every working day."""
+def test_status_warns_before_feeds_from_ordinary_restarts_fill_the_memory_limit() -> (
+    None
+):
+    """Fifty people restart their nodes every working day. Each restart adds a feed."""
     config = ReplicationConfig()
     authors = [AuthorKey(bytes([number]) * 32) for number in range(1, 51)]
 

@@ -32,7 +32,9 @@ def test_team_state_is_private_and_readable_despite_files_left_by_a_crash(
     assert (tmp_path / "team" / "state.msgpack").stat().st_mode & 0o777 == 0o600
 
 
-def test_late_update_does_not_recreate_a_team_that_was_left(tmp_path: Path) -> None:
+def test_saving_team_state_fails_after_the_node_has_left_the_team(
+    tmp_path: Path,
+) -> None:
     with pytest.raises(StoreError):
         update_team(tmp_path, TeamBuilder().stored("anna"))
 

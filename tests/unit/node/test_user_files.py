@@ -44,7 +44,9 @@ def test_bookmarks_are_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     assert clock.getDelayedCalls() == []
 
 
-def test_markers_from_a_replaced_database_are_reset_for_good(tmp_path: Path) -> None:
+def test_read_markers_from_a_replaced_database_are_permanently_reset(
+    tmp_path: Path,
+) -> None:
     """The reset must be saved, or the marker would return once the database grows."""
     preferences = load(tmp_path)
     preferences.set_bookmark(LOBBY, Bookmark(read_marker=49, closed_at=49))

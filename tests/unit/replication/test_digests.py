@@ -145,7 +145,10 @@ def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
 
 
 def test_persistent_mismatch_eventually_causes_unchanged_feeds_to_be_listed() -> None:
-    """Unchanged feeds are advertised periodically, and again once changes stop."""
+    """
+    Two nodes' digests keep differing. The node advertises even its unchanged feeds
+    periodically, and once more when its other feeds stop changing.
+    """
     unchanged_feed = feed_of(7)
     node = node_with_feeds({unchanged_feed: 3})
     node.open_link(1)

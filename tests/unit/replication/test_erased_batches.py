@@ -44,7 +44,7 @@ def test_erased_and_intact_copies_are_duplicates_and_not_a_fork(
     assert not node.effects_of(EndLink)
 
 
-def test_relay_that_withholds_a_body_is_dropped_and_another_node_supplies_it() -> None:
+def test_peer_that_withholds_a_body_is_disconnected_and_another_supplies_it() -> None:
     node = ReplicationHarness(1, 2)
     node.receive(1, have(1, 1))
     node.receive(2, have(1, 1))

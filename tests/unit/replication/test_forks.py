@@ -162,7 +162,10 @@ def test_local_entries_are_kept_if_a_clones_copy_of_them_cannot_be_written() -> 
 
 
 def test_neighbor_cannot_make_a_node_store_an_honest_batch_in_pieces() -> None:
-    """Every excerpt contains the whole batch, and is charged to the batch's author."""
+    """
+    Every excerpt contains the whole batch, so storing each one separately would use up
+    the author's quota.
+    """
     node = ReplicationHarness(1)
 
     node.receive_batches(1, *(LEFT.excerpt(seq, seq) for seq in range(1, 9)))
@@ -249,7 +252,7 @@ def test_entries_that_one_neighbor_lacks_are_requested_from_another_at_once() ->
 # --- Retention ------------------------------------------------------------------------
 
 
-def test_branch_that_forks_below_the_floor_is_accepted_above_it() -> None:
+def test_branch_that_forks_in_expired_history_has_its_newer_entries_accepted() -> None:
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
     node.handle(FloorRaised(FEED, floor=5, tip=LEFT.hash_at(5)))
@@ -269,7 +272,9 @@ def test_floor_of_one_branch_does_not_hide_the_entries_of_another() -> None:
     assert accepted == hashes_of(right(5, 8))
 
 
-def test_floor_follows_entries_that_moved_while_they_were_being_deleted() -> None:
+def test_floor_applies_to_entries_that_moved_to_a_branch_during_their_deletion() -> (
+    None
+):
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8), right(4, 4))
 
@@ -302,7 +307,9 @@ def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -
 def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     is_attached: bool,
 ) -> None:
-    """Unless they are attached, the author withholds the entries at the fork points."""
+    """
+    If ``is_attached`` is false, the author withholds the entry at each fork point.
+    """
     node = ReplicationHarness(1, 2)
     writers = [author(1)]
     for number in range(1500):
@@ -320,7 +327,9 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
 
-def test_branch_refused_at_the_limit_is_not_fetched_again_until_there_is_room() -> None:
+def test_branch_over_the_branch_limit_is_not_fetched_again_until_there_is_room() -> (
+    None
+):
     chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
     tree = EntryTree(chains)
     *stored, refused = [tree.sign(chain.tip, 3, 3) for chain in chains]
@@ -354,7 +363,7 @@ def test_comparisons_with_large_batches_are_spread_over_several_events() -> None
     assert max(counts) * 256 <= 2 * 32 * MAX_WORK_PER_EVENT
 
 
-def test_prepending_entries_to_a_long_branch_does_not_move_it_each_time() -> None:
+def test_prepending_entries_to_a_long_branch_does_not_rename_it_each_time() -> None:
     ours, theirs = make_chains(shared=0, length=200)
     tree = EntryTree([theirs])
     node = ReplicationHarness(1)

@@ -109,7 +109,9 @@ def test_flooding_over_more_links_does_not_use_more_memory(kind: str) -> None:
     assert growth_with(16) <= growth_with_few_links + 300
 
 
-def test_claims_about_unknown_authors_are_evicted_before_those_about_members() -> None:
+def test_advertised_ranges_of_unknown_authors_are_evicted_before_those_of_members() -> (
+    None
+):
     node = ReplicationHarness(1, **SMALL_LIMITS)
     node.update_members(2)
     node.receive(1, have(1, 9, feed=feed_of(2)))

@@ -198,7 +198,7 @@ def test_links_from_relayed_members_have_a_limit_of_their_own() -> None:
     assert node.effects_of(EndLink) == [EndLink(140, "full")]
 
 
-def test_link_that_routing_needs_is_closed_only_at_its_request() -> None:
+def test_link_that_routing_needs_is_closed_only_when_routing_requests_it() -> None:
     node = node_with_members(110, *range(10, 40))
     for number in (110, *range(10, 20)):
         node.open_link(number, dialed=number in (110, 10, 11))
@@ -244,7 +244,7 @@ def test_silent_link_is_redialed_but_closed_only_if_its_buffer_is_full() -> None
 
 
 @pytest.mark.parametrize("members", [(), range(101, 250)], ids=["strangers", "members"])
-def test_peers_that_never_wrote_anything_share_ten_inbound_slots(
+def test_peers_that_have_authored_no_entries_share_ten_inbound_slots(
     members: range,
 ) -> None:
     """

@@ -43,7 +43,7 @@ def test_progress_follows_the_entries_that_arrive() -> None:
     assert progress_of(node) == (1000, 0)
 
 
-def test_claims_of_a_neighbor_that_delivers_nothing_are_ignored() -> None:
+def test_progress_ignores_entries_advertised_by_a_neighbor_that_delivers_none() -> None:
     node = node_with_newest_entries()
 
     node.receive(LIAR, have(1, INVENTED_LENGTH))
@@ -53,8 +53,11 @@ def test_claims_of_a_neighbor_that_delivers_nothing_are_ignored() -> None:
     assert progress_of(node) == (70, 930)
 
 
-def test_claims_beyond_the_highest_verified_entry_count_for_one_request() -> None:
-    """The liar delivers real entries first, so that its offers are counted."""
+def test_progress_includes_at_most_one_requests_worth_of_unverified_entries() -> None:
+    """
+    A lying neighbor delivers real entries, so that the estimate trusts it. It then
+    advertises a huge range beyond the highest entry that the node has verified.
+    """
     node = ReplicationHarness(LIAR)
     node.receive(LIAR, have(1, 1000))
     deliver(node, LIAR, 93, 100)

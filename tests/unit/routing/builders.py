@@ -90,7 +90,12 @@ def serf_agent(name: str) -> Member:
 
 
 def routed(origin: str, target: str, *parts: bytes, to_relayed: bool = True) -> Routed:
-    """Build a packet for the target's relayed address, or else for ``LAN_ADDRESS``."""
+    """
+    Build a routed packet.
+
+    It is for the target's relayed address if ``to_relayed`` is true, and for
+    ``LAN_ADDRESS`` otherwise.
+    """
     address = relayed_address(key_of(target)) if to_relayed else LAN_ADDRESS
     return Routed(
         origin=key_of(origin),

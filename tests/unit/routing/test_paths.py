@@ -99,8 +99,8 @@ def test_relayed_node_never_uses_udp_to_reach_a_reachable_member() -> None:
     assert node.hops(node.send(reachable("server"))) == ["r1", "r2"]
 
 
-def test_neighbor_is_reached_on_the_lan_without_any_relay() -> None:
-    """The neighbor was restored from disk, so it is listed as dead."""
+def test_member_on_the_same_lan_is_reached_without_any_relay() -> None:
+    """The member was restored from disk, so it is listed as dead."""
     node = RoutingHarness.behind_nat()
     lan = Address("192.168.1.11", 7946)
     neighbor = relayed("anna", "r1", lan=lan, router=ROUTER, status=Status.DEAD)
@@ -125,7 +125,7 @@ def test_full_packet_is_split_so_that_it_still_fits_the_mtu_when_wrapped() -> No
     assert received == parts
 
 
-def test_unknown_member_is_answered_through_the_relay_that_its_ping_came_by() -> None:
+def test_unknown_member_is_answered_through_the_relay_that_forwarded_its_ping() -> None:
     node = server()
     node.link("r2")
     stranger = relayed("stranger")
@@ -281,7 +281,7 @@ def test_relayed_address_belongs_only_to_the_key_that_it_is_derived_from(
         pytest.param(routed("anna", "far"), [], id="to-a-client-of-another-relay"),
     ],
 )
-def test_relay_forwards_once_from_the_origin_to_a_member(
+def test_relay_forwards_only_packets_that_come_from_their_origin_to_a_member(
     packet: Routed, expected: list[object]
 ) -> None:
     node = relay()
@@ -321,7 +321,7 @@ def test_packet_nested_in_another_packet_is_dropped() -> None:
     [([True, False], True), ([False, False], False), ([], True)],
     ids=["member-paused", "member-gone", "relays-paused"],
 )
-def test_tcp_ping_reports_a_pause_but_never_a_crash(
+def test_tcp_ping_of_a_relayed_member_can_report_a_pause_but_never_a_crash(
     reports: list[bool], is_paused: bool
 ) -> None:
     node = laptop()
@@ -351,13 +351,13 @@ def test_relay_reports_a_link_as_acknowledged_until_tcp_retransmits_on_it() -> N
     assert report() == LinkReport(1, is_acknowledged=False)
 
 
-def test_push_pull_with_a_relayed_member_is_made_with_its_relay() -> None:
+def test_push_pull_for_a_relayed_member_is_sent_to_its_relay_instead() -> None:
     output = server().handle(OpenStream("sync", BOB.address, PUSH_PULL, timeout=10))
 
     assert [stream.to for stream in output.of(OpenStream)] == [R1.address]
 
 
-def test_relay_asks_its_client_to_start_the_push_pull() -> None:
+def test_relay_asks_the_relayed_member_to_start_the_push_pull() -> None:
     output = relay().handle(OpenStream("sync", BOB.address, PUSH_PULL, timeout=10))
     assert [sent.frame for sent in output.of(SendIfRoom)] == [StartPushPull()]
     assert output.of(StreamFailed)

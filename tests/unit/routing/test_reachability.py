@@ -66,7 +66,7 @@ def node_at_home() -> RoutingHarness:
     return node
 
 
-def test_reachable_node_joins_without_waiting_and_never_tests_again() -> None:
+def test_reachable_node_joins_without_waiting_and_never_retests_reachability() -> None:
     node = RoutingHarness()
     request = request_join(node, COLLEAGUE.address)
 
@@ -104,7 +104,7 @@ def test_restarted_node_is_relayed_from_the_start() -> None:
 
 
 @pytest.mark.parametrize("last_attempt_succeeds", [True, False])
-def test_three_failures_are_needed_if_there_is_no_sign_of_nat(
+def test_node_with_no_sign_of_nat_uses_relays_only_after_three_failed_tests(
     last_attempt_succeeds: bool,
 ) -> None:
     node = RoutingHarness()
@@ -122,7 +122,7 @@ def test_three_failures_are_needed_if_there_is_no_sign_of_nat(
     assert node.routing.is_relayed is not last_attempt_succeeds
 
 
-def test_connection_that_arrives_late_corrects_the_verdict() -> None:
+def test_late_test_connection_makes_a_relayed_node_reachable_again() -> None:
     node = RoutingHarness()
     request = request_join(node)
     assert isinstance(request.message, Ping)
@@ -135,7 +135,7 @@ def test_connection_that_arrives_late_corrects_the_verdict() -> None:
     assert output.of(AddressChanged) == [AddressChanged(LAN_ADDRESS)]
 
 
-def test_failed_request_fails_the_join_and_proves_nothing() -> None:
+def test_failed_reachability_request_fails_the_join_without_enabling_relays() -> None:
     node = RoutingHarness()
 
     output = node.handle(StreamFailed(request_join(node).stream, "timed out"))
@@ -156,7 +156,7 @@ def test_partition_does_not_make_a_node_relayed() -> None:
     assert not node.routing.is_relayed
 
 
-def test_busy_seed_that_sees_nat_makes_the_node_use_relays() -> None:
+def test_node_uses_relays_if_a_seed_too_busy_to_test_it_sees_a_nat_address() -> None:
     node = RoutingHarness()
 
     node.answer_test(request_join(node), "seed", connects=False, is_busy=True)
@@ -165,10 +165,13 @@ def test_busy_seed_that_sees_nat_makes_the_node_use_relays() -> None:
 
 
 @pytest.mark.parametrize("has_relay", [True, False])
-def test_node_that_joins_through_a_relayed_neighbor_follows_it_if_it_has_a_relay(
+def test_node_joining_through_a_relayed_lan_member_also_becomes_relayed(
     has_relay: bool,
 ) -> None:
-    """Without a relay to correct the guess, the newcomer might never become one."""
+    """
+    This applies only if that member is in contact with a relay. Otherwise nobody could
+    correct a wrong guess, and the newcomer might never become a relay itself.
+    """
     node = RoutingHarness()
     request = request_join(node, COLLEAGUE.address)
 
@@ -184,9 +187,7 @@ def test_node_that_joins_through_a_relayed_neighbor_follows_it_if_it_has_a_relay
     assert node.routing.is_relayed is has_relay
 
 
-def test_only_relay_stays_reachable_when_a_client_on_its_subnet_asks_for_a_test() -> (
-    None
-):
+def test_sole_relay_stays_reachable_when_a_relayed_lan_member_requests_a_test() -> None:
     request = request_join(node_at_home(), LAN_ADDRESS)
     relay = RoutingHarness()
     relay.learn(relayed("anna"))
@@ -196,7 +197,7 @@ def test_only_relay_stays_reachable_when_a_client_on_its_subnet_asks_for_a_test(
     assert not relay.routing.is_relayed
 
 
-def test_node_does_not_take_a_router_or_proxy_on_its_subnet_for_a_neighbor() -> None:
+def test_router_or_proxy_on_the_subnet_is_not_mistaken_for_a_relayed_member() -> None:
     request = request_join(node_at_home(), LAN_ADDRESS)
     restarted_relay = RoutingHarness()
 
@@ -208,10 +209,10 @@ def test_node_does_not_take_a_router_or_proxy_on_its_subnet_for_a_neighbor() -> 
 @pytest.mark.parametrize(
     ("source", "follows"), [(LAN_ADDRESS, True), (Address(ROUTER, 50000), False)]
 )
-def test_newcomer_becomes_relayed_before_a_relayed_neighbor_joins_through_it(
+def test_newcomer_becomes_relayed_before_a_relayed_lan_member_joins_through_it(
     source: Address, follows: bool
 ) -> None:
-    """The neighbor is responding to the newcomer's discovery beacon."""
+    """The relayed member is responding to the newcomer's discovery beacon."""
     request = request_join(node_at_home(), LAN_ADDRESS)
     newcomer = RoutingHarness()
 
@@ -222,7 +223,9 @@ def test_newcomer_becomes_relayed_before_a_relayed_neighbor_joins_through_it(
     ] * follows
 
 
-def test_neighbor_cannot_show_that_a_restarted_node_is_reachable_from_outside() -> None:
+def test_connection_from_the_lan_does_not_make_a_restarted_relayed_node_reachable() -> (
+    None
+):
     node = RoutingHarness(counters={RELAYED_COUNTER: 1})
     node.learn(replace(SEED, status=Status.DEAD))
 
@@ -232,7 +235,7 @@ def test_neighbor_cannot_show_that_a_restarted_node_is_reachable_from_outside() 
 
 
 @pytest.mark.parametrize("setting", [Reachable.AUTO, Reachable.NO])
-def test_serf_agent_as_the_seed_is_useful_only_to_a_reachable_node(
+def test_only_a_reachable_node_can_join_through_a_serf_agent(
     setting: Reachable,
 ) -> None:
     node = RoutingHarness(setting)
@@ -252,7 +255,7 @@ def test_node_that_is_declared_reachable_joins_without_a_test() -> None:
 @pytest.mark.parametrize(
     ("host", "is_believed"), [("203.0.113.1", True), ("10.9.9.9", False)]
 )
-def test_confirmed_node_believes_a_failure_only_from_a_public_member(
+def test_reachable_node_believes_a_failed_test_only_from_a_public_address(
     host: str, is_believed: bool
 ) -> None:
     """Otherwise one broken or malicious member could make a whole LAN use relays."""
@@ -267,7 +270,9 @@ def test_confirmed_node_believes_a_failure_only_from_a_public_member(
     assert node.routing.is_relayed is is_believed
 
 
-def test_office_node_asks_again_if_the_first_outside_member_is_busy() -> None:
+def test_reachability_test_is_retried_if_the_first_member_outside_the_lan_is_busy() -> (
+    None
+):
     node = node_in_office()
     node.learn(SEED)
     (request,) = node.advance(1).of(OpenStream)
@@ -278,7 +283,7 @@ def test_office_node_asks_again_if_the_first_outside_member_is_busy() -> None:
     assert retry.to == SEED.address
 
 
-def test_only_the_member_that_failed_can_show_that_the_node_is_reachable() -> None:
+def test_only_the_member_whose_test_failed_can_prove_the_node_reachable_again() -> None:
     node = node_at_home()
     node.learn(COLLEAGUE)
     node.answer_test(request_join(node, COLLEAGUE.address), "colleague", connects=True)
@@ -293,7 +298,7 @@ def test_only_the_member_that_failed_can_show_that_the_node_is_reachable() -> No
 @pytest.mark.parametrize(
     "event", [AddressChanged(Address("192.168.7.7", 7946)), Stalled(3600.0)]
 )
-def test_laptop_tests_again_after_moving_or_sleeping(
+def test_laptop_retests_its_reachability_after_moving_or_sleeping(
     event: AddressChanged | Stalled,
 ) -> None:
     node = RoutingHarness()
@@ -311,7 +316,9 @@ def test_laptop_tests_again_after_moving_or_sleeping(
 
 
 @pytest.mark.parametrize("outcome", ["reached", "behind-nat", "no-result"])
-def test_new_address_is_announced_only_after_a_test_or_a_timeout(outcome: str) -> None:
+def test_new_address_is_announced_only_after_a_reachability_test_or_a_timeout(
+    outcome: str,
+) -> None:
     node = RoutingHarness()
     node.answer_test(request_join(node), "seed", connects=True)
     node.learn(SEED)
@@ -328,7 +335,7 @@ def test_new_address_is_announced_only_after_a_test_or_a_timeout(outcome: str) -
     assert [change.address for change in output.of(AddressChanged)] == [expected]
 
 
-def test_tester_limits_its_concurrent_connections() -> None:
+def test_node_limits_its_concurrent_connections_for_reachability_tests() -> None:
     node = RoutingHarness()
     request = Ping(1, NO_NAME, source=SEED.address, source_node=REQUEST_MARKER)
     event = StreamReceived(1, SEED.address, request)

@@ -138,7 +138,9 @@ def test_node_dials_a_few_members_behind_its_own_router_only() -> None:
 
 
 @pytest.mark.parametrize("is_neighbor", [True, False])
-def test_dial_to_a_relayed_address_uses_the_lan_or_fails(is_neighbor: bool) -> None:
+def test_dial_to_a_relayed_member_fails_unless_it_is_on_the_same_lan(
+    is_neighbor: bool,
+) -> None:
     node = RoutingHarness.behind_nat("r1")
     router = ROUTER if is_neighbor else "198.51.100.9"
     member = relayed("bob", "r1", lan=NEIGHBOR_ADDRESS, router=router)
@@ -154,5 +156,5 @@ def test_dial_to_a_relayed_address_uses_the_lan_or_fails(is_neighbor: bool) -> N
     "text",
     ["", "- -", "zz - 0", "- example.com:1 0", "- 10.0.0.1:99999 0", "- - nonsense"],
 )
-def test_malformed_route_tag_has_no_hints(text: str) -> None:
+def test_malformed_route_tag_is_parsed_as_an_empty_tag(text: str) -> None:
     assert RouteTag.parse(text) == RouteTag()

@@ -46,7 +46,9 @@ def receive_tcp_pings(node: RoutingHarness, count: int, sender: Member = BOB) ->
     return output
 
 
-def test_node_uses_relays_at_its_own_address_until_a_udp_packet_arrives() -> None:
+def test_node_with_blocked_udp_keeps_its_address_and_uses_relays_until_udp_works() -> (
+    None
+):
     node = node_linked_to_bob()
 
     output = receive_tcp_pings(node, 8)

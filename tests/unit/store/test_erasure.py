@@ -52,7 +52,7 @@ SENSITIVE = "xqzvortexw"
 
 
 class Sender:
-    """Sign messages with the locks and deletion keys that chat would give them."""
+    """Sign messages that can be deleted, using the same deletion keys as chat."""
 
     def __init__(self, author: Author | None = None, wall_ms: int = WALL) -> None:
         self.author = author or make_author()
@@ -180,7 +180,7 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
     assert "kept" in store.texts()
 
 
-def test_deletion_outlives_its_entry_and_a_rebuilt_database(
+def test_deletion_still_applies_after_its_entry_expires_and_a_database_rebuild(
     store: BlockingStore,
 ) -> None:
     message = Sender().send(SENSITIVE)
@@ -195,7 +195,7 @@ def test_deletion_outlives_its_entry_and_a_rebuilt_database(
     assert store.message(last_of(message).id).redacted
 
 
-def test_erased_edit_teaches_a_deletion_to_a_node_that_missed_it(
+def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
     store: BlockingStore,
 ) -> None:
     ann = Sender()
@@ -318,8 +318,8 @@ def test_deletion_spares_another_branchs_message_with_the_same_id(
     assert stored_batches(store, twin.feed) == [twin]
 
 
-def test_topic_in_an_erasable_entry_is_void() -> None:
-    """Erasing it later would leave old and new nodes with different topics."""
+def test_topic_change_in_an_erasable_entry_has_no_effect() -> None:
+    """Erasing the entry later would leave old and new nodes with different topics."""
     entry = make_entry(body=Topic(text="topic"))
     erasable = replace(entry, lock=bytes(16), salt=bytes(16))
 
@@ -328,7 +328,9 @@ def test_topic_in_an_erasable_entry_is_void() -> None:
     assert message.body == Void()
 
 
-def test_flood_of_deletions_is_charged_to_its_author(store: BlockingStore) -> None:
+def test_flood_of_deletions_counts_toward_its_authors_disk_usage(
+    store: BlockingStore,
+) -> None:
     kept = Sender().send("kept")
     store.put(kept)
     store.enforce(max_bytes=4_000_000)

@@ -126,7 +126,9 @@ def test_member_who_uploads_ten_times_the_quota_displaces_only_their_own_files(
     assert disk.store.usage().used_bytes == SLOTS * MIN_CHARGE
 
 
-def test_newcomer_gets_a_fair_share_from_the_largest_uploader(disk: Disk) -> None:
+def test_new_uploader_gets_a_fair_share_by_evicting_the_largest_uploaders_files(
+    disk: Disk,
+) -> None:
     for _ in range(SLOTS):
         disk.receive(MALLORY)
 
@@ -185,7 +187,7 @@ def test_own_file_is_evicted_only_once_another_member_has_it(disk: Disk) -> None
     assert [evicted.file for evicted in disk.evicted] == [own[5]]
 
 
-def test_file_that_cannot_fit_evicts_nothing(disk: Disk) -> None:
+def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> None:
     for _ in range(SLOTS // 2):
         disk.upload()
         disk.receive(ANNA, SpacePurpose.DOWNLOAD)

@@ -109,7 +109,7 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     assert reply() == (Reference(branch_id(RIGHT).entry(2), hlc=3), "ann: right")
 
 
-def test_rename_that_does_not_match_the_stored_batches_is_ignored(
+def test_move_to_a_branch_is_ignored_if_it_does_not_match_the_stored_batches(
     store: BlockingStore,
 ) -> None:
     store.put(TRUNK, LEFT)

@@ -331,7 +331,10 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
 
 
 def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
-    """Ann removes Bob after his first message. Cat has both in one batch."""
+    """
+    Ann removes Bob after his first message. Cat has that message and Bob's second one
+    in a single batch.
+    """
     ann, bob, cat, *_ = family("bob say hello; sync")
     kept = bob.forge(*bob.encrypted("kept"))
     late = bob.forge(*bob.encrypted("late"))
@@ -364,7 +367,7 @@ def test_demoted_operator_cannot_remove_more_members() -> None:
     assert ann.members() == "ann bob dan"
 
 
-def test_leaving_keeps_earlier_actions_and_invalidates_later_ones() -> None:
+def test_members_actions_are_valid_before_they_leave_the_room_but_not_after() -> None:
     ann, bob, cat, _, eve = family(
         "ann mode +o bob; sync; bob invite dan; bob say goodbye; sync"
     )
@@ -455,7 +458,7 @@ def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
     assert ann.members() == "ann cat"
 
 
-def test_welcome_cannot_be_added_to_an_existing_invitation() -> None:
+def test_inviter_cannot_forge_new_room_rules_for_an_existing_invitation() -> None:
     """
     A *welcome* is the encrypted entry that gives an invitee the room's name and rules.
     A second one, forged for an earlier invitation, must not change the rules.
@@ -624,7 +627,7 @@ def test_owner_cannot_read_the_private_room_of_an_account() -> None:
     assert ann.access.readable_rooms(ann.owner) == []
 
 
-def test_removed_owner_cannot_read_what_the_node_later_decrypted_for_an_account() -> (
+def test_kicked_node_owner_cannot_read_later_messages_decrypted_for_an_account() -> (
     None
 ):
     ann, bob, *_ = family()
@@ -750,7 +753,7 @@ def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     assert cat.texts() == ["secret", "secret"]
 
 
-def test_operator_cannot_make_others_leave_by_naming_their_invitation() -> None:
+def test_operator_cannot_forge_a_members_leave_by_citing_their_invitation() -> None:
     ann, bob, _, _, puppet = family("ann mode +o bob; sync")
     anns = ann.access.known(ROOM).roster.members[ann.owner].invitation
     grant = bob.statement(puppet, MEMBER, invitation=anns)
@@ -788,7 +791,7 @@ def test_operator_cannot_make_their_own_removal_too_large() -> None:
     assert ann.members() == cat.members() == "ann cat dan"
 
 
-def test_change_too_large_to_republish_is_ignored() -> None:
+def test_membership_change_too_large_to_republish_is_ignored() -> None:
     ann, bob, *_ = family("ann mode +o bob; sync")
     hashes = (bytes(32),) * (MAX_CHANGE_BYTES // 34)
     ann.receive([bob.forge(entry_of(invite_stranger(bob, welcomes=hashes)))])
@@ -984,7 +987,9 @@ def grant_of(node: Node, room: PrivateRoom = ROOM) -> RoomStatement:
     return node.access.known(room).roster.members[node.owner]
 
 
-def test_records_of_strangers_rooms_stay_on_disk_even_after_a_restart() -> None:
+def test_records_of_strangers_rooms_are_not_loaded_into_memory_even_at_startup() -> (
+    None
+):
     ann, *_, eve = family()
     before = bytes_in_memory(ann)
     creation = create_room(eve.signing_key, b"nonce")
@@ -996,7 +1001,7 @@ def test_records_of_strangers_rooms_stay_on_disk_even_after_a_restart() -> None:
     assert bytes_in_memory(ann) == before
 
 
-def test_invitation_loads_removals_that_were_left_on_disk() -> None:
+def test_invited_node_loads_the_rooms_earlier_removals_from_disk() -> None:
     nodes = family("ann kick bob; sync")
     ann, *_, dan, _ = nodes
     assert bytes_in_memory(dan) == 0
@@ -1107,7 +1112,7 @@ def test_key_that_is_in_use_is_read_again_after_it_was_evicted(restarts: bool) -
     assert not any(usage.is_exhausted for usage in ann.chat.memory_usage())
 
 
-def test_member_whose_keys_were_evicted_has_still_joined() -> None:
+def test_member_is_still_listed_as_joined_after_their_keys_are_evicted() -> None:
     ann, bob, *_ = family("bob join; sync")
 
     publish_keys_of_many_restarts(bob, ann)
@@ -1116,7 +1121,7 @@ def test_member_whose_keys_were_evicted_has_still_joined() -> None:
     assert ann.nicks(joined) == "ann bob"
 
 
-def test_removal_retains_messages_whose_keys_were_evicted() -> None:
+def test_kick_preserves_earlier_messages_even_if_their_keys_were_evicted() -> None:
     ann, bob, cat, *_ = family("bob say first; sync")
     publish_keys_of_many_restarts(bob, ann)
 
@@ -1127,7 +1132,7 @@ def test_removal_retains_messages_whose_keys_were_evicted() -> None:
     assert cat.texts() == ["first"]
 
 
-def test_rules_in_a_welcome_survive_a_restart_with_many_keys_of_the_inviter() -> None:
+def test_rules_from_an_invitation_survive_a_restart_despite_many_inviter_keys() -> None:
     ann, _, _, dan, _ = family("ann mode +m; ann invite dan; sync")
     publish_keys_of_many_restarts(ann, dan)
 
@@ -1137,8 +1142,11 @@ def test_rules_in_a_welcome_survive_a_restart_with_many_keys_of_the_inviter() ->
         dan.perform("say", "hello")
 
 
-def test_invitations_and_kicks_take_no_space_from_the_rules_of_rooms() -> None:
-    """They only announce changes. Years of them would displace bans and modes."""
+def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:
+    """
+    Invitation and kick messages only announce membership changes. If they were stored
+    as rules, they would eventually displace bans and modes.
+    """
     ann, *_ = family("ann kick bob")
 
     assert not ann.chat.rules.for_room(ROOM.name).registers

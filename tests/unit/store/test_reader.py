@@ -98,7 +98,10 @@ def test_corrupt_row_is_reported_as_corruption(
 def test_readable_scope_excludes_other_peoples_conversations(
     store: BlockingStore,
 ) -> None:
-    """The excluded messages do not use up the limit, and cannot serve as a bound."""
+    """
+    The excluded messages do not count toward the page's limit, and their IDs cannot be
+    used as paging cursors.
+    """
     ours = PrivateRoom(RoomName("&ours"))
     notes = DirectConversation.between(BOB_ID, BOB_ID)
     for room in (LOBBY.id, ours.id, DIRECT.id, "&theirs", notes.id):

@@ -102,7 +102,9 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
-def test_fair_share_removes_just_enough_bytes(sizes: list[int], excess: int) -> None:
+def test_fair_share_cuts_authors_just_enough_to_free_the_excess_bytes(
+    sizes: list[int], excess: int
+) -> None:
     """
     Rounding may remove more than the excess, but by less than one byte per author.
     """
@@ -180,7 +182,9 @@ def test_local_messages_are_counted_but_exempt_from_the_quota(
     assert store.raw.local_bytes_today == len(batch.encoded)
 
 
-def test_batch_without_messages_expires_by_its_own_time(store: BlockingStore) -> None:
+def test_batch_without_messages_expires_according_to_its_entries_timestamps(
+    store: BlockingStore,
+) -> None:
     old = store.write(Entry(1 << 16, 1, (), "x-unknown", b""))
     store.write(Entry(WALL << 16, WALL, (), "x-unknown", b""))
 

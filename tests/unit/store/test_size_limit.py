@@ -1,4 +1,4 @@
-"""Tests for ``max_bytes``: who pays for a flood, and what is left in the files."""
+"""Tests for ``max_bytes``: whose data a flood displaces, and what stays on disk."""
 
 import re
 import sqlite3
@@ -233,13 +233,13 @@ def test_every_table_is_accounted_for(store: BlockingStore) -> None:
 @pytest.mark.parametrize(
     "flood", [*FLOODS.values(), FORMATTING_FLOOD], ids=[*FLOODS, "formatting"]
 )
-def test_charges_are_not_far_below_the_space_that_a_flood_takes(
+def test_usage_recorded_for_a_flood_is_over_half_of_the_space_that_it_takes(
     store: BlockingStore, flood: Flood
 ) -> None:
     """
-    A flooder who was charged too little could make an honest author look larger.
-
-    Rows that are just over half a page long take up twice their size.
+    If a flooder's usage were underestimated, an honest author could look larger and
+    lose messages instead. In the worst case, rows that are just over half a page long
+    take up twice their size.
     """
     empty = used_bytes(store)
     flood_with(store, flood, identities=20, writes=20)
@@ -281,7 +281,7 @@ def test_flood_from_many_identities_deletes_only_its_own_data(
 def test_flood_spares_a_history_that_is_larger_than_each_flooders_share(
     store: BlockingStore,
 ) -> None:
-    """Ann has more stored than any flooder ever has, but she did not send it lately."""
+    """Ann has more data stored than any one flooder, but none of it is recent."""
     for _ in range(20):
         batch = store.ann.compose([make_entry("x" * 10_000)])
         store.persist(replace(persist_request(batch), arrived_ms=WALL - DAY_MS))
@@ -304,7 +304,7 @@ def test_flood_from_identities_that_start_together_spares_a_busy_author(
     assert len(store.texts()) == 60
 
 
-def test_author_who_has_been_known_the_longest_pays_for_their_own_flood(
+def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
     store: BlockingStore,
 ) -> None:
     store.write("hello")
@@ -320,14 +320,14 @@ def test_author_who_has_been_known_the_longest_pays_for_their_own_flood(
     assert {floor.feed for floor in floors} == {store.ann.feed}
 
 
-def test_keys_of_past_restarts_are_reclaimed_before_changes_and_floors(
+def test_old_room_keys_are_deleted_before_membership_changes_and_feed_floors(
     store: BlockingStore,
 ) -> None:
     """
-    Each restart leaves a key behind, which outlives the messages that it encrypted.
-
-    Ann's changes are in a room to which no local user has been invited yet, so they are
-    not protected. Without its floors, the node would fetch her old messages again.
+    Each restart leaves a room key behind, which outlives the messages that it
+    encrypted. Ann's membership changes are in a room to which no local user has been
+    invited yet, so they are not protected from deletion. Without the feeds' floors, the
+    node would fetch her old messages again.
     """
     rng = Random(1)
     envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(10_000))
@@ -381,7 +381,9 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
 
 
 def test_file_shrinks_when_the_limit_is_lowered(store: BlockingStore) -> None:
-    """The two large authors are reduced to the same size, and keep their newest."""
+    """
+    The two largest authors are cut to the same size, and lose their oldest messages.
+    """
     store.write(make_entry("meeting notes", wall_ms=1000))
     large = [make_author(BOB), make_author(identity(1))]
     for number in range(300):
@@ -418,7 +420,7 @@ def test_remote_writes_are_refused_while_a_reader_keeps_the_wal_from_shrinking(
     assert store.texts() == ["local", "remote"]
 
 
-def test_other_files_count_toward_the_limit_but_cannot_displace_everything(
+def test_other_files_count_toward_max_bytes_but_cannot_displace_all_messages(
     store: BlockingStore,
 ) -> None:
     backup = store.path.with_name("backup")
@@ -472,10 +474,10 @@ def test_limit_that_is_too_small_for_one_batch_is_rejected() -> None:
 # --- Statements that grant or revoke access -------------------------------------------
 
 
-def test_statements_outlive_their_authors_flood_and_everyone_elses(
+def test_room_removals_and_bans_survive_floods_by_their_author_and_by_others(
     store: BlockingStore,
 ) -> None:
-    """Ann loses all her batches, and 50 signers fill their shares with statements."""
+    """Ann loses all her batches, and 50 signers fill their quotas with statements."""
     store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
     removal = change_entry(store.ann, OUR_ROOM)
     foreign = change_entry(store.ann, b"f" * 32)
@@ -503,7 +505,7 @@ def test_statements_outlive_their_authors_flood_and_everyone_elses(
     assert store.raw.counts["refused.statements"] > 0
 
 
-def test_statements_are_refused_rather_than_evicted_at_the_total_limit(
+def test_full_statement_budget_refuses_new_room_rules_and_keeps_the_old_ones(
     store: BlockingStore,
 ) -> None:
     store.write(make_entry("+m", kind="mode", wall_ms=1000))
@@ -523,7 +525,7 @@ def test_statements_are_refused_rather_than_evicted_at_the_total_limit(
 
 
 @pytest.mark.parametrize("order", [range(20), range(19, -1, -1)])
-def test_signer_keeps_the_same_rules_in_any_order_of_arrival(
+def test_signers_newest_room_rules_are_retained_in_any_order_of_arrival(
     store: BlockingStore, order: range
 ) -> None:
     for number in order:
@@ -545,10 +547,10 @@ def test_protected_rules_survive_a_database_rebuild(store: BlockingStore) -> Non
     assert [mode_text(rule) for rule in state.rules] == ["+m"]
 
 
-def test_republishing_a_removal_and_then_flooding_does_not_delete_it(
+def test_member_cannot_delete_their_removal_by_republishing_it_and_flooding(
     store: BlockingStore,
 ) -> None:
-    """Bob has used up his share, and is the first to publish Ann's removal of him."""
+    """Bob has used up his quota, and is the first to publish Ann's removal of him."""
     store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
     store.write("hello")
     store.enforce(max_bytes=LIMIT)

@@ -116,7 +116,9 @@ def test_queued_requests_are_committed_in_one_transaction(store: BlockingStore) 
     assert [visible_counts.get(timeout=TIMEOUT) for _ in range(5)] == [5] * 5
 
 
-def test_facts_are_rejected_when_the_write_queue_is_full(store: BlockingStore) -> None:
+def test_metadata_writes_are_rejected_when_the_write_queue_is_full(
+    store: BlockingStore,
+) -> None:
     """
     With a hung disk, membership changes would otherwise exhaust the node's memory.
     """
@@ -155,7 +157,7 @@ def test_invalid_request_does_not_fail_others_in_the_same_transaction(
     assert store.raw.ok
 
 
-def test_store_recovers_from_a_lock_and_retries_a_failed_rename(
+def test_store_recovers_from_a_locked_database_and_retries_a_failed_feed_rename(
     store: BlockingStore,
 ) -> None:
     """The caller never repeats a rename, so the store has to retry it."""

@@ -109,7 +109,7 @@ def test_linked_device_gets_the_room_with_its_history_and_acts_for_the_person() 
 
 
 @pytest.mark.parametrize("shares_history", [False, True])
-def test_linked_device_reads_exactly_what_the_person_could(
+def test_linked_device_can_read_exactly_the_messages_that_its_person_can_read(
     shares_history: bool,
 ) -> None:
     invitation = "ann invite dan" + (" history" if shares_history else "")
@@ -122,7 +122,8 @@ def test_linked_device_reads_exactly_what_the_person_could(
     assert phone.texts() == (["before", "after"] if shares_history else ["after"])
 
 
-def test_linked_device_is_handed_the_keys_of_members_who_do_not_know_of_it() -> None:
+def test_linked_device_gets_a_senders_room_key_from_its_persons_other_device() -> None:
+    """Bob has not learned of Ann's new phone, so he does not encrypt his key for it."""
     office = Office()
     unaware = office.nodes.pop("bob")
     phone = office.link("phone", to="ann")
@@ -153,7 +154,7 @@ def test_linked_device_gets_nothing_that_only_a_hosted_account_may_read() -> Non
     assert phone.texts() == ["for both"]
 
 
-def test_device_that_is_linked_after_retention_still_gets_the_room() -> None:
+def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> None:
     office = Office("ann kick cat; bob join; sync")
     for node in office.nodes.values():
         node.trim()
@@ -183,7 +184,7 @@ def test_keys_change_when_a_device_is_removed_from_the_team() -> None:
     assert phone.texts() == ["one"]
 
 
-def test_removal_from_the_team_ends_the_membership_of_a_person_and_accounts() -> None:
+def test_removal_from_the_team_removes_a_person_and_their_accounts_from_rooms() -> None:
     office = Office()
     office.team.set_role("bob", TeamRank.ADMIN)
     for node in office.nodes.values():
@@ -313,7 +314,7 @@ def test_team_admin_cannot_undo_a_kick_by_removing_the_device_that_signed_it(
         cat.start()
 
 
-def test_operator_repeats_a_kick_that_a_newcomer_can_no_longer_fetch() -> None:
+def test_operator_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() -> None:
     office = Office("ann mode +o cat; sync")
     tips = office.tips_of("ann")
     office.play("ann kick bob; sync")
@@ -384,7 +385,7 @@ def test_kicked_operator_cannot_undo_earlier_changes_by_unlinking_a_device() -> 
         office["ann"].start()
 
 
-def test_account_of_a_removed_device_stays_out_if_its_key_is_linked_again() -> None:
+def test_removed_devices_account_stays_out_of_rooms_if_the_device_is_relinked() -> None:
     office = Office()
     phone = office.link("phone", to="cat")
     phone.add_account("granny")
@@ -398,7 +399,7 @@ def test_account_of_a_removed_device_stays_out_if_its_key_is_linked_again() -> N
     assert phone.key not in office["ann"].access.member_nodes(ROOM)
 
 
-def test_kicked_operator_cannot_add_a_welcome_to_someone_elses_invitation() -> None:
+def test_kicked_operator_cannot_forge_room_details_for_anothers_invitation() -> None:
     """
     After being kicked, Bob tries to set the topic that Cat sees by forging a *welcome*,
     the encrypted entry that gives an invitee the room's details.
@@ -425,7 +426,7 @@ def test_kicked_operator_cannot_add_a_welcome_to_someone_elses_invitation() -> N
 
 
 @pytest.mark.parametrize("victim", ["ann", "cat"])
-def test_welcome_from_a_non_operator_cannot_validate_a_forged_invitation(
+def test_non_operator_cannot_vouch_for_a_forged_invitation(
     victim: str,
 ) -> None:
     """
@@ -450,7 +451,7 @@ def test_welcome_from_a_non_operator_cannot_validate_a_forged_invitation(
         dan.start()
 
 
-def test_welcome_from_a_stranger_does_not_block_the_real_invitation() -> None:
+def test_forged_room_details_from_a_stranger_do_not_block_the_real_invitation() -> None:
     """
     Bob, who is no longer a member, sends Dan a forged *welcome*, the entry that gives
     an invitee the room's details. Cat's later invitation of Dan must still work.

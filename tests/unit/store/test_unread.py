@@ -112,7 +112,7 @@ def test_every_direct_message_is_a_mention(store: BlockingStore) -> None:
     assert count(store, replace(QUERY, conversation=direct)).mentions == (1,)
 
 
-def test_mention_is_counted_under_any_number_of_later_messages(
+def test_unread_mention_is_counted_however_many_messages_follow_it(
     store: BlockingStore,
 ) -> None:
     store.write(make_entry(body=MENTION), *["chatter"] * (2 * MAX_COUNT))
@@ -123,7 +123,7 @@ def test_mention_is_counted_under_any_number_of_later_messages(
     assert unread.mentions == (1,)
 
 
-def test_deletion_from_a_full_count_makes_room_for_an_older_message(
+def test_capped_unread_count_includes_an_older_message_when_one_is_hidden(
     store: BlockingStore,
 ) -> None:
     store.write(*["hello"] * (MAX_COUNT + 1))
@@ -136,7 +136,7 @@ def test_deletion_from_a_full_count_makes_room_for_an_older_message(
     assert unread.messages[-1] == 1
 
 
-def test_resumed_count_does_not_examine_muted_messages_again(
+def test_incremental_unread_count_does_not_examine_muted_messages_again(
     store: BlockingStore,
 ) -> None:
     """The work is measured in instructions of SQLite's virtual machine."""
@@ -174,7 +174,7 @@ def random_entry(rng: Random, store: BlockingStore) -> Entry:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_resumed_counts_match_the_messages_in_any_order_of_arrival(
+def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
     store: BlockingStore, seed: int
 ) -> None:
     """An edit or a removal can arrive before the message that it applies to."""

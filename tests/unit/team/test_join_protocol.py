@@ -91,7 +91,7 @@ def test_recovery_key_is_read_with_or_without_comments_and_has_a_checksum() -> N
         parse_recovery_key(last_line[:-1])
 
 
-def test_device_key_is_repeatable_but_differs_by_invite_and_by_node() -> None:
+def test_device_key_is_deterministic_but_differs_by_invite_and_by_node() -> None:
     identity = new_key()
     other_code = replace(CODE, secret=random_bytes(16))
     key = public_key_of(derive_device_key(identity, CODE))
@@ -208,7 +208,9 @@ def test_removed_device_cannot_reuse_its_invite() -> None:
     assert reason is DenialReason.USED
 
 
-def test_only_primary_devices_invite_and_only_admins_invite_people() -> None:
+def test_only_primary_devices_can_invite_and_only_admins_can_invite_new_people() -> (
+    None
+):
     team = TeamBuilder.of("anna", "bert", "cleo", "dan", admins=["bert", "dan"])
     team.link("tablet", to="anna")
     team.remove("dan")
@@ -246,7 +248,7 @@ def test_invite_cannot_readmit_or_replace_a_known_key() -> None:
         assert admit(team, "thief", team.identities[name]) is DenialReason.INVALID
 
 
-def test_application_cannot_be_reused_in_another_request() -> None:
+def test_join_application_cannot_be_altered_or_reused_in_another_request() -> None:
     team = TeamBuilder()
     inviter = inviter_in(team, "anna")
     application = apply_to_join(offer_of(team), new_key(), "bert", b"header")

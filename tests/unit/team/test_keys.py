@@ -82,7 +82,9 @@ def test_link_to_a_device_off_the_roster_is_closed_without_sending_a_key() -> No
     assert key_recipients(anna) == set()
 
 
-def test_new_key_decrypts_immediately_and_old_key_for_10_more_seconds() -> None:
+def test_new_cluster_key_is_accepted_immediately_and_old_one_for_10_more_seconds() -> (
+    None
+):
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, _) = start_mesh(team)
     (old_key,) = bert.machine.keys
@@ -121,9 +123,10 @@ def test_key_received_before_the_removal_that_prompted_it_is_adopted() -> None:
 
 
 @pytest.mark.parametrize("flaw", ["removed maker", "earlier label"])
-def test_lower_hashed_key_that_a_removed_device_could_know_is_ignored(
+def test_cluster_key_that_a_removed_device_could_know_is_ignored(
     flaw: str,
 ) -> None:
+    """The key has a lower hash than the current key, so it would otherwise win."""
     team = TeamBuilder.of("anna", "bert", "carl", "dora")
     before = team.roster
     team.remove("dora")

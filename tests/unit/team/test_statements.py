@@ -214,7 +214,7 @@ def test_roster_larger_than_a_query_is_transferred_in_bounded_pages() -> None:
     assert all(sum(map(len, page)) <= PAGE_BYTES for page in pages)
 
 
-def test_statement_from_unknown_signer_is_accepted_if_a_removal_keeps_it() -> None:
+def test_unknown_signers_statement_is_accepted_if_a_removal_lists_it_as_valid() -> None:
     """
     The statement that admitted an admin is missing, but the admin's removal lists one
     of their invitations as still valid. That invitation must be fetched and applied.
@@ -237,7 +237,7 @@ def test_statement_from_unknown_signer_is_accepted_if_a_removal_keeps_it() -> No
 # --- Evidence -------------------------------------------------------------------------
 
 
-def test_evidence_admits_a_device_after_its_inviter_and_the_owner_have_changed() -> (
+def test_device_can_prove_membership_after_inviter_is_removed_and_owner_changes() -> (
     None
 ):
     team = FakeTeam()
@@ -298,7 +298,7 @@ def sign_unreadable(team: TeamBuilder, signer: str, body: list[object]) -> bytes
 
 
 @pytest.mark.parametrize("addition", ["kind", "field"])
-def test_later_versions_statement_is_reported_and_does_not_block_a_removal(
+def test_statement_from_a_newer_version_causes_a_warning_but_blocks_no_removal(
     addition: str,
 ) -> None:
     """A grant with an unknown field does not apply, since the field may restrict it."""
@@ -352,7 +352,7 @@ def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -
     assert bert.has(removal)
 
 
-def test_each_task_verifies_only_a_limited_part_of_a_peers_statement_flood() -> None:
+def test_each_verification_task_takes_a_limited_part_of_a_statement_flood() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
 
@@ -369,7 +369,7 @@ def test_each_task_verifies_only_a_limited_part_of_a_peers_statement_flood() -> 
     assert len(large.statements) == 1
 
 
-def test_large_frames_from_one_persons_devices_leave_room_for_other_people() -> None:
+def test_flood_from_one_persons_devices_does_not_crowd_out_others_statements() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     phones = [f"phone{number}" for number in range(MAX_LARGE_ITEMS - 1)]
     for phone in phones:
@@ -404,7 +404,7 @@ def test_burst_of_roster_queries_is_coalesced_into_two_responses() -> None:
 # --- Budgets --------------------------------------------------------------------------
 
 
-def test_floods_at_lower_and_equal_ranks_displace_no_removal() -> None:
+def test_statement_floods_by_lower_or_equal_ranks_do_not_evict_any_removal() -> None:
     team = TeamBuilder.of("anna", "good", "bad", "x", "y", "z", admins=["good", "bad"])
     team.invite("v", by="good")
     team.invite("w", by="bad")
@@ -424,7 +424,7 @@ def test_floods_at_lower_and_equal_ranks_displace_no_removal() -> None:
     assert sum(map(size_of, roster.retained.values())) <= 3 * 40_000
 
 
-def test_removed_admin_cannot_use_the_budget_of_the_admins() -> None:
+def test_removed_admins_statements_do_not_use_up_the_admins_memory_budget() -> None:
     team = TeamBuilder.of("anna", "good", "bad", admins=["good", "bad"])
     flood = flood_invitations(team, "bad", 60)
     team.remove("bad")
@@ -438,7 +438,7 @@ def test_removed_admin_cannot_use_the_budget_of_the_admins() -> None:
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_devices_with_different_parts_of_a_flood_converge_within_the_budgets(
+def test_devices_with_different_parts_of_a_flood_converge_within_memory_limits(
     seed: int,
 ) -> None:
     team = TeamBuilder.of("anna", "bert", "carl", "dora", admins=["bert", "carl"])
@@ -460,7 +460,7 @@ def test_devices_with_different_parts_of_a_flood_converge_within_the_budgets(
     assert devices[0].machine.memory_usage()[0].used <= 3 * 40_000
 
 
-def test_local_statement_that_does_not_fit_is_rejected() -> None:
+def test_local_statement_that_exceeds_the_memory_budget_is_rejected() -> None:
     team = TeamBuilder.of("anna")
     network = TeamNetwork(team, limits={**DEFAULT_LIMITS, StatementClass.OWNER: 100})
     anna = network.start("anna")
@@ -488,7 +488,7 @@ def test_local_statement_is_rejected_if_it_would_evict_the_signers_others() -> N
     assert len(anna.machine.roster.people) == 4
 
 
-def test_local_removal_displaces_another_admins_flood() -> None:
+def test_local_removal_is_stored_by_evicting_another_admins_statement_flood() -> None:
     team = TeamBuilder.of("anna", "bert", "carl", "evil", admins=["bert", "evil"])
     flood = flood_invitations(team, "evil", 30)
     network = TeamNetwork(team, limits=SMALL_LIMITS)

@@ -94,7 +94,9 @@ class FakeTeam:
         view: TeamRoster | None = None,
         discard: Collection[StatementId] = (),
     ) -> RosterStatement:
-        """Publish a grant from a device, or from the recovery key if there is none."""
+        """
+        Publish a role change, signed by ``signer`` or, if None, by the recovery key.
+        """
         view = view or self.roster()
         rank = view.people[signer.person].role if signer else TeamRank.ROOT
         review = statements_to_review(view, person, rank, discard)

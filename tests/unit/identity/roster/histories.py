@@ -64,7 +64,12 @@ class History(FakeTeam):
                 self.rng.choice(changes)(view)
 
     def attack(self, signers: list[AuthorKey], view: TeamRoster) -> RosterStatement:
-        """Sign a statement with one of the keys, usually under a grant it once had."""
+        """
+        Forge a statement with one of the ``signers``.
+
+        As its authority, the statement usually cites a grant that once gave that signer
+        a role.
+        """
         rng = self.rng
         grants = [
             (item.id, item.body)
@@ -85,7 +90,7 @@ class History(FakeTeam):
         return RosterStatement.sign(self.team, self.keys[signer], body)
 
     def _flood(self, admin: DeviceProof) -> None:
-        """Exceed the limit of large statements under an admin's grant."""
+        """Make an admin sign more large statements than the roster allows."""
         self.invite(admin, TeamRank.MEMBER)
         body = self.statements[-1].body
         for number in range(MAX_LARGE_STATEMENTS + 8):
@@ -137,7 +142,9 @@ class History(FakeTeam):
         )
 
     def _misbehave(self, view: TeamRoster) -> None:
-        """Use stolen keys, which may still have their authority."""
+        """
+        Forge two statements with stolen keys, whose owners may still be in the team.
+        """
         for _ in range(2):
             stolen = [self._pick_signer(view, above=0), self.rng.choice(self.proofs)]
             self.statements.append(self.attack([key.device for key in stolen], view))

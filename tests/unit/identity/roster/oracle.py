@@ -68,7 +68,9 @@ class Oracle:
         )
 
     def role(self, person: PersonId, above: int = 0) -> int:
-        """Return the role that the ranks above a given rank assign, or 0."""
+        """
+        Return the role that signers ranked higher than ``above`` gave a person, or 0.
+        """
         grant = self.grant_above(person, above)
         if grant is None:
             return 0
@@ -77,7 +79,9 @@ class Oracle:
         return self.grants[grant].role or 0
 
     def kept(self, rank: int) -> set[StatementId]:
-        """Return the grants of a rank that higher ranks keep."""
+        """
+        Return the grants signed at ``rank`` that a higher rank lists as still valid.
+        """
         keepers = [self._best(self.counting(ROOT))]
         if rank == ADMIN:
             winners = [self.winner(person, OWNER) for person in self.people]

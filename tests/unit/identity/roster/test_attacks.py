@@ -1,7 +1,8 @@
 """
-Attacks that the random histories do not make, and the limits that remain.
+Attacks on the roster that the randomized tests do not cover.
 
-The expected results come from what each user intended, not from the oracle.
+Tests named ``test_known_weakness_*`` document attacks that still succeed. The expected
+results come from what each user intended, not from the oracle.
 """
 
 from hashlib import sha256, sha512
@@ -46,7 +47,7 @@ def team() -> FakeTeam:
 
 
 def kept_tips(team: FakeTeam, proof: DeviceProof) -> list[KeptTip]:
-    """Return the tips up to which a former device speaks for the proof's person."""
+    """Return the last entry of each feed that stays valid for a removed device."""
     return [
         tip
         for former in team.roster().former_devices.values()
@@ -88,7 +89,9 @@ def sign_with_nonce(seed: bytes, signer: bytes, message: bytes, nonce: bytes) ->
     return commitment + bindings.crypto_core_ed25519_scalar_add(scalar, product)
 
 
-def test_member_cannot_make_the_owners_removed_phone_speak(team: FakeTeam) -> None:
+def test_member_cannot_validate_later_entries_of_the_owners_removed_phone(
+    team: FakeTeam,
+) -> None:
     member = team.invite(team.owner, MEMBER)
     phone = unlink_owners_phone(team)
     body = DeviceList(
@@ -139,7 +142,9 @@ def test_admin_cannot_bring_back_someone_whom_a_higher_rank_removed(
     assert not kept_tips(team, invented)
 
 
-def test_admin_cannot_bring_back_a_member_in_a_new_admission(team: FakeTeam) -> None:
+def test_admin_cannot_bring_back_a_removed_member_with_a_new_device(
+    team: FakeTeam,
+) -> None:
     first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
     member = team.invite(first, MEMBER)
     invitation = team.statements[-1].body
@@ -152,8 +157,12 @@ def test_admin_cannot_bring_back_a_member_in_a_new_admission(team: FakeTeam) -> 
         team.forge(first.device, replace(body, admission=1))
 
 
-def test_kept_grant_cannot_undo_a_future_removal_from_a_room(team: FakeTeam) -> None:
-    """An admin predicts the ID of a removal, and replaces it before it is signed."""
+def test_operator_cannot_undo_a_future_removal_from_a_room(team: FakeTeam) -> None:
+    """
+    The operator predicts the ID of a member's removal, and signs a grant that
+    replaces it. The grant stays valid after the operator's kick, but must not cancel
+    the member's removal.
+    """
     owner = team.owner
     admin = team.new_device()
     member = team.new_device()
@@ -182,7 +191,9 @@ def test_kept_grant_cannot_undo_a_future_removal_from_a_room(team: FakeTeam) -> 
     assert member.person not in team.roster().people
 
 
-def test_recovery_restores_what_a_thief_stopped_keeping(team: FakeTeam) -> None:
+def test_recovery_key_restores_an_admins_changes_that_a_thief_invalidated(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, ADMIN)
     colleague = team.invite(admin, MEMBER)
     thief = team.invite(team.owner, MEMBER)
@@ -195,7 +206,9 @@ def test_recovery_restores_what_a_thief_stopped_keeping(team: FakeTeam) -> None:
     assert set(team.roster().people) == {successor.person, colleague.person}
 
 
-def test_recovery_does_not_repeat_a_discarded_record(team: FakeTeam) -> None:
+def test_recovery_key_does_not_reapply_a_forged_device_removal_that_it_discards(
+    team: FakeTeam,
+) -> None:
     member = team.invite(team.owner, MEMBER)
     team.grant(team.owner, member.person, None)
     forgery = smuggle_record(team, team.owner, member)
@@ -205,7 +218,13 @@ def test_recovery_does_not_repeat_a_discarded_record(team: FakeTeam) -> None:
     assert kept_tips(team, member) == team.tips[member.device]
 
 
-def test_statement_that_arrives_during_the_review_is_not_kept(team: FakeTeam) -> None:
+def test_admins_invitation_that_arrives_after_the_review_is_undone_by_removal(
+    team: FakeTeam,
+) -> None:
+    """
+    The owner reviews an admin's changes, and then removes the admin. Only the changes
+    that the owner has reviewed stay valid.
+    """
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(admin, MEMBER)
     reviewed = statements_to_review(team.roster(), admin.person, OWNER)
@@ -238,7 +257,7 @@ def test_order_of_two_signatures_on_one_body_does_not_matter(team: FakeTeam) -> 
 
 @pytest.mark.parametrize("depth", [1, 500, 100_000])
 def test_unknown_field_is_rejected_at_any_depth(team: FakeTeam, depth: int) -> None:
-    """Otherwise, the node's recursion limit would decide whether a statement counts."""
+    """Otherwise, a node's recursion limit would decide whether a statement is valid."""
     team.invite(team.owner, MEMBER)
     signer = team.owner.device
     payload = msgpack.encode(team.statements[-1].body)
@@ -250,7 +269,9 @@ def test_unknown_field_is_rejected_at_any_depth(team: FakeTeam, depth: int) -> N
         RosterStatement.parse(team.team, signer + signature + payload)
 
 
-def test_limit_admin_with_a_removed_key_takes_over_a_member(team: FakeTeam) -> None:
+def test_known_weakness_admin_with_a_members_removed_key_can_impersonate_them(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, ADMIN)
     laptop = team.invite(team.owner, MEMBER)
     phone = team.new_device(laptop)
@@ -262,7 +283,9 @@ def test_limit_admin_with_a_removed_key_takes_over_a_member(team: FakeTeam) -> N
     assert team.roster().people[laptop.person].primary == impostor.device
 
 
-def test_limit_admin_blocks_a_demotion_but_not_a_removal(team: FakeTeam) -> None:
+def test_known_weakness_admin_can_block_a_demotion_but_not_a_removal(
+    team: FakeTeam,
+) -> None:
     attacker, victim = (team.invite(team.owner, ADMIN) for _ in range(2))
     smuggle_record(team, attacker, victim)
 
@@ -273,7 +296,13 @@ def test_limit_admin_blocks_a_demotion_but_not_a_removal(team: FakeTeam) -> None
     assert victim.person not in team.roster().people
 
 
-def test_limit_kept_grant_can_name_another_signers_authority(team: FakeTeam) -> None:
+def test_known_weakness_owner_can_validate_a_grant_with_the_wrong_signer(
+    team: FakeTeam,
+) -> None:
+    """
+    An intruder signs a grant that cites an admin's authority. The grant takes effect if
+    a statement from the owner's device lists it as still valid.
+    """
     admin = team.invite(team.owner, ADMIN)
     admin_grant = team.statements[-1]
     intruder = team.invite(admin, MEMBER)
@@ -285,7 +314,10 @@ def test_limit_kept_grant_can_name_another_signers_authority(team: FakeTeam) -> 
     assert team.roster().people[intruder.person].grant == forgery.id
 
 
-def test_limit_flood_undoes_a_removal_even_if_it_is_discarded(team: FakeTeam) -> None:
+def test_known_weakness_admins_flood_undoes_their_earlier_removal_of_a_member(
+    team: FakeTeam,
+) -> None:
+    """The member returns even if the owner discards the flood of statements."""
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(team.owner, MEMBER)
     # Many feeds make the removal large, and fewer large statements fit.
@@ -339,7 +371,7 @@ def test_only_an_admin_can_hide_history_by_claiming_a_removed_persons_device(
     assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
 
 
-def test_discarding_a_members_claim_on_a_linked_device_restores_its_history() -> None:
+def test_removing_a_member_who_claimed_anothers_device_restores_its_history() -> None:
     team = TeamBuilder.of("anna", "bert", "mallory")
     team.link("phone", to="bert")
     phone = team.device("phone")

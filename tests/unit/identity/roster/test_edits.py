@@ -300,7 +300,7 @@ def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
     assert set(roster.devices) == {successor.device}
 
 
-def test_changes_voided_by_concurrent_removal_of_their_signer_can_be_redone(
+def test_changes_undone_by_concurrent_removal_of_their_signer_can_be_redone(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
@@ -335,7 +335,7 @@ def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
     assert unmet_intent(roster, void.statement) is None
 
 
-def test_void_removal_is_listed_near_the_top_despite_other_signers_floods(
+def test_overruled_removal_is_listed_near_the_top_despite_other_signers_floods(
     team: FakeTeam,
 ) -> None:
     """

@@ -40,7 +40,9 @@ def void_of(team: FakeTeam) -> dict[StatementId, VoidReason]:
     return {void.statement.id: void.reason for void in team.roster().void}
 
 
-def test_changes_made_in_sequence_leave_nothing_void(team: FakeTeam) -> None:
+def test_no_roster_change_is_overruled_if_the_changes_are_made_in_sequence(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, ADMIN)
     laptop = team.invite(admin, MEMBER)
     phone = team.new_device(laptop)
@@ -59,7 +61,7 @@ def test_changes_made_in_sequence_leave_nothing_void(team: FakeTeam) -> None:
     assert not roster.void
 
 
-def test_removal_is_reported_if_its_signer_was_removed_concurrently(
+def test_removal_is_reported_as_overruled_if_its_signer_was_removed_meanwhile(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -87,7 +89,7 @@ def test_two_admins_remove_different_devices_concurrently(team: FakeTeam) -> Non
 
 
 @pytest.mark.parametrize("issuer_role", [ADMIN, OWNER])
-def test_removed_device_cannot_return_by_revealing_a_second_grant(
+def test_removed_device_cannot_return_by_revealing_a_second_invitation(
     team: FakeTeam, issuer_role: TeamRank
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -122,10 +124,13 @@ def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
     assert not roster.former_devices[accomplice.person, accomplice.device].is_removed
 
 
-def test_thief_cannot_hide_a_withheld_statement_inside_a_kept_grant(
+def test_thief_cannot_validate_a_withheld_forgery_through_an_approved_grant(
     team: FakeTeam,
 ) -> None:
-    """An innocent-looking invitation keeps a forgery that the reviewer never sees."""
+    """
+    The thief signs an innocent-looking invitation that lists a forgery as still valid.
+    The new owner approves the invitation without ever seeing the forgery.
+    """
     member = team.invite(team.owner, MEMBER)
     invitation = team.statements.pop().body
     intruder = team.new_device()
@@ -141,7 +146,7 @@ def test_thief_cannot_hide_a_withheld_statement_inside_a_kept_grant(
     assert set(team.roster().devices) == {successor.device, member.device}
 
 
-def test_admin_cannot_make_the_owner_keep_another_admins_statement(
+def test_admin_cannot_trick_the_owner_into_approving_another_admins_change(
     team: FakeTeam,
 ) -> None:
     first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
@@ -155,9 +160,10 @@ def test_admin_cannot_make_the_owner_keep_another_admins_statement(
     assert intruder.person not in team.roster().people
 
 
-def test_voided_device_that_is_invited_again_keeps_its_later_entries(
+def test_reinvited_devices_newer_entries_stay_valid_after_it_is_removed(
     team: FakeTeam,
 ) -> None:
+    """The device's first invitation was undone when its inviter was removed."""
     first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
     member = team.invite(first, MEMBER)
     team.grant(team.owner, first.person, None, discard={team.statements[-1].id})
@@ -193,7 +199,7 @@ def test_member_cannot_claim_a_device_without_its_consent(team: FakeTeam) -> Non
         team.list_devices([member, claimed])
 
 
-def test_device_that_consents_to_two_people_belongs_to_the_higher_role(
+def test_device_linked_to_two_people_belongs_to_the_one_with_the_higher_role(
     team: FakeTeam,
 ) -> None:
     member = team.invite(team.owner, MEMBER)
@@ -239,7 +245,9 @@ def test_malformed_grant_is_rejected(team: FakeTeam, fields: dict[str, object]) 
         team.forge(team.owner.device, replace(team.statements[-1].body, **fields))
 
 
-def test_flood_is_limited_and_cannot_displace_kept_statements(team: FakeTeam) -> None:
+def test_statement_flood_is_limited_and_cannot_displace_an_approved_invitation(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(admin, MEMBER)
     invitation = team.statements[-1]
@@ -258,7 +266,7 @@ def test_flood_is_limited_and_cannot_displace_kept_statements(team: FakeTeam) ->
         team.grant(admin, member.person, None, view=team.roster(without=[removal]))
 
 
-def test_excess_feeds_cannot_prevent_a_removal(team: FakeTeam) -> None:
+def test_device_with_too_many_feeds_can_still_be_removed(team: FakeTeam) -> None:
     member = team.invite(team.owner, MEMBER)
     tips = [KeptTip(epoch=epoch, seq=1, hash=bytes(32)) for epoch in range(5000)]
     team.tips[member.device] = tips
@@ -268,7 +276,7 @@ def test_excess_feeds_cannot_prevent_a_removal(team: FakeTeam) -> None:
     assert list(kept) == tips[: limits.MAX_FEED_TIPS]
 
 
-def test_statement_at_every_limit_is_within_the_size_limit() -> None:
+def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() -> None:
     key = AuthorKey(bytes(32))
     statement_id = StatementId(bytes(32))
     endorsement = DeviceEndorsement(device=key, signature=bytes(64))
@@ -293,7 +301,9 @@ def test_statement_at_every_limit_is_within_the_size_limit() -> None:
     assert len(msgpack.encode(grant)) + 1024 < limits.MAX_STATEMENT_BYTES
 
 
-def test_room_uses_any_device_of_a_person_and_can_invite_again(team: FakeTeam) -> None:
+def test_any_of_an_operators_devices_can_kick_and_reinvite_a_room_member(
+    team: FakeTeam,
+) -> None:
     creator = team.owner
     laptop = team.new_device()
     phone = team.new_device(laptop)
