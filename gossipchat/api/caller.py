@@ -36,7 +36,8 @@ class Caller:
     Args:
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
-        totals: Limits the messages that the frontend's streams hold.
+        totals: Limits the memory that queued messages use in all of the frontend's
+            streams.
         stop_stream: Stops the stream with the given request ID, and returns whether it
             existed.
         signed_in: The person who has signed in, or None on the local socket.
@@ -44,9 +45,10 @@ class Caller:
         registry: Where the frontend looks up the uploads of all its connections.
 
     Attributes:
-        doubted_conversation: The conversation in which a command to switch to another
-            one has just failed. The user may wrongly think that they have left it.
-        pending_switches: The number of unfinished commands that switch conversation.
+        doubted_conversation: The conversation that the user may wrongly believe they
+            have left, because a command such as ``/join`` has just failed there.
+        pending_switches: The number of unfinished commands, such as ``/join``, that
+            take the user to another conversation.
         uploads: The connection's unfinished uploads by ID.
         is_closed: Whether the client has disconnected.
     """
@@ -86,7 +88,7 @@ class Caller:
 
     @property
     def access(self) -> schema.Access:
-        """The rights of the connection."""
+        """The connection's access level, which determines the requests it may send."""
         if self._signed_in is None:
             return schema.Access.LOCAL
         if self._signed_in == self.node.people.owner:
@@ -108,11 +110,11 @@ class Caller:
 
     @property
     def view(self) -> PersonView:
-        """What the connection's person can read and do."""
+        """The ``PersonView`` through which this connection reads and sends messages."""
         return self.node.view(self._person_id)
 
     def view_as(self, bot: str | None) -> PersonView:
-        """Return the view of the bot with this handle, or by default our own."""
+        """Return the named bot's ``PersonView``, or the caller's if ``bot`` is None."""
         return self.view if bot is None else self.node.view(self._find_bot(bot))
 
     @property
@@ -130,11 +132,16 @@ class Caller:
 
     @property
     def online(self) -> OnlineSession | None:
-        """The connection's presence, or None if it has not logged in."""
+        """The session that shows this client as online, or None before ``log_in``."""
         return None if self._login is None else self._login.session
 
     async def log_in(self, bot: str | None) -> None:
-        """Put the connection's person online, or a bot that it then acts as."""
+        """
+        Show the connection's person as online.
+
+        If ``bot`` is given, that bot goes online instead, and the connection acts as
+        the bot until it logs out.
+        """
         view = self.view_as(bot)
         if self._login is not None:
             if self._login.view.id != view.id:
@@ -146,7 +153,7 @@ class Caller:
         await self._login.join_open_rooms()
 
     def log_out(self, reason: str | None = None) -> None:
-        """Undo ``log_in``. This is idempotent."""
+        """End the online session that ``log_in`` started, if there is one."""
         login = self._login
         self._login = None
         if login is not None:
@@ -171,15 +178,17 @@ class Caller:
     # --- Names ------------------------------------------------------------------------
 
     def resolve_person(self, text: str) -> Person:
-        """Return the person with a nick or an ID, which may follow an ``@``."""
+        """Look up a person by nick or ID, ignoring a leading ``@``."""
         return self.node.people.resolve(text.removeprefix("@"))
 
     def conversation(self, text: str) -> Conversation:
-        """Resolve a conversation on behalf of the connection's person."""
+        """
+        Look up a conversation by name or ID, and check that the caller may read it.
+        """
         return resolve_conversation(self.view, text)
 
     def room(self, text: str) -> Room:
-        """Resolve a room on behalf of the connection's person."""
+        """Look up a room by name or ID, and check that the caller may read it."""
         return resolve_room(self.view, text)
 
 
@@ -202,7 +211,11 @@ def resolve_conversation(view: PersonView, text: str) -> Conversation:
 
 
 def resolve_room(view: PersonView, text: str) -> Room:
-    """Resolve a room as ``resolve_conversation`` does, but refuse a person."""
+    """
+    Look up a room by name or ID, and check that the person may read it.
+
+    Unlike ``resolve_conversation``, this raises ``UsageError`` for ``@NICK``.
+    """
     conversation = resolve_conversation(view, text)
     if isinstance(conversation, DirectConversation):
         raise UsageError(f"{view.name_of(conversation)} is a person, not a room")
@@ -213,9 +226,10 @@ def refuse_ambiguous_room(
     view: PersonView, text: str, *, counts_invitations: bool
 ) -> None:
     """
-    Refuse a bare name such as ``family`` if the person is in ``&family``.
+    Refuse a room name without ``#`` or ``&`` if it could mean a private room.
 
-    A bare name means the public room, so a private message could leak by accident.
+    ``family`` normally means the public room ``#family``. A member of the private room
+    ``&family`` could therefore post a private message in public by accident.
     """
     if text.startswith(NAME_PREFIXES):
         return
@@ -236,7 +250,12 @@ def refuse_ambiguous_room(
 
 
 class _Login:
-    """Keep a connection's presence in the public rooms that its person has opened."""
+    """
+    A logged-in client's online session, which follows the person's open rooms.
+
+    When the person opens or closes a public room, the session joins or leaves that
+    room.
+    """
 
     def __init__(self, view: PersonView, session: OnlineSession) -> None:
         self.view = view

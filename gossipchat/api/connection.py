@@ -59,12 +59,13 @@ class ApiConnection(LineReceiver):
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         pacer: Spreads pipelined requests and long streams over turns of the reactor.
-        totals: Limits the messages that the frontend's streams hold.
+        totals: Limits the memory that queued messages use in all of the frontend's
+            streams.
         person: The person who has signed in, or None for the local socket, which acts
             as the node's owner and can also administer the node.
         session: The ID of the session that the person signed in with.
-        uploads: Where to list this connection's uploads, if their content arrives on
-            other connections.
+        uploads: A shared registry of uploads, for a frontend that receives their
+            content on a separate connection.
     """
 
     transport: Any  # No single Twisted interface has all the methods that are used.
@@ -414,7 +415,7 @@ class _FlowControl:
 
 
 def _take_item(stream: ItemStream) -> schema.Result | None:
-    """Take a stream's next item, and mark the stream as failed if that raises."""
+    """Return a stream's next item. If the stream raises, mark it as failed instead."""
     try:
         return stream.take()
     except Exception:  # The failure is reported to the client when the stream ends.

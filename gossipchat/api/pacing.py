@@ -48,11 +48,14 @@ class Pacer:
         self._waiting: deque[Deferred[None]] = deque()
         self._next_turn: IDelayedCall | None = None
         self._owes_step = False
-        """Whether a waiter has been resumed but has not taken a step yet. The step is
-        granted even if the process was preempted, so that work always progresses."""
+        """Whether a waiter has been resumed but has not taken a step yet. That step is
+        allowed even if the time budget has run out meanwhile, so that work always
+        progresses."""
 
     def has_time(self) -> bool:
-        """Return whether another step fits into this turn."""
+        """
+        Return whether this reactor turn's time budget allows another step of work.
+        """
         if self._owes_step:
             self._owes_step = False
             return True
@@ -62,7 +65,7 @@ class Pacer:
         return self._timer() < self._deadline
 
     def wait(self) -> Deferred[None]:
-        """Wait for a later turn, in which at least one step fits."""
+        """Wait for a later reactor turn that has time for at least one step of work."""
         if self._deadline is None:
             self._start_budget()
         waiter: Deferred[None] = Deferred()
@@ -70,7 +73,7 @@ class Pacer:
         return waiter
 
     async def step(self) -> None:
-        """Return immediately if another step fits into this turn, or else wait."""
+        """Wait for a later reactor turn if this turn's time budget is used up."""
         while not self.has_time():
             await self.wait()
 
@@ -120,7 +123,9 @@ class PacedInput:
         """Whether a slice is being parsed, or is waiting for a later turn."""
 
     def feed(self, data: bytes) -> None:
-        """Parse as much of the data as fits into this turn, and buffer the rest."""
+        """
+        Parse data until this reactor turn's time budget runs out; buffer the rest.
+        """
         self._buffer += data
         self._continue()
 
@@ -130,7 +135,7 @@ class PacedInput:
         self._update_transport()
 
     def resume(self) -> None:
-        """Undo ``pause``."""
+        """Resume parsing and reading input after a call to ``pause``."""
         if self._is_paused:
             self._is_paused = False
             self._continue()

@@ -26,11 +26,12 @@ from gossipchat.node.api import (
 from gossipchat.types import EntryId
 
 MAX_TARGET_DEPTH = 2
-"""The longest chain of targets: from a deletion to a reaction to its message."""
+"""Maximum number of ``target`` references that lead to the original message. In the
+longest case, a deletion targets a reaction, which targets the message."""
 
 
 def sent(entry_id: EntryId) -> schema.Sent:
-    """Return a message's ID, both as a single string and as its three parts."""
+    """Build the response to a sent message: its ID, and the three parts of that ID."""
     return schema.Sent(
         id=str(entry_id),
         author=entry_id.author.hex(),
@@ -152,7 +153,13 @@ class MessageRenderer:
     def render_with_update(
         self, message: ChatMessage
     ) -> schema.Message | Deferred[schema.Message]:
-        """Render a message, along with the current state of any that it has changed."""
+        """
+        Render a message for a stream, with the updates that the client must apply.
+
+        An edit, a reaction or a deletion includes the current state of the message that
+        it changes. A message whose replies may have arrived first includes a quote for
+        them.
+        """
         if message.target is not None:
             return Deferred.fromCoroutine(self._render_amendment(message))
         # A parent is dated before its replies. A message that is newer than all others

@@ -37,13 +37,14 @@ MAX_QUEUED_BYTES = 256 * 1024
 the size of their messages, so a limit on the count is not enough."""
 
 MAX_TOTAL_QUEUED_BYTES = 2 * 1024 * 1024
-"""Like ``MAX_QUEUED_BYTES``, for all the streams of one frontend together."""
+"""Maximum size of the messages that all streams of one frontend hold together."""
 
 MIN_QUEUED_BYTES = 4096
-"""Size that a stream can always use, even if stalled clients hold the total."""
+"""Bytes that a stream may always queue, even if slow clients have used up
+``MAX_TOTAL_QUEUED_BYTES``."""
 
 MESSAGE_OVERHEAD_BYTES = 200
-"""The memory that a message is charged in addition to its content."""
+"""Estimated bytes of memory that a queued message uses in addition to its content."""
 
 MAX_QUEUED_CHANGES = 16_384
 """Default limit on the changes that a ``Listing`` queues for a slow client."""
@@ -59,7 +60,11 @@ class MessageSource(Protocol):
     def messages(
         self, conversation: Conversation | None, since: int | None, limit: int, /
     ) -> Deferred[list[ChatMessage]]:
-        """Return the first messages after an arrival number, or the latest ones."""
+        """
+        Return up to ``limit`` messages that arrived after arrival number ``since``.
+
+        If ``since`` is None, return the most recent messages.
+        """
 
     def watch_messages(self, watcher: Callable[[ChatMessage], None], /) -> Unsubscribe:
         """Call a watcher with each new message."""
@@ -73,7 +78,7 @@ class MessageTotals:
     size: int = 0
 
     def usage(self) -> MemoryUsage:
-        """Return a snapshot for the status and the metrics."""
+        """Return the memory usage of the queues, for the node's status and metrics."""
         return MemoryUsage(self.name, self.size, MAX_TOTAL_QUEUED_BYTES, is_cache=True)
 
 
@@ -109,7 +114,9 @@ class MessageQueue:
 
     @property
     def is_full(self) -> bool:
-        """Whether further messages would have to be read from the store again."""
+        """
+        Whether the queue has reached its limit on the messages that it holds in memory.
+        """
         is_total_reached = self._totals.size >= MAX_TOTAL_QUEUED_BYTES
         limit = MIN_QUEUED_BYTES if is_total_reached else MAX_QUEUED_BYTES
         return self._size >= limit
@@ -347,7 +354,8 @@ class MessagePage(_MessageStream):
         totals: Shared with the frontend's other streams.
         fetch: Reads the page.
         render: Converts a message to a result.
-        restore: Repeats what ``fetch`` did to a message, if it has to be read again.
+        restore: Reapplies the changes that ``fetch`` made to a message, if the message
+            was dropped from memory and read from the store again.
     """
 
     def __init__(

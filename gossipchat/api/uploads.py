@@ -62,7 +62,7 @@ class IncomingFile:
             happen any more.
 
         Raises:
-            RefusedError: The content has been sent before.
+            RefusedError: The client has already started to send the content.
         """
         if self._has_started:
             raise RefusedError("the content of this upload has already been sent")

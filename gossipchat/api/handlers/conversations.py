@@ -60,13 +60,13 @@ def _conversations(caller: Caller, request: schema.ConversationsRequest) -> Item
 
 
 async def listed_conversations(caller: Caller) -> list[schema.ConversationInfo]:
-    """Return the caller's conversations, in the order of their sort keys."""
+    """Return the caller's conversations in the order in which clients list them."""
     view = caller.view
     return [_conversation_info(view.id, state) for state in await view.conversations()]
 
 
 async def join(caller: Caller, request: schema.JoinRequest) -> schema.ConversationInfo:
-    """Open a conversation, and enter it if it is a room."""
+    """Add a conversation to the caller's list, and join it if it is a room."""
     view = caller.view
     conversation = caller.conversation(request.room)
     if isinstance(conversation, PrivateRoom):
@@ -85,7 +85,9 @@ async def join(caller: Caller, request: schema.JoinRequest) -> schema.Conversati
 
 
 async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:
-    """Close a conversation, and leave it if it is a public room."""
+    """
+    Remove a conversation from the caller's list, and leave it if it is a public room.
+    """
     conversation = caller.conversation(request.room)
     if isinstance(conversation, PublicRoom) and caller.online is not None:
         caller.online.part(conversation, request.text)
@@ -206,7 +208,11 @@ async def room(caller: Caller, request: schema.RoomRequest) -> schema.RoomDetail
 async def create_room(
     caller: Caller, request: schema.CreateRoomRequest
 ) -> schema.RoomDetails:
-    """Create a room and open it. An existing public room is only opened."""
+    """
+    Create a room and add it to the caller's list of conversations.
+
+    If a public room of that name already exists, the caller gets that room instead.
+    """
     view = caller.view
     created: Room
     if request.private:
@@ -247,7 +253,7 @@ async def _create_private_room(caller: Caller, text: str) -> PrivateRoom:
 async def recreate_room(
     caller: Caller, request: schema.RecreateRoomRequest
 ) -> schema.RoomDetails:
-    """Move some members of a private room to a new one."""
+    """Replace a private room with a new one, and invite the chosen members to it."""
     old_room = _private_room(caller, request.room)
     members = [caller.resolve_person(member).id for member in request.members]
     new_room = await caller.view.recreate_private_room(old_room, members)

@@ -86,7 +86,11 @@ async def send_typed(
     token: str | None,
     reply_to: schema.MessageId | None,
 ) -> schema.Sent:
-    """Send text to the conversation that it was typed in, and never to another one."""
+    """
+    Send typed text to the conversation that it was typed in.
+
+    A reply is refused if the message that it answers is in another conversation.
+    """
     view = caller.view
     conversation = caller.conversation(room)
     if reply_to is None:
@@ -116,7 +120,7 @@ async def _unreact(caller: Caller, request: schema.UnreactRequest) -> schema.Sen
 
 
 async def redact(caller: Caller, request: schema.RedactRequest) -> schema.Sent:
-    """Delete or hide a message."""
+    """Delete the caller's own message, or hide someone else's as a room operator."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).delete(target, request.token))
 
@@ -247,11 +251,12 @@ HANDLERS: Handlers = {
 
 class _OwnReceipts:
     """
-    Turn the receipts for this node's batches into receipts for one person's messages.
+    Convert this node's delivery receipts into receipts for one person's messages.
 
-    The node reports on the last entry of each batch, which can be someone else's direct
-    message. A receipt covers all earlier entries, so it is passed on under the ID of
-    the person's last message in the batch, and dropped if there is none.
+    The node reports a receipt under the ID of a batch's last entry. That entry can be
+    someone else's direct message, so its ID must not be shown. A receipt also covers
+    all earlier entries, so this class reports it under the ID of the person's last
+    message in the batch. If the batch has no such message, the receipt is dropped.
     """
 
     def __init__(self, view: PersonView, device: AuthorKey) -> None:

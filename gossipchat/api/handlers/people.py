@@ -127,7 +127,11 @@ def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
 
 
 def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
-    """Return a person's safety number, after accepting their key if requested."""
+    """
+    Return the safety numbers that the caller and another person should compare.
+
+    If the request sets ``accept``, the person's changed key is first marked as trusted.
+    """
     people = caller.node.people
     person = people.resolve_for_verification(request.user.removeprefix("@"))
     if request.accept:
@@ -269,7 +273,11 @@ HANDLERS: Handlers = {
 
 
 def _account(caller: Caller, name: str | None) -> PersonId:
-    """Return the person whose credentials a request concerns, by default the caller."""
+    """
+    Return the ID of the named person, or the caller's ID if ``name`` is None.
+
+    Only the node's owner may name someone else.
+    """
     if name is None:
         return caller.person.id
     # A local handle is unambiguous here, even if someone on another node claims it.

@@ -40,14 +40,14 @@ class Greeting(Result, frozen=True, kw_only=True):
 
 
 class VersionInfo(Result, frozen=True, kw_only=True):
-    """The versions of gossipchat and of the API."""
+    """The version numbers of gossipchat and of the client API."""
 
     gossipchat: str
     v: int
 
 
 class StreamStopped(Result, frozen=True, kw_only=True):
-    """The result of ``stop``."""
+    """The result of a ``stop`` request, which says whether the stream existed."""
 
     stopped: bool
     """False if there was no such stream."""
@@ -83,7 +83,7 @@ class StoreStatus(Result, frozen=True, kw_only=True):
 
 
 class FilesUsage(Result, frozen=True, kw_only=True):
-    """The attachments on the node, including thumbnails and partial downloads."""
+    """The disk usage of attachments, including thumbnails and partial downloads."""
 
     count: int
     bytes: int
@@ -91,7 +91,7 @@ class FilesUsage(Result, frozen=True, kw_only=True):
 
 
 class MemoryStatus(Result, frozen=True, kw_only=True):
-    """The usage of one memory budget."""
+    """How much memory one part of the node uses, compared with its limit."""
 
     bytes: int
     limit: int
@@ -119,7 +119,7 @@ class TeamSyncInfo(Result, frozen=True, kw_only=True):
 
 
 class BackfillInfo(Result, frozen=True, kw_only=True):
-    """How far the node has caught up on history, in log entries."""
+    """The node's progress in fetching older history, measured in log entries."""
 
     received: int
     remaining: int
@@ -312,7 +312,7 @@ class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="eve
 
 
 class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="events"):
-    """List recent user events, or with ``follow``, stream only new events."""
+    """List recent Serf user events. If ``follow`` is set, stream new ones instead."""
 
     follow: bool = False
 
@@ -351,7 +351,7 @@ class ReachabilityRequest(
 
 
 class RttRequest(SingleRequest[RoundTripTime], frozen=True, kw_only=True, tag="rtt"):
-    """Estimate the round-trip time from ``a`` to ``b``, by default this node."""
+    """Estimate the round-trip time between two members. ``b`` defaults to this node."""
 
     a: MemberName
     b: MemberName | None = None

@@ -14,7 +14,9 @@ from gossipchat.api.schema.messages import Sent
 
 
 class ClientAction(StrEnum):
-    """Something that a slash command asks for and that only a client can do."""
+    """
+    An action that a slash command asks the client to perform, such as opening help.
+    """
 
     QUIT = "quit"
     HELP = "help"
@@ -56,7 +58,11 @@ class CommandInfo(Result, frozen=True, kw_only=True):
 
 
 class InputResult(Result, omit_defaults=True, frozen=True, kw_only=True):
-    """What the node did with typed text. A client applies each field that is set."""
+    """
+    The result of typed input, such as a sent message or a command's output.
+
+    Several fields can be set at the same time, and the client must act on each of them.
+    """
 
     sent: Sent | None = None
     lines: tuple[str, ...] = ()
@@ -87,7 +93,7 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     text: str
     token: str | None = None
     editing: MessageId | None = None
-    """The message that the user is editing. The text then replaces that message's."""
+    """The message that the user is editing. The input then replaces its text."""
     doubted: bool = False
     """Whether the user may wrongly believe that they have left the conversation, for a
     reason that the node cannot know. The node then refuses the next message there."""

@@ -27,7 +27,9 @@ class ConversationKind(StrEnum):
 
 
 class ConversationInfo(Result, frozen=True, kw_only=True):
-    """A conversation in one person's list. All of the person's clients share it."""
+    """
+    An item in a person's list of conversations, which is the same on all their clients.
+    """
 
     id: ConversationId
     name: str
@@ -94,7 +96,9 @@ class RoomMemberInfo(Result, frozen=True, kw_only=True):
 
 
 class MembershipState(StrEnum):
-    """The reader's relationship to a private room."""
+    """
+    Whether a person is invited to a private room, has joined, has left or was removed.
+    """
 
     INVITED = "invited"
     JOINED = "joined"
@@ -110,9 +114,11 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
     invited_by: RoomMemberInfo | None = None
     members: tuple[RoomMemberInfo, ...] = ()
     voided_invites: tuple[RoomMemberInfo, ...] = ()
-    """The people who were invited by someone who no longer had permission."""
+    """The people whose invitations have no effect, because the inviter no longer had
+    permission."""
     voided_removals: tuple[RoomMemberInfo, ...] = ()
-    """The people who were removed by someone who no longer had permission."""
+    """The people whose removals have no effect, because the remover no longer had
+    permission."""
 
 
 class RoomDetails(Result, frozen=True, kw_only=True):
@@ -176,7 +182,7 @@ class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):
 
 
 class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
-    """Mark a conversation as read up to arrival number ``n``."""
+    """Mark a conversation as read up to the message with arrival number ``n``."""
 
     room: ConversationRef
     n: Number
@@ -185,14 +191,18 @@ class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
 class SetNotificationsRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="set_notifications"
 ):
-    """Choose the messages of a conversation that you are notified about."""
+    """Choose which messages in a conversation trigger a notification for you."""
 
     room: ConversationRef
     level: NotifyLevel
 
 
 class MuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="mute"):
-    """Mute a room, or with ``@NICK`` a person everywhere, and list what is muted."""
+    """
+    Mute a room or a person (``@NICK``), and return everything that you have muted.
+
+    A muted person is muted in every conversation.
+    """
 
     room: ConversationRef | None = None
 
@@ -219,7 +229,7 @@ class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="ro
 class CreateRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="create_room"
 ):
-    """Create and join a room. If a public room is new, you become its operator."""
+    """Create and join a room. The creator of a new public room becomes its operator."""
 
     room: str
     private: bool = False
@@ -229,7 +239,11 @@ class CreateRoomRequest(
 class RecreateRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="recreate_room"
 ):
-    """Move some members of a private room to a new one, and leave the old one."""
+    """
+    Replace a private room with a new one, and invite the chosen members to it.
+
+    You leave the old room.
+    """
 
     room: ConversationRef
     members: tuple[PersonRef, ...] = ()

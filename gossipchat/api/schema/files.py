@@ -35,15 +35,17 @@ class Availability(StrEnum):
 
 
 class FileStatusInfo(Result, frozen=True, kw_only=True):
-    """Where a message's file is."""
+    """
+    An attachment's download progress on this node, and its copies on other members.
+    """
 
     id: MessageId
     conversation: ConversationId
     state: Availability
     received_bytes: int
     reason: str
-    """Explains the states ``unavailable`` and ``failed``. For a stored file that this
-    node uploaded, it is set while the file is not safe and cannot get more copies."""
+    """Why the file is ``unavailable`` or has ``failed``. For a file that this node
+    uploaded, it can also say why too few other members can store a copy."""
     copies: int | None
     """For a file that this node uploaded, the number of other members that have it."""
     is_safe: bool
@@ -77,11 +79,14 @@ class UploadStarted(Result, frozen=True, kw_only=True):
 
 
 class FileSent(Result, frozen=True, kw_only=True):
-    """A message with a file. Both have been written to this node's disk."""
+    """
+    The result of sending a file. The file and its message are on this node's disk.
+    """
 
     id: MessageId
     warning: str = ""
-    """Something that the sender should know, such as that a video has its location."""
+    """A warning for the sender, for example that a video's metadata has its
+    location."""
 
 
 class FileData(Result, frozen=True, kw_only=True):
@@ -105,7 +110,11 @@ class UploadRequest(
 class UploadDataRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="upload_data"
 ):
-    """Announce an upload's content. Send it as raw bytes *after* the response."""
+    """
+    Start sending an upload's content.
+
+    The client waits for the response to this request, and then sends the raw bytes.
+    """
 
     upload: UploadId
 
@@ -113,7 +122,11 @@ class UploadDataRequest(
 class SendFileRequest(
     SingleRequest[FileSent], frozen=True, kw_only=True, tag="send_file"
 ):
-    """Send the message for a complete upload, or learn why the upload has failed."""
+    """
+    Post a completely uploaded file as a message.
+
+    If the upload has failed, the error response gives the reason.
+    """
 
     upload: UploadId
     text: str = ""

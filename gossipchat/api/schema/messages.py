@@ -24,7 +24,7 @@ from gossipchat.chat.spans import Spans
 from gossipchat.identity.person import PersonId
 
 MAX_PAGE_LENGTH = 1000
-"""Maximum number of messages that ``history``, ``search`` or ``tail`` starts with."""
+"""Maximum number of messages that a request can ask for with ``limit`` or ``last``."""
 
 PageLimit = Annotated[int, Meta(ge=1, le=MAX_PAGE_LENGTH)]
 TailLength = Annotated[int, Meta(ge=0, le=MAX_PAGE_LENGTH)]
@@ -48,7 +48,7 @@ class ReactionInfo(Result, frozen=True, kw_only=True):
     people: tuple[PersonId, ...]
     nicks: tuple[str, ...]
     is_own: bool
-    """Whether the reader is one of the people."""
+    """Whether the reader is one of the people who reacted with this emoji."""
 
 
 class QuoteInfo(Result, frozen=True, kw_only=True):
@@ -56,8 +56,8 @@ class QuoteInfo(Result, frozen=True, kw_only=True):
 
     state: ParentState
     text: str
-    """One line of plain text for any state, such as "anna: lunch at noon?" or "a
-    deleted message from anna"."""
+    """The quote as one line of plain text, such as "anna: lunch at noon?" or "a deleted
+    message from anna"."""
     sender: PersonId | None = None
     excerpt: str = ""
     """The start of the message without its sender, or empty if it cannot be shown."""
@@ -70,8 +70,8 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     A client keeps its timeline current with three rules. A message without a ``target``
     is inserted at its ``sort_key``, and replaces any message with the same ``id``. A
     message with a ``target`` is not shown; its ``updated`` message replaces the one
-    with the same ``id``, if the client has that one. The ``as_quote`` of either kind of
-    replacement becomes the ``quote`` of every message whose ``reply_to`` is its ``id``.
+    with the same ``id``, if the client has that one. If the inserted or updated message
+    has an ``as_quote``, that value becomes the ``quote`` of all replies to the message.
     """
 
     id: MessageId
@@ -107,15 +107,18 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Whether the reader has muted the sender or the conversation."""
     edited: bool = False
     redacted: bool = False
-    """Whether the message has been deleted, hidden or voided."""
+    """Whether the message was deleted by its sender, hidden by an operator, or
+    invalidated by its sender's removal."""
     reactions: tuple[ReactionInfo, ...] = ()
     reply_to: MessageId | None = None
     """The message that this one answers."""
     quote: QuoteInfo | None = None
-    """The current state of that message."""
+    """The current state of the message that this one answers, for display as a
+    quote."""
     as_quote: QuoteInfo | None = None
     """In ``tail``, the new ``quote`` for the replies to this message. It is set if the
-    message has changed or, with ``follow``, may have arrived after a reply."""
+    message has changed. With ``follow``, it is also set if a reply may have arrived
+    before the message."""
     target: MessageId | None = None
     """The message that an edit, a reaction or a deletion applies to."""
     updated: Message | None = None
@@ -130,16 +133,21 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
 
 
 class ReceiptInfo(Result, frozen=True, kw_only=True):
-    """The members that have stored a message and all earlier ones from its node."""
+    """
+    A delivery receipt, which lists the members that have stored a message.
+
+    Those members have also stored the earlier messages from the same node.
+    """
 
     id: MessageId
     have: tuple[str, ...]
-    """The names of the members."""
+    """The names of the members that have stored the message."""
     of: int
     """The number of members that were asked, which is a sample in a large cluster."""
     members: int
     room: str | None = None
-    """The private room, if only the nodes of its members are counted."""
+    """The name of the private room, if the receipt counts only that room's members'
+    nodes."""
 
 
 class TypingInfo(Result, frozen=True, kw_only=True):
@@ -222,7 +230,8 @@ class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail")
     since: Number | None = None
     """Start after the message with this arrival number."""
     last: TailLength | None = None
-    """Without ``since``, start with this many messages: 20, or 0 with ``follow``."""
+    """The number of recent messages to start with if ``since`` is not set. The default
+    is 20, or 0 with ``follow``."""
     follow: bool = False
 
 
@@ -245,7 +254,11 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
 
 
 class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="search"):
-    """Stream the newest matching messages, oldest first, with ``Match`` spans."""
+    """
+    Search for messages, and stream the most recent matches, oldest first.
+
+    The matching words in each message are marked with ``Match`` spans.
+    """
 
     words: str
     """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
@@ -256,7 +269,7 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
 class MentionsRequest(
     StreamRequest[Message], frozen=True, kw_only=True, tag="mentions"
 ):
-    """Stream the last messages in rooms that mention or answer you, oldest first."""
+    """Stream recent room messages that mention you or reply to you, oldest first."""
 
     limit: PageLimit = 50
 
@@ -268,7 +281,7 @@ class FileRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="file")
 
 
 class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files"):
-    """Stream the last messages that have a file, in order of arrival."""
+    """Stream the most recent messages that have an attachment, in order of arrival."""
 
     room: ConversationRef | None = None
     until: Number | None = None
@@ -285,7 +298,12 @@ class TypingRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="typing"
 class WatchTypingRequest(
     StreamRequest[TypingInfo], frozen=True, kw_only=True, tag="watch_typing"
 ):
-    """Follow who is typing. Show each item for 6 seconds, or until their message."""
+    """
+    Stream an item whenever someone is typing.
+
+    A client shows the typing indicator for 6 seconds, or until that person's message
+    arrives.
+    """
 
 
 class ReceiptRequest(

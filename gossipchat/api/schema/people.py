@@ -27,7 +27,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
 
     id: PersonId
     nick: str
-    """The name to show and to type. It has a suffix if the handle is contested."""
+    """The name to show and to type. It has a suffix if someone else has the same
+    handle."""
     handle: str
     name: str = ""
     """The display name."""
@@ -52,7 +53,8 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     away: str | None = None
     since: IsoTime | None = None
     reason: str | None = None
-    """In a change, the reason that the person gave for leaving."""
+    """The reason that the person gave for leaving. It is set only in a streamed
+    update."""
 
     def describe_devices(self) -> str:
         """List the devices by name, and mark the primary one if there are several."""
@@ -65,7 +67,7 @@ class PersonInfo(Result, frozen=True, kw_only=True):
 
 
 class Verification(Result, frozen=True, kw_only=True):
-    """The numbers that two people compare to rule out an impostor."""
+    """The safety numbers that two people compare to verify each other's keys."""
 
     person: PersonInfo
     safety_number: str
@@ -112,7 +114,7 @@ class WebAccessInfo(Result, frozen=True, kw_only=True):
 
     is_open: bool
     is_fixed: bool
-    """Whether the node's options keep the web UI open."""
+    """Whether the node's options make the web UI reachable, so it cannot be closed."""
     url: str
     """The address that sign-in links use."""
 
@@ -158,7 +160,9 @@ class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="lo
 
 
 class LogoutRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="logout"):
-    """Undo ``login``, with ``text`` as the reason. This does not revoke a session."""
+    """
+    Go offline on this connection, with ``text`` as the reason. You stay signed in.
+    """
 
     text: str | None = None
 
@@ -171,7 +175,11 @@ class NickRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="nic
 
 
 class AwayRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="away"):
-    """Set your away message, or clear it if there is no text. This needs ``login``."""
+    """
+    Set your away message, or clear it if there is no text.
+
+    The connection must have sent a ``login`` request first.
+    """
 
     text: str | None = None
 
@@ -179,7 +187,9 @@ class AwayRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="away"):
 class VerifyRequest(
     SingleRequest[Verification], frozen=True, kw_only=True, tag="verify"
 ):
-    """Return a person's safety number."""
+    """
+    Return a person's safety number, which you compare with them to verify their key.
+    """
 
     user: PersonRef
     accept: bool = False
@@ -195,7 +205,9 @@ class AccountsRequest(
 class AddAccountRequest(
     SingleRequest[AccountInfo], frozen=True, kw_only=True, tag="add_account"
 ):
-    """Create an account. Without a password, it signs in with a link."""
+    """
+    Create an account. An account without a password signs in with a one-time link.
+    """
 
     account: str
     """The handle."""
@@ -214,7 +226,7 @@ class RemoveAccountRequest(
 class SetPasswordRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="set_password"
 ):
-    """Set your password, or as the node's owner, that of an account."""
+    """Set your password. The node's owner can also set the password of any account."""
 
     password: str
     account: PersonRef | None = None
@@ -223,7 +235,9 @@ class SetPasswordRequest(
 class SessionsRequest(
     StreamRequest[SessionInfo], frozen=True, kw_only=True, tag="sessions"
 ):
-    """List your sessions, or as the node's owner, those of an account."""
+    """
+    List your sign-in sessions. The node's owner can also list those of any account.
+    """
 
     account: PersonRef | None = None
 
@@ -231,13 +245,17 @@ class SessionsRequest(
 class RevokeSessionRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_session"
 ):
-    """Sign out one of your sessions, or as the node's owner, anyone's."""
+    """Sign out one of your sessions. The node's owner can sign out anyone's session."""
 
     session: str
 
 
 class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="link"):
-    """Create a one-time sign-in link for yourself, or as the owner, for an account."""
+    """
+    Create a one-time link that signs you in to the web UI.
+
+    The node's owner can also create a link for any account.
+    """
 
     account: PersonRef | None = None
 
@@ -245,7 +263,11 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
 class WebAccessRequest(
     SingleRequest[WebAccessInfo], frozen=True, kw_only=True, tag="web_access"
 ):
-    """Report whether other devices can reach the web UI, after an optional change."""
+    """
+    Report whether other devices can reach the web UI.
+
+    If ``open`` is set, the node first turns that access on or off.
+    """
 
     open: bool | None = None
 

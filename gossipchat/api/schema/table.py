@@ -59,7 +59,7 @@ def _rows(
 
 
 def _result_type(request_type: Any) -> Any:
-    """Return ``X`` for a request that is a ``SingleRequest[X]`` or a stream of them."""
+    """Return the class of a request's result, or of each item if it is a stream."""
     (base,) = request_type.__orig_bases__
     return get_args(base)[0]
 

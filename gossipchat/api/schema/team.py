@@ -51,7 +51,8 @@ class TeamInfo(Result, frozen=True, kw_only=True):
     recovery_key_path: str | None = None
     """The recovery key's file, for as long as it has not been moved off this device."""
     void_changes: tuple[RosterChangeInfo, ...] = ()
-    """Changes that were undone because their signer was removed at the same time."""
+    """The roster changes that have no effect, because a conflicting change overruled
+    them."""
     leaving: tuple[PersonId, ...] = ()
     """The people who have asked to be removed, and are still on the roster."""
 
@@ -68,7 +69,7 @@ class RosterReview(Result, frozen=True, kw_only=True):
 
 
 class InviteInfo(Result, frozen=True, kw_only=True):
-    """An invite that has not been used, been revoked or expired."""
+    """An invite that can still be used: it is unused, unexpired and not revoked."""
 
     id: str
     is_for_device: bool
@@ -101,7 +102,7 @@ class TeamCreated(Result, frozen=True, kw_only=True):
 
 
 class JoinStage(StrEnum):
-    """How far an ``accept`` request has come."""
+    """The stage that an attempt to join a team has reached."""
 
     CONNECTING = "connecting"
     WAITING = "waiting"
@@ -111,7 +112,7 @@ class JoinStage(StrEnum):
 
 
 class JoinProgress(Result, frozen=True, kw_only=True):
-    """An update on an ``accept`` request."""
+    """A progress report on an attempt to join a team with an invite code."""
 
     stage: JoinStage
     text: str
@@ -121,8 +122,8 @@ class TeamLeft(Result, frozen=True, kw_only=True):
     """The result of ``leave_team``. The node restarts right afterward."""
 
     needs_removal: bool
-    """Whether no other node has the request for removal, so that the user has to ask
-    an admin."""
+    """Whether the user has to ask an admin to remove this device, because no other node
+    has received its request to leave."""
     former_data: str
     """The directory to which the team's data is moved."""
 
@@ -137,7 +138,9 @@ class CreateTeamRequest(
 
 
 class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="invite"):
-    """Create a single-use invite. A node that is alone responds with ``no_team``."""
+    """
+    Create a single-use invite. This fails with ``no_team`` if there is no team yet.
+    """
 
     expires: Annotated[int, Meta(ge=1, le=MAX_INVITE_SECONDS)] = DEFAULT_INVITE_SECONDS
     """Seconds for which the invite is valid."""
@@ -164,7 +167,12 @@ class AcceptRequest(
 class LeaveTeamRequest(
     SingleRequest[TeamLeft], frozen=True, kw_only=True, tag="leave_team"
 ):
-    """Ask to be removed, move the team's data aside, and restart the node alone."""
+    """
+    Leave the team, and restart the node without one.
+
+    The node asks the team to remove it, and moves the team's data to a backup
+    directory.
+    """
 
 
 class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
@@ -176,13 +184,13 @@ class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"
 class InvitesRequest(
     StreamRequest[InviteInfo], frozen=True, kw_only=True, tag="invites"
 ):
-    """List this device's open invites."""
+    """List the invites that this device has created and that can still be used."""
 
 
 class RevokeInviteRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_invite"
 ):
-    """Revoke one of this device's open invites."""
+    """Revoke an unused invite that this device has created."""
 
     invite: str
 
@@ -193,8 +201,10 @@ class RemoveRequest(
     """
     Remove a person, or one of their devices, from the team.
 
-    If earlier changes depend on the person's authority, the first attempt only lists
-    them. Repeat the request with the IDs of those to ``keep``.
+    A removal can undo earlier roster changes that depend on that person's authority,
+    such as their invitations. In that case, the first request removes nobody and only
+    lists those changes. Repeat the request with ``keep`` set to the IDs of the changes
+    that should stay in effect.
     """
 
     user: PersonRef
@@ -215,7 +225,11 @@ class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="r
 class PrimaryDeviceRequest(
     SingleRequest[RosterReview], frozen=True, kw_only=True, tag="primary_device"
 ):
-    """Choose a person's primary device. See ``RemoveRequest`` for ``keep``."""
+    """
+    Choose which of a person's devices signs their changes to the team's roster.
+
+    See ``RemoveRequest`` for ``keep``.
+    """
 
     device: DeviceRef
     user: PersonRef | None = None
@@ -226,7 +240,11 @@ class PrimaryDeviceRequest(
 
 
 class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="owner"):
-    """Hand over or recover the ownership. See ``RemoveRequest`` for ``keep``."""
+    """
+    Make a person the team's owner, using the team's recovery key.
+
+    See ``RemoveRequest`` for ``keep``.
+    """
 
     user: PersonRef
     recovery_key: str
@@ -237,7 +255,11 @@ class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="
 class RepeatChangeRequest(
     SingleRequest[RosterReview], frozen=True, kw_only=True, tag="repeat_change"
 ):
-    """Sign one of ``TeamInfo.void_changes`` again, on your own authority."""
+    """
+    Reapply a roster change that was overruled, by signing it yourself.
+
+    ``change`` identifies one of ``TeamInfo.void_changes``.
+    """
 
     change: str
     keep: tuple[str, ...] | None = None
@@ -246,6 +268,10 @@ class RepeatChangeRequest(
 class DismissChangeRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="dismiss_change"
 ):
-    """Stop reporting one of ``TeamInfo.void_changes`` on this device."""
+    """
+    Dismiss this device's warning about a roster change that was overruled.
+
+    ``change`` identifies one of ``TeamInfo.void_changes``.
+    """
 
     change: str

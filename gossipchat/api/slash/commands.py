@@ -43,7 +43,7 @@ class CommandCall(Struct, frozen=True, kw_only=True):
 
     @property
     def text(self) -> str:
-        """The arguments, with ``""`` standing for an empty string."""
+        """The command's arguments, or an empty string if the user typed just ``""``."""
         return "" if self.arguments == EMPTY_ARGUMENT else self.arguments
 
     def split(self) -> tuple[str, str]:
@@ -55,7 +55,7 @@ class CommandCall(Struct, frozen=True, kw_only=True):
 
 
 async def join(call: CommandCall) -> InputResult:
-    """Join a room, with its key if one follows the name, and switch to it."""
+    """Join a room and make it the current conversation. A key may follow its name."""
     room, key = call.split()
     refuse_ambiguous_room(call.caller.view, room, counts_invitations=True)
     if key and not _has_key(call.caller, room):
@@ -71,7 +71,9 @@ def _has_key(caller: Caller, name: str) -> bool:
 
 
 async def go(call: CommandCall) -> InputResult:
-    """Switch to a conversation by number, by name or by the start of its name."""
+    """
+    Go to a conversation, given its list position, its name or a prefix of its name.
+    """
     if not call.arguments:
         return InputResult(action=schema.ClientAction.CHOOSE)
     if " " in call.arguments:
@@ -81,7 +83,9 @@ async def go(call: CommandCall) -> InputResult:
 
 
 async def part(call: CommandCall) -> InputResult:
-    """Remove a conversation from the list. If it is the current one, switch away."""
+    """
+    Remove a conversation from the user's list, and stop showing it if it is current.
+    """
     caller = call.caller
     room = await _named_or_current(call)
     await conversations.part(caller, schema.PartRequest(room=room))
@@ -139,7 +143,7 @@ async def _named_or_current(call: CommandCall) -> str:
 
 async def _find_conversation(caller: Caller, text: str) -> str:
     """
-    Return the conversation that a name, its start or a position in the list means.
+    Find a conversation by its name, a prefix of its name or its position in the list.
 
     Raises:
         RefusedError: The text matches no conversation, or several.
@@ -174,7 +178,7 @@ async def _find_conversation(caller: Caller, text: str) -> str:
 
 
 async def say(call: CommandCall) -> InputResult:
-    """Send text as it is."""
+    """Send the text as a message, even if it looks like a slash command."""
     return await _send_here(call, Say(text=call.arguments), call.reply_to)
 
 
@@ -184,7 +188,11 @@ async def me(call: CommandCall) -> InputResult:
 
 
 def is_msg_a_switch(arguments: str) -> bool:
-    """Return whether the user of ``/msg`` expects their next message to follow it."""
+    """
+    Return whether the user expects this ``/msg`` to change the current conversation.
+
+    That is the case if the command has no message text, or if it names a room.
+    """
     nick, text = _split_first_word(arguments)
     return not text or nick.startswith(("#", "&"))
 
@@ -273,7 +281,9 @@ async def _send_direct_message(
 async def _last_message(
     call: CommandCall, sender: PersonId | None, *, verb: str
 ) -> schema.MessageId:
-    """Return the newest message in the conversation, optionally of one sender."""
+    """
+    Return the conversation's newest message, or the newest from ``sender`` if given.
+    """
     view = call.caller.view
     recent = await view.span(
         call.caller.conversation(call.room),
@@ -397,7 +407,7 @@ async def notify(call: CommandCall) -> InputResult:
 
 
 async def ignore(call: CommandCall) -> InputResult:
-    """Mute a person, or only list what is muted, as irssi's command does."""
+    """Handle ``/ignore``: mute the named person, if any, and list everything muted."""
     room = call.arguments or None
     if room is not None and not room.startswith(NAME_PREFIXES):
         room = f"@{room}"

@@ -49,7 +49,9 @@ def describe_rooms(rooms: Sequence[schema.RoomInfo]) -> list[str]:
 
 
 def describe_modes(modes: schema.RoomModes) -> list[str]:
-    """Describe a room's flags, followed by one line for each value or list."""
+    """
+    Describe a room's modes: the flags, then a line each for the key, bans and so on.
+    """
     details = {
         "key": modes.key,
         "limit": modes.limit,

@@ -20,7 +20,8 @@ DIRECT_MESSAGE_COMMANDS = frozenset(
 """The commands that send a direct message in common chat programs, and their typos."""
 
 COMMAND_HINT = re.compile(r"[/\\\uff0f]|msg", re.IGNORECASE)
-"""Something that every line which resembles a command contains. It is a quick test."""
+"""A pattern that quickly rules out lines that cannot be commands. Every line that
+resembles a command contains a match."""
 
 _COMMAND = re.compile(r"/\w[\w-]*(?=\s|$)")
 """A slash and a word. This does not match a path such as ``/usr/bin``."""
@@ -43,7 +44,10 @@ def strip_invisible(text: str) -> str:
 
 def looks_like_command(line: str, commands: Container[str]) -> bool:
     """
-    Return whether a line starts with a slash and any word, or with a mistyped command.
+    Return whether a line of text was probably meant as a slash command.
+
+    That is so if it starts with a slash and any word, or with a known command whose
+    slash is mistyped.
 
     Args:
         line: One line of text.

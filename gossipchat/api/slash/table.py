@@ -37,14 +37,15 @@ class SlashCommand(Struct, frozen=True, kw_only=True):
     aliases: tuple[str, ...] = ()
     """Alternative names, most of them familiar from irssi and WeeChat."""
     action: ClientAction | None = None
-    """The action without which a client cannot offer the command."""
+    """An action that a client must support in order to offer the command."""
     is_multiline: bool = False
     is_verbatim: bool = False
     """Whether the arguments are sent even if they look like a command."""
     publishes: bool = False
     """Whether the arguments become a message in the current conversation."""
     may_switch: Callable[[str], bool] = _never
-    """Whether a user who types these arguments expects another conversation next."""
+    """Returns whether the user expects the command, with the given arguments, to change
+    the current conversation."""
 
     @property
     def requires_arguments(self) -> bool:

@@ -172,13 +172,18 @@ def _check_arguments(caller: Caller, command: SlashCommand, arguments: str) -> N
 
 
 def _doubt_conversation(caller: Caller, room: str) -> None:
-    """Remember that the user may believe that they have left a conversation."""
+    """Record that the user may wrongly believe that they have left a conversation."""
     with suppress(UsageError):  # Nothing can be sent to an unknown conversation.
         caller.doubted_conversation = caller.conversation(room)
 
 
 def _confirm_conversation(caller: Caller, room: str) -> None:
-    """Refuse the first message after a failed attempt to leave its conversation."""
+    """
+    Refuse a message if the user may wrongly believe they have left its conversation.
+
+    This happens after a command such as ``/join`` has failed. Only the first message is
+    refused, so the user can confirm by sending it again.
+    """
     doubted = caller.doubted_conversation
     caller.doubted_conversation = None
     if doubted is not None and doubted == caller.conversation(room):
@@ -198,7 +203,7 @@ def _refuse_stray_commands(caller: Caller, lines: list[str]) -> None:
 
 
 def _find_stray_commands(caller: Caller, lines: list[str]) -> list[int]:
-    """Return the numbers, from 1, of the lines that were probably meant as commands."""
+    """Return the 1-based numbers of the lines that were probably meant as commands."""
     candidates = [
         (number, line)
         for number, line in enumerate(lines, start=1)
@@ -229,7 +234,7 @@ def _has_embedded_direct_message(caller: Caller, line: str) -> bool:
 
 
 def _is_person(caller: Caller, name: str) -> bool:
-    """Return whether a name might mean a person. People also type a node's name."""
+    """Return whether a name could refer to a person, either by nick or by node name."""
     try:
         caller.node.people.resolve(name)
     except AmbiguousHandleError:
