@@ -43,7 +43,9 @@ class Access:
     @property
     def devices(self) -> tuple[AuthorKey, ...]:
         """
-        The keys of the person's current devices, and of some of their former devices.
+        The keys of the person's current devices, followed by those of former devices.
+
+        At most ``MAX_FORMER_DEVICES`` former devices are included.
         """
         former = self._people.former_devices_of(self.person)
         return (*self._people.devices_of(self.person), *former[:MAX_FORMER_DEVICES])
@@ -71,7 +73,9 @@ class Access:
         )
 
     def limit_quote(self, message: ChatMessage) -> ChatMessage:
-        """Return a message without its parent if the person may not read that."""
+        """
+        Hide the message that a reply quotes, if the person may not read that message.
+        """
         if message.parent is None or message.reply_to is None:
             return message
         if (message.reply_to.hlc or 0) >= self.start_of(message.conversation):
@@ -79,7 +83,11 @@ class Access:
         return replace(message, parent=ReplyParent(state=ParentState.UNAVAILABLE))
 
     def start_of(self, conversation: Conversation) -> int:
-        """Return the hybrid timestamp at which a conversation begins for the person."""
+        """
+        Return the hybrid timestamp from which the person may read a conversation.
+
+        This is 0 unless it is a private room whose earlier history is hidden from them.
+        """
         if not isinstance(conversation, PrivateRoom):
             return 0
         return self._rooms.history_start(self.person, conversation)
@@ -105,7 +113,7 @@ class Access:
         raise RefusedError("you are not part of that direct conversation")
 
     def readable(self) -> Readable:
-        """Return everything that the person may read, as a scope for a query."""
+        """Return a query scope that covers all messages that the person may read."""
         self.require_active()
         rooms = self._rooms.private_rooms(self.person)
         parts = map(self._readable_part, rooms)
@@ -118,12 +126,20 @@ class Access:
         )
 
     def part_of(self, conversation: Conversation) -> ConversationScope:
-        """Check a conversation, and return as much of it as the person may read."""
+        """
+        Return a query scope for the part of a conversation that the person may read.
+
+        This raises ``RefusedError`` if the person has no access to the conversation.
+        """
         self.require(conversation)
         return self._readable_part(conversation)
 
     def scope(self, conversation: Conversation | None) -> ConversationScope | Readable:
-        """Return ``part_of`` a conversation, or ``readable`` for None."""
+        """
+        Return a query scope for the messages that the person may read.
+
+        The scope covers one conversation, or all of them if ``conversation`` is None.
+        """
         return self.readable() if conversation is None else self.part_of(conversation)
 
     def _readable_part(self, conversation: Conversation) -> ConversationScope:
@@ -133,7 +149,9 @@ class Access:
         return conversation
 
     def name_of(self, conversation: Conversation) -> str:
-        """Return the name that the person sees, such as ``#lobby`` or ``@bert``."""
+        """
+        Return a conversation's name for this person, such as ``#lobby`` or ``@bert``.
+        """
         if isinstance(conversation, DirectConversation):
             return "@" + self._people.get(conversation.other(self.person)).nick
         return conversation.name

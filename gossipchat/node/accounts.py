@@ -46,11 +46,12 @@ MAX_PASSWORD_BYTES = 1000
 MAX_LABEL_CHARACTERS = 64
 
 MAX_SESSIONS = 20
-"""Maximum number of stored sessions of each kind per person. One more replaces the
-session that has been unused for the longest time."""
+"""Maximum number of stored sessions of each kind per person. At the limit, a new
+session replaces the one that has been unused for the longest time."""
 
 MAX_LINKS = 10
-"""Maximum number of unused links per person. One more replaces the oldest."""
+"""Maximum number of unused sign-in links per person. At the limit, a new link replaces
+the oldest one."""
 
 LINK_LIFETIME_MS = 60 * 60 * 1000
 """Milliseconds for which a sign-in link is valid, unless the node restarts first."""
@@ -61,7 +62,7 @@ reconnects in a loop from causing a write each time."""
 
 
 class SessionKind(StrEnum):
-    """The kind of client that a session is for. Its token works for no other kind."""
+    """The kind of client that a session is for. Other kinds cannot use its token."""
 
     BROWSER = "browser"
     IRC = "irc"
@@ -81,7 +82,7 @@ class Session(Struct, frozen=True, kw_only=True):
 
 
 class Login(Struct, frozen=True, kw_only=True):
-    """The result of checking a valid secret. Pass it to ``Accounts.open_session``."""
+    """Proof of a valid token or password. Pass it to ``Accounts.open_session``."""
 
     person: PersonId
     session: SessionId
@@ -139,7 +140,8 @@ class Accounts:
     The accounts, passwords and sessions of the people who use this node.
 
     A change takes effect as soon as it has been validated. Its Deferred fires when the
-    change is on disk, or fails with ``StoreError``. Callers decide who may make it.
+    change is on disk, or fails with ``StoreError``. This class does not check
+    permissions, so its callers must.
 
     Args:
         data_dir: The node's data directory.
@@ -182,7 +184,7 @@ class Accounts:
         self, handle: str, password: str | None = None, name: str = ""
     ) -> Person:
         """
-        Create an account. Without a password, it signs in with links only.
+        Create an account. If it has no password, its user signs in with one-time links.
 
         Raises:
             UsageError: The handle, name or password is invalid.
@@ -242,7 +244,9 @@ class Accounts:
         return secret
 
     def redeem_link(self, secret: str) -> PersonId | None:
-        """Use up a sign-in link, and return its person, or None if it is not valid."""
+        """
+        Consume a sign-in link, and return whom it signs in, or None if it is invalid.
+        """
         link = self._links.pop(_hash_token(secret), None)
         if link is None or link.expires_ms <= self._wall_ms():
             return None
@@ -269,7 +273,7 @@ class Accounts:
     @deferred
     async def check_password(self, handle: str, password: str) -> Login | None:
         """
-        Check the credentials of an IRC client. The caller must limit the rate.
+        Check the credentials of an IRC client. The caller must rate-limit the attempts.
 
         A generated password identifies its person, so the handle is then ignored.
         """
@@ -402,7 +406,12 @@ class Accounts:
         return password is not None and password.hash == login.password_hash
 
     def _find_password_holder(self, handle: str) -> PersonId | None:
-        """Find a person with a password by current name, or else by former handle."""
+        """
+        Find the person who signs in with a user name and a password of their own.
+
+        The name can be their current handle or nick. If nobody matches, it can also be
+        the handle that a person had when they set their password.
+        """
         wanted = handle.casefold()
         former_holder = None
         for person_id, password in self._passwords.items():

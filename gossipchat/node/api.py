@@ -138,7 +138,7 @@ def listen_for_frontend(
 
 
 def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:
-    """Listen on an endpoint. Error messages are prefixed with the label."""
+    """Listen on an endpoint, or raise a ``RefusedError`` that starts with ``label``."""
     try:
         scheme, _, port = endpoint.partition(":")
         if scheme == "tcp" and port.isdecimal():

@@ -66,8 +66,9 @@ def plan_listen_address(
     This blocks for up to ``LOOKUP_TIMEOUT``.
 
     Returns:
-        The plan, or None if ``settings.listen`` applies as it is. That is the case if
-        the user set it, or if the node has neither a seed nor a saved address.
+        The chosen address, or None if the node should use ``settings.listen``. That is
+        the case if the user gave ``--listen``, or if the node has neither a seed nor a
+        saved address.
     """
     if not settings.auto_listen:
         return None

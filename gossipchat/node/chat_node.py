@@ -121,7 +121,7 @@ class ChatNode(RunningMember):
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """
-        Call a watcher with every chat event of one type, whoever it belongs to.
+        Call a watcher with every chat event of one type, without any access checks.
 
         This and ``arrivals`` exist for a frontend that relays one stream to hundreds of
         people. It must apply ``PersonView.can_see`` and ``limit_quote`` for each
@@ -135,7 +135,11 @@ class ChatNode(RunningMember):
         return self._watching[kind].add(watcher)
 
     def arrivals(self, since: int | None, limit: int) -> Deferred[list[ChatMessage]]:
-        """Return everyone's messages after an arrival number. See ``watch``."""
+        """
+        Return the messages after an arrival number, without any access checks.
+
+        The caller must check which of them each recipient may see. See ``watch``.
+        """
         limit = min(limit, MAX_PAGE_SIZE)
         return self._read(lambda reader: reader.messages(None, since, limit))
 
@@ -205,7 +209,9 @@ class ChatNode(RunningMember):
 
     def start(self) -> None:
         """
-        Start the protocols and the file service, and act on requests to leave the team.
+        Start the protocols and the file service.
+
+        In a team, also start removing any people who have asked to leave it.
         """
         super().start()
         if self.has_chat:

@@ -59,7 +59,9 @@ MIN_REFRESH_INTERVAL = 0.2
 """Seconds between two refreshes while messages keep arriving."""
 
 MAX_REFRESH_INTERVAL = 5.0
-"""The longest pause after a refresh, which a stall may have made look slow."""
+"""Maximum seconds between refreshes. The pause grows with the duration of the last
+refresh, so without this limit, one stall of the process would cause a very long
+pause."""
 
 REST_FACTOR = 9
 """A refresh is followed by a pause this many times as long, so that refreshing takes
@@ -109,7 +111,7 @@ class ConversationState(Struct, frozen=True, kw_only=True):
 
 
 class _Counted(Struct, frozen=True, kw_only=True):
-    """What the database holds for one conversation."""
+    """A conversation's summary and unread counts, as read from the database."""
 
     summary: ConversationSummary
     unread: Unread
@@ -163,7 +165,9 @@ class ConversationList:
         return len(self._watchers) > 0
 
     def watch(self, watcher: Callable[[ConversationState], None]) -> Unsubscribe:
-        """Call a watcher with each state that differs from the last one computed."""
+        """
+        Call a watcher with a conversation's new state whenever that state changes.
+        """
         return self._watchers.add(watcher)
 
     def is_muted(self, conversation: Conversation) -> bool:
@@ -403,7 +407,7 @@ async def _refresh_or_log(
 def _count(
     inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
 ) -> list[_Counted]:
-    """Summarize and count conversations. This runs on the reader thread."""
+    """Read conversation summaries and count unread messages, on the reader thread."""
     counts = []
     parts: dict[Conversation, PartialRoom] = {
         part.room: part for part in inputs.readable.partial_rooms
@@ -452,7 +456,9 @@ def _closed_at(
 def _summarize(
     inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
 ) -> list[ConversationSummary]:
-    """Summarize the conversations that belong in the list, even without messages."""
+    """
+    Return summaries of the conversations in a person's list, including empty ones.
+    """
     chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations}
     chosen.update(
         conversation

@@ -266,7 +266,9 @@ class MemberFile(DelayedFile):
         self._counters: dict[str, int] = saved.counters
 
     def open(self) -> tuple[tuple[events.PersistMember, ...], dict[str, int]]:
-        """Return the saved members, with the most useful first, and the counters."""
+        """
+        Return the saved members, starting with the best to rejoin, and the counters.
+        """
         members = worth_remembering(list(self._members.values()))
         return tuple(members), dict(self._counters)
 

@@ -1,12 +1,13 @@
 """
 Atomically replace a data directory's files when the node joins or leaves a team.
 
-A running node has its files open, so the switch has two halves:
+A running node has its files open, so it replaces them in two phases:
 
 1. The node writes the new files to ``switch.new/``, and renames that directory to
    ``switch/``. The rename is the commit. Until then, nothing has changed.
 2. At its next start, before it opens anything, the node moves the old files aside and
-   the new ones into place. Each step is a rename, and a crash only repeats this half.
+   the new ones into place. Each step is a rename, so after a crash the node can simply
+   repeat this phase.
 
 Old files are never deleted. They end up in a numbered directory under ``former/``.
 """
@@ -36,8 +37,8 @@ IDENTITY_FILES = (
     "irc.json",
     "unsent.txt",
 )
-"""The files that belong to one identity, as glob patterns. The others, such as the log
-and the web UI's port and certificate, belong to the host and stay."""
+"""Glob patterns for the files that are replaced when the node gets a new identity.
+Other files, such as the log and the web UI's port and certificate, stay in place."""
 
 _STAGING = "switch.new"
 _COMMITTED = "switch"
@@ -52,8 +53,8 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
     """
     Yield a staging directory for the files of a node that is changing teams.
 
-    Unless the block raises, the files are committed, and the node moves them into its
-    data directory at the next start.
+    If the ``with`` block succeeds, the node moves the staged files into its data
+    directory at the next start. If the block raises, they are discarded.
 
     Args:
         data_dir: The node's data directory.

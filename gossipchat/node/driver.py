@@ -56,8 +56,8 @@ STALL_THRESHOLD = 0.2
 """Seconds by which a timer must be late for the process to count as having stalled."""
 
 MAX_DRAIN_SECONDS = 0.005
-"""Seconds after which the remaining results from the store wait for the next reactor
-turn. One commit can complete a thousand writes."""
+"""Maximum seconds per reactor turn for handling results from the store. The remaining
+results wait for the next turn. One commit can complete a thousand writes."""
 
 SETTLE_TIMEOUT = 2.0
 """Maximum seconds that shutdown waits for pending messages to be written to disk."""
@@ -221,7 +221,9 @@ class Driver:
         return result
 
     async def settled(self) -> None:
-        """Wait up to ``SETTLE_TIMEOUT`` for messages sent so far to be acknowledged."""
+        """
+        Wait up to ``SETTLE_TIMEOUT`` for pending chat messages to be written to disk.
+        """
         deadline = self._reactor.seconds() + SETTLE_TIMEOUT
         sends = {
             request_id

@@ -79,7 +79,9 @@ class Restart(Protocol):
     """A callback that restarts the node after it creates, joins or leaves a team."""
 
     def __call__(self, *, is_alone: bool) -> None:
-        """Restart the node. ``is_alone`` is True if it will be in no team."""
+        """
+        Restart the node. ``is_alone`` is True if it will not be in a team afterward.
+        """
 
 
 class OwnerServices(NamedTuple):
@@ -353,7 +355,10 @@ class Enrollment:
 
     def _write_network_settings(self, staging: Path, *, needs_ipv6: bool) -> None:
         """
-        Stage the settings that let a team's node listen on the network without options.
+        Save the settings that a node needs to run in a team without any options.
+
+        Its configured name and its listen address are written to the ``staging``
+        directory.
         """
         configured = self._configured
         if configured.name is not None:

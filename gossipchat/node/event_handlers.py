@@ -48,7 +48,7 @@ MAX_QUEUED_MEMBER_EVENTS = 16_384
 joining a cluster produces an event for every member at the same time."""
 
 MAX_QUEUED_BYTES = 12 * MIB
-"""The budget for all queues. One kind of event can use half of it."""
+"""Maximum bytes in all handler queues together. One kind of event can use half."""
 
 QUEUED_EVENT_BYTES = 400
 """Approximate memory for a queued event, without its name and input."""

@@ -6,9 +6,9 @@ no cookies. The URL itself is therefore the credential. It names a person and a 
 and has a MAC that only this node can compute. The node stores nothing for a link, so
 links survive a restart and their number is unlimited.
 
-A link grants no more than its person may read at the time it is used. It stops working
-when the message is deleted, the person loses access or the account is removed. A
-browser's link also names its session, and ends with that.
+Access rights are checked each time a link is used. A link therefore stops working when
+the message is deleted, the person loses access or the account is removed. A browser's
+link also stops working when that browser is signed out.
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class FileLinks:
 
     def check(self, token: bytes) -> FileLink | None:
         """
-        Return the link that a token encodes, or None if this node did not issue it.
+        Decode a download link's token, or return None if this node did not issue it.
         """
         try:
             decoded = urlsafe_b64decode(token + b"==")

@@ -156,8 +156,9 @@ class FileService:
         new_worker: Creates the executor that uses the disk, on first use.
 
     Attributes:
-        changes: Receives the message, without content, and the new status of each
-            followed file that changes. See ``follow``.
+        changes: Notified when the status of a file passed to ``follow`` changes.
+            Watchers receive the file's message, without its content, and the new
+            status.
         decoders: Limits the number of images that are decoded at the same time.
     """
 
@@ -321,7 +322,7 @@ class FileService:
 
     def follow(self, message: ChatMessage) -> None:
         """
-        Start sending status changes of a message's attachment, if any, to ``changes``.
+        Report future status changes of a message's attachment to ``self.changes``.
         """
         if message.attachment is not None:
             file = message.attachment.ref(message.id.author)

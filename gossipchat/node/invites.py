@@ -122,8 +122,9 @@ class InviteManager:
         Create an invite that is valid for the given time.
 
         Raises:
-            NoTeamError: The node is alone.
-            NoReachableMemberError: Nobody could connect to any member.
+            NoTeamError: The node is not in a team or a shared-key cluster.
+            NoReachableMemberError: No member has an address that a joining device could
+                use.
             RefusedError: This device cannot invite.
             StoreError: The invite cannot be saved.
         """

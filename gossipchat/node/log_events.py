@@ -166,7 +166,7 @@ class EventLog:
 
     def _is_summarized(self, member: Member) -> bool:
         """
-        Return whether a status change is covered by the line about being offline.
+        Return whether to skip logging a member's change because this node is offline.
 
         A laptop that loses its network sees every member become suspect, die and
         return. Only the first few members of each outage are logged individually.
@@ -232,7 +232,7 @@ class EventLog:
         self._write(LogLevel.warn, f"{subject}: {message}")
 
     def _write(self, level: Any, text: str) -> None:
-        """Log a line, subject to a token bucket. Suppressed lines are counted."""
+        """Log a line unless it exceeds the rate limit, in which case only count it."""
         now = self._now()
         refill = (now - self._refilled_at) * LINES_PER_SECOND
         self._tokens = min(MAX_LINE_BURST, self._tokens + refill)

@@ -29,7 +29,7 @@ from gossipchat.types import EntryId, FeedId
 log = Logger("gossipchat")
 
 FIRST_CHECK_DELAY = 10.0
-"""Seconds after startup at which verification begins. The first trim is no later."""
+"""Seconds from startup until the database is verified. Trimming starts no later."""
 
 STEP_PAUSE = 0.25
 """Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
@@ -103,7 +103,9 @@ class StoreMaintenance(Struct):
             self._update_quota_warning(config.author_bytes_per_day)
 
     async def limit_log(self, path: Path) -> None:
-        """Periodically shorten a log file, since other members can cause log lines."""
+        """
+        Periodically shorten a log file, so that other members cannot fill the disk.
+        """
         while True:
             await deferLater(self.reactor, LOG_CHECK_INTERVAL)
             with suppress(GossipChatError):
@@ -146,7 +148,11 @@ class StoreMaintenance(Struct):
     async def _salvage_round(
         self, corrupt_path: Path, holds: Callable[[EntryId], bool]
     ) -> bool:
-        """Offer all missing batches to the peer, and return whether there were any."""
+        """
+        Make one pass over a corrupt database, and recover the batches this node lacks.
+
+        Returns whether there were any such batches.
+        """
         found_missing = False
         steps = salvage(corrupt_path)
         seen = defaultdict[FeedId, Ranges](Ranges)

@@ -257,7 +257,9 @@ class RunningMember:
 
     def lock_data_dir(self) -> None:
         """
-        Lock the data directory until ``close``. Otherwise ``open`` does this.
+        Lock the data directory against other nodes until ``close`` is called.
+
+        Calling this is optional, because ``open`` takes the lock if necessary.
 
         Raises:
             StoreError: The directory is in use or unusable.
@@ -460,7 +462,9 @@ class RunningMember:
 
     @property
     def name(self) -> NodeName:
-        """This member's name, or its fallback name during a name conflict."""
+        """
+        This member's name, or a substitute while another member has the same name.
+        """
         return self.peer.membership.name
 
     @property
@@ -472,7 +476,7 @@ class RunningMember:
 
     @property
     def admission_mode(self) -> AdmissionMode:
-        """Whether this member is alone, in a team or in a shared-key cluster."""
+        """Whether this member is in a team, in a shared-key cluster or in neither."""
         if self.peer.team is not None:
             return AdmissionMode.TEAM
         settings = self.settings
@@ -556,7 +560,7 @@ class RunningMember:
 
     def force_leave(self, name: str, *, prune: bool) -> None:
         """
-        Mark a dead member as having left, and with ``prune``, forget it too.
+        Mark a dead member as having left. ``prune`` also removes it from the list.
 
         As in Serf, this has no lasting effect on a live or unknown member.
 
@@ -865,7 +869,9 @@ class RunningMember:
     async def _count_missing_entries(
         self,
     ) -> tuple[dict[AuthorKey, int], BackfillProgress | None]:
-        """Return the values of ``NodeStatus.behind`` and ``NodeStatus.backfill``."""
+        """
+        Return the number of missing log entries by author, and the backfill progress.
+        """
         replication = self.peer.replication
         missing: Counter[AuthorKey] = Counter()
         received = replication.backfilled_entries
@@ -1028,7 +1034,11 @@ class RunningMember:
         self._check_joined()
 
     def _check_joined(self, *, has_member_list: bool = False) -> None:
-        """Fire ``joined``, unless a seed's member list may still be on its way."""
+        """
+        Fire ``self.joined`` if this node has found a peer or has no seed to join.
+
+        While a join is in progress, the signal waits for the seed's member list.
+        """
         if self.joined.has_fired:
             return
         has_peers = self.peer.membership.state.members.live_count > 1
@@ -1043,7 +1053,7 @@ class RunningMember:
         return self.peer.routing.has_live_member_at(address, self._reactor.seconds())
 
     def _is_offline(self) -> bool:
-        """Return whether this node, and not the others, seems to have lost contact."""
+        """Return whether this node seems to have lost its own network connection."""
         if self.peer.membership.state.isolated:
             return True
         return self.peer.routing.is_cut_off(self._reactor.seconds())
@@ -1108,7 +1118,9 @@ class RunningMember:
             self._add_job(maintenance.salvage, stored.salvage_from, holds)
 
     def _floor_raised(self, floor: FloorRaised) -> None:
-        """Report a deletion by retention. This runs on the store's writer thread."""
+        """
+        Report that retention has deleted old entries. This runs on the writer thread.
+        """
         self.driver.feed_from_thread(floor)
         self._reactor.callFromThread(self._history_trimmed)
 
@@ -1162,7 +1174,7 @@ class RunningMember:
             self._handle_event(WarningCleared(member=name, kind="version"))
 
     def _handle_event(self, event: object) -> None:
-        """Log an event from the peer, react to it, and pass it on to the owner."""
+        """Log a state machine's event, handle it, and pass it to ``on_event``."""
         if isinstance(event, events.JoinFailed):
             event = self._explain_missing_key(event)
         # Chat messages can arrive by the thousand, so they skip the bookkeeping.
@@ -1175,7 +1187,7 @@ class RunningMember:
         self._on_event(event)
 
     def _explain_missing_key(self, failure: events.JoinFailed) -> events.JoinFailed:
-        """Reword a join failure that was caused by a missing key to explain the fix."""
+        """Add advice to the error of a join that failed for lack of a cluster key."""
         if KEY_REQUIRED not in failure.reason or self.settings.data_dir is None:
             return failure
         reason = (

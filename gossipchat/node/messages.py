@@ -48,7 +48,7 @@ MAX_REVISIONS = 4096
 
 class MessageService:
     """
-    The parts of sending and reading that do not depend on who is asking.
+    The parts of sending and reading messages that are the same for every person.
 
     Args:
         member: The running node.
@@ -94,7 +94,9 @@ class MessageService:
         self._member.driver.feed(LocalTyping(person, conversation))
 
     def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
-        """Send a message, unless one with its token is already stored or pending."""
+        """
+        Send a message, unless one with the same idempotency token is stored or pending.
+        """
         driver = self._member.driver
         if request.token is None:
             return driver.request(request)
@@ -129,7 +131,9 @@ class MessageService:
         limit: int,
         kinds: Sequence[MessageKind] | None,
     ) -> list[ChatMessage]:
-        """Return a page of history, waiting briefly to backfill any gaps in it."""
+        """
+        Return a page of history, waiting briefly for missing messages to be fetched.
+        """
 
         def read_page(
             known_gaps: Sequence[Gap], reader: Reader

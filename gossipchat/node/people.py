@@ -92,19 +92,28 @@ class PeopleService:
         return self._people.find(nick)
 
     def find_local(self, handle: str) -> Person | None:
-        """Return the person on this node who claims a handle, even with a suffix."""
+        """
+        Find a person on this node by handle, even if their nick has a conflict suffix.
+        """
         return self._people.find_local(handle)
 
     def resolve(self, nick: str) -> Person:
-        """Return the person that a nick or ID means, or raise ``RefusedError``."""
+        """Look up a person by nick or ID, or raise ``RefusedError``."""
         return self._people.resolve(nick)
 
     def resolve_for_verification(self, nick: str) -> Person:
-        """Resolve a nick, letting a disputed handle mean its new key."""
+        """
+        Look up a person by nick in order to compare safety numbers.
+
+        If several people share the handle, as after a reinstall, this prefers the
+        person on this node, and otherwise the person whose key has changed.
+        """
         return self._people.resolve_for_verification(nick)
 
     def require_trusted(self, id: PersonId) -> None:
-        """Raise ``ChangedKeyError`` if private text must not be sent to a person."""
+        """
+        Raise ``ChangedKeyError`` if a person's key has changed and is not yet accepted.
+        """
         self._people.require_trusted(id)
 
     def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
@@ -150,7 +159,7 @@ class PeopleService:
         return self._chat.presence.all()
 
     def has_sessions(self) -> bool:
-        """Return whether any client of this node is online."""
+        """Return whether any person is currently online through this node."""
         return bool(self._sessions)
 
     def in_room(self, room: RoomName) -> list[Presence]:
@@ -183,7 +192,7 @@ class PeopleService:
         """
         Return this node's bot with a handle, and create it on first use.
 
-        The owner's handle or nick gives the owner.
+        If the handle is the owner's handle or nick, the owner is returned instead.
 
         Raises:
             UsageError: The handle is invalid.
@@ -236,7 +245,12 @@ class PeopleService:
         self._publish(id)
 
     def accept_key(self, id: PersonId) -> Person:
-        """Trust a person's key, and let them win a tie for their handle."""
+        """
+        Mark a person's changed key as trusted.
+
+        If someone of equal priority has the same handle, this node then gives the
+        handle to the trusted person.
+        """
         person = self._people.accept_key(id)
         self._feed(PeopleEdited())
         return person
@@ -260,7 +274,9 @@ class PeopleService:
         return session
 
     def handle_event(self, event: object) -> bool:
-        """Report an event from the state machine. Return False if it is unrelated."""
+        """
+        Pass a people or presence event to its watchers. Return False for other events.
+        """
         watchers = self._watchers.get(type(event))
         if watchers is None:
             return False

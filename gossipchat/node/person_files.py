@@ -205,7 +205,9 @@ class PersonFiles:
         return self._service.status(message.attachment.ref(message.id.author))
 
     def watch(self, watcher: Callable[[FileUpdate], None]) -> Unsubscribe:
-        """Call a watcher when a recently received or shown file changes its status."""
+        """
+        Call a watcher when the status of a recently received or displayed file changes.
+        """
 
         def notify_if_readable(change: tuple[ChatMessage, FileStatus]) -> None:
             message, status = change

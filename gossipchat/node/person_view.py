@@ -129,7 +129,9 @@ class PersonView:
 
     @property
     def person(self) -> Person:
-        """The person, with their current names."""
+        """
+        The ``Person`` that this view belongs to, with their current nick and name.
+        """
         return self._node.people.get(self.id)
 
     def conversation(self, text: str) -> Conversation:
@@ -152,7 +154,9 @@ class PersonView:
         return DirectConversation.between(self.id, other)
 
     def name_of(self, conversation: Conversation) -> str:
-        """Return the name that the person sees, such as ``#lobby`` or ``@bert``."""
+        """
+        Return a conversation's name for this person, such as ``#lobby`` or ``@bert``.
+        """
         return self._access.name_of(conversation)
 
     def can_read(self, conversation: Conversation) -> bool:
@@ -164,7 +168,9 @@ class PersonView:
         return self._access.can_see(message)
 
     def limit_quote(self, message: ChatMessage) -> ChatMessage:
-        """Return a message without its parent if the person may not read that."""
+        """
+        Hide the message that a reply quotes, if the person may not read that message.
+        """
         return self._access.limit_quote(message)
 
     # --- Sending ----------------------------------------------------------------------
@@ -213,7 +219,8 @@ class PersonView:
         Reply to a message, even a deleted one, in that message's conversation.
 
         Args:
-            target: The message to answer. An edit stands for the message it edits.
+            target: The message to answer. If it is an edit, the reply answers the
+                original message.
             body: What to send.
             token: See ``send``.
             tags: See ``send``.
@@ -399,7 +406,11 @@ class PersonView:
 
     @deferred
     async def target_of(self, amendment: ChatMessage) -> ChatMessage | None:
-        """Look up the message that an amendment applies to. See ``message``."""
+        """
+        Look up the message that an edit, a reaction or a deletion applies to.
+
+        The result is None if that message is missing or the person may not read it.
+        """
         return await self._read_one(lambda reader: reader.target_of(amendment))
 
     async def _read_one(
@@ -438,7 +449,7 @@ class PersonView:
         after: PageBound | None = None,
     ) -> list[ChatMessage]:
         """
-        Return a page of history, waiting briefly to backfill any gaps in it.
+        Return a page of history, waiting briefly for missing messages to be fetched.
 
         Messages are returned in the order of their ``sort_key``. If neither bound is
         given, the newest page is returned.
@@ -592,7 +603,9 @@ class PersonView:
         return result
 
     def _still_readable(self, page: list[ChatMessage]) -> list[ChatMessage]:
-        """Filter a page by the person's rights, which may have changed meanwhile."""
+        """
+        Drop the messages that the person lost access to while the page was being read.
+        """
         conversations = {message.conversation for message in page}
         starts = {
             each: self._access.start_of(each) if self.can_read(each) else inf
@@ -673,7 +686,9 @@ class PersonView:
     async def create_private_room(
         self, name: str, *, allow_suffix: bool = True
     ) -> PrivateRoom:
-        """Create a private room. Its name gets a suffix if another room has it."""
+        """
+        Create a private room. If another room has the name, a suffix is added to it.
+        """
         self._access.require_active()
         return await self._rooms.create(self.id, name, allow_suffix=allow_suffix)
 
@@ -760,7 +775,9 @@ class PersonView:
 
     @deferred
     async def close(self, conversation: Conversation) -> None:
-        """Hide a conversation until its next mention or direct message."""
+        """
+        Hide a conversation until the person gets a new mention or direct message in it.
+        """
         newest, _ = await self._last_message(conversation)
         hlc = await self._read(lambda reader: newest_hlc(reader, conversation))
         bookmark = self._preferences.bookmark(conversation)
@@ -784,19 +801,24 @@ class PersonView:
         Mark a conversation as read up to arrival number ``n``, or to its end.
 
         Returns:
-            The read marker. It never moves back, and never passes the last message.
+            The arrival number of the last message that is now marked as read. It never
+            decreases.
         """
         newest, wall_ms = await self._last_message(conversation, max_n=n)
         return await self._advance_marker(conversation, newest, wall_ms)
 
     @deferred
     async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> int:
-        """Mark the messages sent at or before a time as read. See ``mark_read``."""
+        """Mark the messages that were sent at or before ``wall_ms`` as read."""
         newest, _ = await self._last_message(conversation, max_wall_ms=wall_ms)
         return await self._advance_marker(conversation, newest, wall_ms)
 
     def read_until_ms(self, conversation: Conversation) -> int | None:
-        """Return the read marker as a time, or None if nothing has been read."""
+        """
+        Return the time up to which the person has read a conversation.
+
+        The result is None if they have read nothing in it.
+        """
         self._access.require(conversation)
         return self._preferences.read_until_ms(conversation)
 
@@ -839,7 +861,12 @@ class PersonView:
 
     @deferred
     async def mute(self, target: MuteTarget) -> None:
-        """Mute a conversation, or a person in every conversation and under any name."""
+        """
+        Mute a conversation or a person.
+
+        A person is muted in every conversation, and stays muted if they change their
+        nick.
+        """
         self._access.require_active()
         if isinstance(target, Conversation):
             self._access.require(target)
@@ -888,7 +915,12 @@ class PersonView:
         )
 
     def is_mention(self, message: ChatMessage) -> bool:
-        """Return whether a message alerts the person, as a mention or a reply does."""
+        """
+        Return whether a message should alert the person.
+
+        Mentions, replies to the person and direct messages do so, unless they are
+        muted.
+        """
         return is_mention(message, self.id) and not self.is_muted(message)
 
 

@@ -29,9 +29,10 @@ def lock_pid_file(path: Path) -> None:
 
 def remove_if_stale(path: Path) -> None:
     """
-    Remove an unlocked PID file, unless it belongs to another twistd application.
+    Remove a PID file that no running node has locked.
 
-    If the file cannot be removed, twistd reports the problem.
+    The file is left alone if its PID belongs to another twistd application. If the file
+    cannot be removed, twistd reports the problem.
     """
     with suppress(OSError):
         details = path.lstat()

@@ -101,7 +101,7 @@ class ProcessControl:
         return self._signals.is_stop_requested
 
     def take_over(self) -> None:
-        """Take charge of the process, once twistd has forked and written its PID."""
+        """Install signal handlers and lock the PID file, after twistd has forked."""
         self._signals.install()
         if self._pid_path is not None:
             lock_pid_file(self._pid_path)
@@ -120,7 +120,12 @@ class ProcessControl:
     def handle_signals(
         self, stop: Callable[[], None], reload: Callable[[], object]
     ) -> None:
-        """Act on signals, including earlier ones. The reactor must be running."""
+        """
+        Call ``stop`` or ``reload`` when a signal arrives.
+
+        Signals that were received during startup are handled too. The reactor must be
+        running.
+        """
         in_reactor = self._reactor.callFromThread
         self._signals.deliver_to(partial(in_reactor, stop), partial(in_reactor, reload))
 

@@ -1,4 +1,4 @@
-"""The time by which messages expire, which does not follow a sudden jump ahead."""
+"""A clock for expiring old messages, which ignores sudden forward jumps."""
 
 from collections.abc import Callable
 

@@ -1,5 +1,5 @@
 """
-The rules of rooms, and the private rooms of the people on this node.
+Manage rooms' modes, operators and bans, and the private rooms of local people.
 
 Frontends use these operations through ``PersonView``, which supplies the person.
 """
@@ -65,7 +65,7 @@ class Read(Protocol):
 
 class RoomService:
     """
-    Operations on the rules of rooms and on private rooms.
+    Manages rooms' modes, operators and bans, and the membership of private rooms.
 
     Args:
         member: The running member, whose chat state machine must exist.
@@ -87,7 +87,7 @@ class RoomService:
     # --- Rules ------------------------------------------------------------------------
 
     def rules(self, room: Room) -> RoomRules:
-        """Return a room's modes, operators and lists."""
+        """Return a room's modes, operators and ban lists."""
         return self._member.peer.chat.moderation.rules(room)
 
     def is_operator(self, person: PersonId, room: Room) -> bool:
@@ -99,7 +99,7 @@ class RoomService:
         return self._member.peer.chat.rules.invitations(person)
 
     def parse_modes(self, room: Room, text: str) -> ModeChanges:
-        """Parse a command such as ``+mo bert``, or raise UsageError."""
+        """Parse an IRC mode change such as ``+mo bert``, or raise ``UsageError``."""
         return parse_mode_changes(text, self._member.peer.chat.people, self.rules(room))
 
     @deferred
@@ -141,11 +141,16 @@ class RoomService:
         return self._access.may_read(room, person)
 
     def history_start(self, person: PersonId, room: PrivateRoom) -> int:
-        """Return the hybrid timestamp before which a member may read nothing."""
+        """Return the hybrid timestamp from which a person may read a private room."""
         return self._access.history_start(room, person)
 
     def member_counts(self) -> dict[Room, int]:
-        """Count the reachable people in public rooms and members in private ones."""
+        """
+        Return the number of people in each room.
+
+        For a public room, these are the reachable people in it. For a private room,
+        they are all of its members.
+        """
         chat = self._member.peer.chat
         counts: dict[Room, int] = {
             PublicRoom(name): size for name, size in chat.presence.room_sizes().items()
@@ -226,7 +231,7 @@ class RoomService:
 
     def send(self, request: SendRequest, deliver: Deliver) -> Deferred[EntryId]:
         """
-        Send a message, in the right order with respect to changes of its room.
+        Send a message, after any pending change to the members of its private room.
 
         A message that follows a removal from a private room must wait for it. Otherwise
         the removed member could still decrypt the message.
@@ -250,7 +255,12 @@ class RoomService:
     def _check_movable(
         self, person: PersonId, room: PrivateRoom, invitees: Iterable[PersonId]
     ) -> None:
-        """Check all invitees first, so that a refusal leaves no half-filled room."""
+        """
+        Check that every invitee can be moved from a private room to its replacement.
+
+        This runs before the new room is created, so that an error leaves no partial
+        result.
+        """
         known, _ = self._access.require_member(room, person)
         people = self._member.peer.chat.people
         for id in invitees:
@@ -283,7 +293,9 @@ class RoomService:
     async def _changing(
         self, room: PrivateRoom, person: PersonId
     ) -> AsyncIterator[None]:
-        """Delay a room's later messages and changes until the block has ended."""
+        """
+        Delay a room's new messages and member changes until the ``with`` block ends.
+        """
         await self._wait_for_changes(room)
         # Someone outside the room must not be able to delay its messages.
         self._access.require_member(room, person)
@@ -301,10 +313,11 @@ class RoomService:
 
     async def _catch_up(self, room: PrivateRoom) -> None:
         """
-        Wait for the entries of a room's members that are known to be on their way.
+        Wait for the announced log entries of a private room's members to arrive.
 
-        A removal lists which of the member's entries remain valid. Entries that had not
-        arrived yet would be left out, and so become invalid.
+        Removing a member requires this, because the removal lists which of that
+        member's entries remain valid. Entries that had not arrived yet would be left
+        out, and so become invalid.
         """
         authors = self._access.member_nodes(room)
         if authors - {self._member.key}:
@@ -325,7 +338,9 @@ class RoomService:
             await deferLater(self._reactor, POLL_INTERVAL)
 
     async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
-        """Wait for the entries of some authors that neighbors have announced so far."""
+        """
+        Wait for the given authors' log entries that neighbors have already announced.
+        """
         replication = self._member.peer.replication
         # In a busy cluster some newer entry is always in transit, so only the gaps that
         # exist now are waited for.

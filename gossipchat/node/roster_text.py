@@ -63,7 +63,7 @@ class RosterText:
         Explain to the user that a conflicting roster change has overruled this one.
 
         The text begins with the consequence, such as a removed person being back in the
-        team. ``unmet`` is the part of the statement's intent that is not in effect.
+        team. ``unmet`` is the part of the change that has not taken effect.
         """
         nick = self.nick(unmet.person, unmet.handle)
         if unmet.is_removal:

@@ -52,7 +52,7 @@ class Seeds(Struct):
     reactor: IReactorTime
     resolve: Callable[[str, int], Awaitable[Sequence[Address]]]
     request_join: Callable[[Address], None]
-    """Starts a join. The owner must report the result by calling ``join_finished``."""
+    """Starts a join. The result must be reported by calling ``join_finished``."""
     is_live_at: Callable[[Address], bool]
     """Returns whether a live member, including this node, has the given address."""
     warnings: dict[str, str]
@@ -62,7 +62,8 @@ class Seeds(Struct):
     on_own_seed: Callable[[tuple[str, int]], None] = lambda seed: None
     """Called with the host and port of a seed that turns out to be this node."""
     unreached: set[str] = field(default_factory=set)
-    """Seeds that have not responded. The owner clears this on seeing another member."""
+    """Seeds that have not responded. ``RunningMember`` clears this set when it sees
+    another member."""
     _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)
     _has_joined: bool = False
@@ -98,7 +99,11 @@ class Seeds(Struct):
             pending.fire(error)
 
     async def keep_trying(self, host: str, port: int) -> None:
-        """Keep joining through a seed while it is not a live member, until canceled."""
+        """
+        Retry joining through a seed whenever no live member has the seed's address.
+
+        This coroutine runs until it is canceled.
+        """
         seed = str(Address(host, port))
         self.unreached.add(seed)
         for delay in self._retry_delays():
@@ -189,7 +194,9 @@ class Seeds(Struct):
         return addresses
 
     def _without_own(self, addresses: Sequence[Address]) -> Sequence[Address]:
-        """Return those addresses of a seed that may belong to other nodes."""
+        """
+        Filter a seed's addresses, dropping those that would reach this node itself.
+        """
         others = [address for address in addresses if not self.is_own_address(address)]
         if len(others) == len(addresses):
             return addresses
@@ -220,8 +227,9 @@ class AdvertisedAddress:
 
     A node that listens on all interfaces and has no ``--advertise`` has to guess this
     address, normally from the default route. The members may be on another network,
-    though. The node therefore advertises the local address that routes to the member it
-    last had contact with, until a contact confirms the original guess.
+    though. After each contact with a member, the node therefore advertises the local
+    address that routes to that member. Once that address equals the original guess, it
+    counts as confirmed, and later contacts do not change it.
     """
 
     address: Address
@@ -238,7 +246,11 @@ class AdvertisedAddress:
         self._has_had_contact = self.is_settled
 
     def before_join(self, host: str) -> None:
-        """Advertise the local address that routes to a seed, if no member is known."""
+        """
+        Advertise the local address that routes to a seed that is about to be joined.
+
+        This has no effect once the node has had contact with a member on another host.
+        """
         if not self._has_had_contact:
             self._use_route_to(host)
 
@@ -276,7 +288,12 @@ class AdvertisedAddress:
                 self._set_address(self._guess)
 
     def _use_route_to(self, host: str) -> str | None:
-        """Advertise and return the IP that routes to a host, if that host is remote."""
+        """
+        Advertise the local IP address that routes to a remote host, and return it.
+
+        Returns None, and changes nothing, if the host is local or there is no route to
+        it.
+        """
         local_host = self.route_to(host)
         if local_host is None or local_host == host or is_loopback(local_host):
             return None

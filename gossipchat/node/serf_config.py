@@ -47,7 +47,7 @@ class SerfConfig(NamedTuple):
     """A Serf agent's configuration file, translated into options for a node."""
 
     options: dict[str, Any]
-    """The options, in the form that they have in a TOML file."""
+    """The node's options, in the form that they have in a TOML file."""
     key: bytes | None
     """The value of ``encrypt_key``."""
     unsupported: tuple[str, ...]

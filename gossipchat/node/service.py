@@ -252,8 +252,8 @@ class NodeService(Service):
         """
         Resolve the listen and advertise addresses, blocking until the host has them.
 
-        At boot, the node may start before the network does. If someone is waiting for
-        the node, it fails immediately instead.
+        At boot, the node may start before the network does. If a user or a client is
+        waiting for the node to start, a missing address is an immediate error instead.
         """
         settings = self.node.settings
         deadline = time.monotonic() + NETWORK_TIMEOUT

@@ -116,7 +116,8 @@ class NodeSettings:
     """
 
     data_dir: Path | None
-    """The ``--data`` option, or None for a library member that stores nothing."""
+    """The ``--data`` option, or None for a member that is embedded in an application
+    and stores nothing on disk."""
     listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
     auto_listen: bool = field(default=False, compare=False)
     """Whether ``listen`` is only the default, which the service may replace. See
@@ -215,7 +216,9 @@ class NodeSettings:
 
     @property
     def reachability(self) -> Reachable:
-        """The effective ``--reachable``. An explicit ``--advertise`` is trusted."""
+        """
+        The ``--reachable`` option. ``auto`` means ``yes`` if ``--advertise`` is set.
+        """
         if self.reachable == "auto" and self.advertise is not None:
             return Reachable.YES
         return Reachable(self.reachable)

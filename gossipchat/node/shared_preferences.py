@@ -1,11 +1,11 @@
 """
 Keep the owner's ``Preferences`` the same on all of the owner's devices.
 
-``chat.handovers`` carries named values between the devices, and the latest value of
-each name wins. This module translates between those shared values and the local
-preferences. It works like a three-way merge: comparing both sides with the last value
-that they had in common shows which side has changed. A change that a crash interrupted
-is therefore picked up at the next start.
+``chat.handovers`` synchronizes encrypted name-value pairs between the devices, and the
+latest value of each name wins. This module translates between those shared values and
+the local preferences. It works like a three-way merge: comparing both sides with the
+last value that they had in common shows which side has changed. A change that a crash
+interrupted is therefore picked up at the next start.
 
 Each device publishes its read markers under names of its own. A message counts as read
 if any device has read it, so concurrent reading never conflicts.
@@ -76,7 +76,7 @@ class _Setting(StrEnum):
 
 class _OpenState(Struct, frozen=True, array_like=True):
     """
-    Whether a conversation is open or when it was closed, as shared between devices.
+    Whether a conversation is open, or when it was closed, in the form devices share.
     """
 
     is_open: bool = False
@@ -144,9 +144,10 @@ class SharedPreferences:
 
     def handle_changed(self, change: PreferencesChanged) -> None:
         """
-        Schedule merging the preferences from the owner's other devices with ours.
+        Schedule a merge after another of the owner's devices has changed preferences.
 
-        It covers the preferences that the event names, or all if it names none.
+        The merge covers the preferences named in the event. If ``change.names`` is
+        None, it covers all preferences.
         """
         names = change.names
         if names is None:

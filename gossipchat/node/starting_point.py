@@ -39,10 +39,10 @@ def take_owner_name(data_dir: Path) -> OwnerName | None:
 
 def write_first_contacts(data_dir: Path, addresses: Sequence[Address]) -> None:
     """
-    Save the addresses of members, for a node that does not remember any yet.
+    Save team members' addresses for a newly joined node to contact after its restart.
 
-    They are not seeds, because a laptop's address soon goes out of date, and the node
-    would then warn about it forever.
+    They are not saved as seeds, because a laptop's address soon goes out of date, and
+    the node would then warn about an unreachable seed forever.
     """
     write_json(data_dir / TEAM_DIRECTORY / CONTACTS_FILE, addresses, sync=True)
 

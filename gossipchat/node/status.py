@@ -43,8 +43,9 @@ MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
 FEED_WARNING_FRACTION = 0.4
-"""The part of the budget for feeds at which the status warns. Refusals begin at one
-half, and ordinary use gets there eventually, because feeds are never released."""
+"""The fraction of the memory budget for feeds at which the status shows a warning. The
+node starts to refuse some feeds when half of the budget is used. Even ordinary use
+reaches that point eventually, because feeds are never released."""
 
 REMOVED_WARNING = (
     "this device has been removed from the team, so it no longer exchanges messages"
@@ -151,7 +152,7 @@ class NodeStatus(Struct, frozen=True):
     files: FileUsage = FileUsage()
     """The attachments on this node."""
     memory: tuple[MemoryUsage, ...] = ()
-    """The usage of each memory budget. Contributors are given by name."""
+    """The usage of each memory budget, with the name of the node that uses the most."""
     refused_name: NodeName | None = None
     """The configured name, if it is taken and the node is using a fallback name."""
     is_leaving: bool = False
@@ -171,12 +172,16 @@ class NodeStatus(Struct, frozen=True):
     team: TeamStatus | None = None
 
     def warnings_for(self, *, is_owner: bool) -> list[StatusWarning]:
-        """Return the warnings that a user of the node may see."""
+        """
+        Return the status warnings, omitting the owner-only ones unless ``is_owner``.
+        """
         return [item for item in self.warnings if is_owner or not item.is_for_owner]
 
     @property
     def healthy(self) -> bool:
-        """Whether the node is in contact with all members and has every entry."""
+        """
+        Whether the node is in contact with all members and is missing no log entries.
+        """
         has_problem = self.unreachable or self.behind or self.silent_seeds
         if self.team is not None and self.team.is_removed:
             return False
@@ -217,7 +222,9 @@ def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
 def name_contributor(
     usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
 ) -> MemoryUsage:
-    """Replace the key of a budget's largest contributor with a name for display."""
+    """
+    Replace the key of the node that uses most of a memory budget with that node's name.
+    """
     if not isinstance(usage.largest, bytes):
         return usage
     key = AuthorKey(usage.largest)
@@ -488,7 +495,11 @@ class ClockWarnings(Struct):
             self.on_warning(WarningRaised(member=name, message=message, kind="clock"))
 
     def _report_median(self, offsets: list[float], median: float) -> None:
-        """Tell the peer when the median clock offset changes, once it is reliable."""
+        """
+        Report the median clock offset to the chat state machine if it has changed.
+
+        The first report waits until there are three clocks, or two that agree.
+        """
         # If there are only two clocks and they disagree, either one could be wrong.
         pair_agrees = len(offsets) == 2 and offsets[1] - offsets[0] <= MAX_CLOCK_ERROR
         is_trusted = pair_agrees or len(offsets) > 2

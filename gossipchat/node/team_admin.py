@@ -210,7 +210,8 @@ class TeamAdmin:
         Sign and publish a roster edit, or return what the user must confirm first.
 
         An edit can undo earlier changes. The caller then shows the returned
-        ``PendingReview`` to the user, and calls again with the changes to ``keep``.
+        ``PendingReview`` to the user, and calls again with ``keep`` set to the changes
+        that should stay in effect.
 
         Args:
             edit: The edit.
@@ -399,7 +400,11 @@ class TeamAdmin:
 
     @deferred
     async def _remove_leavers(self) -> None:
-        """Remove the people who asked to leave, unless the user must confirm first."""
+        """
+        Remove the people who asked to leave the team.
+
+        A removal that the user would have to review first is skipped.
+        """
         roster = self.roster
         is_waiting = False
         for person, tips in _leave_requests(roster).items():

@@ -41,7 +41,7 @@ class TeamWorker:
 
     @deferred
     async def perform(self, effect: events.DriverEffect) -> events.TeamEvent | None:
-        """Carry out an effect, and return the event that responds to it, if any."""
+        """Carry out an effect, and return the event that reports its result, if any."""
         match effect:
             case events.UseKeys(keys):
                 self._keyring.retired = frozenset(effect.retired)

@@ -57,7 +57,7 @@ class UploadHost(Protocol):
         self, upload: Upload, drafts: Sequence[FileDraft], committed: Sequence[FileRef]
     ) -> None:
         """
-        Keep an upload's files if their message was sent, and otherwise delete them.
+        Clean up after an upload, deleting its files unless their message was sent.
         """
 
 

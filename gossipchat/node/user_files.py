@@ -28,7 +28,8 @@ MAX_BOOKMARKS = 1000
 """Maximum number of conversations for which a person has a bookmark."""
 
 MAX_GUEST_BOOKMARKS = 128
-"""The same limit for a guest. It is lower because anyone can connect as many guests."""
+"""Maximum number of bookmarks for a guest. It is lower than ``MAX_BOOKMARKS``, because
+one person can connect as many different guests."""
 
 MAX_AGREED = 4096
 """Maximum number of entries in each of ``Preferences.agreed`` and
@@ -43,7 +44,9 @@ MuteTarget = Conversation | PersonId
 
 
 class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A person's position in one conversation."""
+    """
+    A person's state in one conversation: whether it is open, and how far it is read.
+    """
 
     is_open: bool = False
     closed_at: int | None = None
@@ -120,7 +123,9 @@ class Preferences:
         return self.bookmarks.get(conversation) or Bookmark()
 
     def set_bookmark(self, conversation: Conversation, bookmark: Bookmark) -> None:
-        """Replace a bookmark. If there are too many, an old one is forgotten."""
+        """
+        Set a conversation's bookmark, evicting an old bookmark if there are too many.
+        """
         if bookmark == self.bookmark(conversation):
             return
         self.bookmarks.pop(conversation, None)

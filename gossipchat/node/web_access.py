@@ -13,9 +13,9 @@ class WebAccess(Protocol):
     @property
     def is_fixed(self) -> bool:
         """
-        Whether ``--web`` or ``--web-url`` keeps the web UI open to other devices.
+        Whether ``--web`` or ``--web-url`` lets other devices reach the web UI.
 
-        If so, ``close`` is refused.
+        If so, that access cannot be turned off with ``close``.
         """
 
     @property
