@@ -65,11 +65,14 @@ class ReceiptDatagram(_FeedDatagram, frozen=True, tag=2):
     """A delivery receipt that reports how much of a feed the sender has on disk."""
 
     end: Seq
-    """The sender has every entry from its floor up to this one. 0 means none."""
+    """The highest sequence number up to which the sender has every entry, apart from
+    any that retention has deleted. 0 means that it has none."""
 
 
 class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
-    """A request for a receipt, to find out whether a member has entry ``seq``."""
+    """
+    Ask a member for a delivery receipt, to learn whether it has log entry ``seq``.
+    """
 
     seq: Seq
 

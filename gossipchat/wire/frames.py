@@ -66,7 +66,7 @@ MAX_ROUTED_PARTS = 32
 """Maximum number of messages in a ``Routed`` frame."""
 
 MAX_ROUTED_BYTES = 1400
-"""Maximum total size of the messages in a ``Routed`` frame, which is one packet's."""
+"""Maximum total size of the messages in a ``Routed`` frame: the size of one packet."""
 
 MAX_QUERY_IDS = 512
 """Maximum number of statement IDs in a ``RosterQuery`` frame."""
@@ -154,14 +154,18 @@ class Clock(ArrayMessage, frozen=True, tag=24):
 
 
 class LinkAck(ArrayMessage, frozen=True, tag=25):
-    """Confirm input to a peer that cannot see TCP's own acknowledgments."""
+    """
+    Acknowledge the bytes received on a link, for a peer that cannot observe TCP acks.
+    """
 
     received_bytes: Annotated[int, Meta(ge=0, le=2**53)]
     """The number of bytes received on the link so far, including the hello frame."""
 
 
 class Verdict(ArrayMessage, frozen=True, tag=52):
-    """Tell a new link's peer whether it is on the sender's roster."""
+    """
+    Tell the peer of a new link whether the sender's team roster includes that peer.
+    """
 
     is_admitted: bool
     is_removed: bool = False
@@ -261,7 +265,9 @@ class Want(_FeedList, frozen=True, tag=2):
 
 
 class Lack(_FeedList, frozen=True, tag=4):
-    """The response to a ``Want`` frame for the entries that the sender cannot send."""
+    """
+    A response to ``Want`` that lists the requested entries the sender cannot supply.
+    """
 
 
 class Batches(ArrayMessage, frozen=True, tag=3):
@@ -325,9 +331,10 @@ class Heal(ArrayMessage, frozen=True, tag=32):
 
 class Claims(ArrayMessage, frozen=True, tag=35):
     """
-    A frame of claims, each encoded as in a memberlist packet.
+    A frame of memberlist alive, suspect and dead messages, encoded as in a packet.
 
-    A dead message confirms a crash, and a suspect message reports a paused process.
+    In this frame, a dead message confirms a crash, and a suspect message reports a
+    paused process.
     """
 
     messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
@@ -353,7 +360,9 @@ class Verified(ArrayMessage, frozen=True, tag=37):
 
 
 class Routed(ArrayMessage, frozen=True, tag=40):
-    """A packet for or from a member that UDP does not reach."""
+    """
+    A packet that is forwarded for a member that cannot be reached directly over UDP.
+    """
 
     origin: Key
     target: Key
@@ -393,11 +402,17 @@ class Keepalive(ArrayMessage, frozen=True, tag=43):
 
 
 class StartPushPull(ArrayMessage, frozen=True, tag=44):
-    """Ask a relayed member to start a push/pull, because the sender cannot."""
+    """
+    Ask a member behind a relay to start a push/pull, as the sender cannot dial it.
+    """
 
 
 class AddressQuery(ArrayMessage, frozen=True, tag=45):
-    """Ask a relay whether it has accepted an address for a member, or respond."""
+    """
+    Ask a relay whether it lists a member as live at a given address.
+
+    The relay responds with the same frame, with ``is_confirmed`` set.
+    """
 
     target: Key
     address_hash: _U32
@@ -445,7 +460,7 @@ class RosterStatements(ArrayMessage, frozen=True, tag=50):
 
 
 class SignedKey(ArrayMessage, frozen=True, tag=51):
-    """The cluster key that the sender has chosen."""
+    """The signed cluster key that the sender has chosen to use in its team."""
 
     encoded: Annotated[
         bytes, Meta(min_length=SIGNED_KEY_BYTES, max_length=SIGNED_KEY_BYTES)

@@ -38,12 +38,13 @@ MAX_SHORT_BYTES = 65_536
 resulting Python objects can be fifty times larger than their encoding."""
 
 MAX_ITEMS = 1024
-"""Maximum length of an array in such input. msgpack allocates an array before reading
-its items, so a few bytes could otherwise claim a lot of memory."""
+"""Maximum length of an array in input that is unpacked in one call. msgpack allocates
+an array before reading its items, so a few bytes could otherwise allocate a lot of
+memory."""
 
 MAX_VALUES = 300_000
-"""Maximum number of values in larger input. This is enough for a Serf state with the
-maximum number of members and events."""
+"""Maximum number of values in input that exceeds ``MAX_SHORT_BYTES``. This is enough
+for a Serf state with the maximum number of members and events."""
 
 CONVERSION_ERRORS = (ValueError, TypeError, AttributeError)
 """The exceptions that a ``GoType`` raises for a value of the wrong type or size."""

@@ -55,9 +55,9 @@ class KeyRing:
     It is safe to decrypt in another thread while the keys are being changed.
 
     Attributes:
-        retired: The installed keys that a removed device may have. Only probe messages
-            are accepted if they are encrypted with these keys. Replace the set instead
-            of modifying it.
+        retired: The installed keys that a device removed from the team may still know.
+            In a packet encrypted with one of these keys, only probe messages are
+            accepted. Replace the set instead of modifying it.
     """
 
     def __init__(
@@ -156,7 +156,10 @@ class KeyRing:
 
     def decrypt_and_classify(self, encrypted: bytes, aad: bytes) -> tuple[bytes, bool]:
         """
-        Decrypt a message, and also return whether a removed device may know its key.
+        Decrypt a message, and report whether the key that decrypted it is ``retired``.
+
+        A retired key is one that a device may still know after its removal from the
+        team.
         """
         if len(encrypted) < OVERHEAD:
             raise DecodeError("encrypted", encrypted, f"at least {OVERHEAD} bytes")

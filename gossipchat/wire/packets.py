@@ -117,8 +117,9 @@ class PacketCodec:
         """
         Decode the messages in a packet, in order.
 
-        If the packet's key may be known to a removed device, only probe messages are
-        returned, so the result can be empty.
+        A device that was removed from the team may still know an old key. If the packet
+        is encrypted with such a key, only its probe messages are returned, so the
+        result can be empty.
 
         Raises:
             DecodeError: The label, key or checksum is wrong, or no message is valid.
