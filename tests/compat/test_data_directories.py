@@ -20,10 +20,10 @@ from tests.compat.releases import RELEASES, Release, project
 from tests.compat.scenario import FRONTENDS
 from tests.compat.versions import build_later_version, use_version
 from tests.e2e.harness import Lab, NodeProcess
+from tests.e2e.harness.disks import fill, small_disk
 from tests.e2e.harness.invites import start_alone
 from tests.e2e.harness.irc import Irc, sasl
 from tests.e2e.harness.processes import skewed_clock_prefix
-from tests.e2e.storage.test_disks import fill, small_disk
 from tests.unit.frontends.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes
