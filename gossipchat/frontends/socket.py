@@ -351,18 +351,15 @@ class _Handshake(Protocol):
         self._on_ended = on_ended
         self._nonce = os.urandom(NONCE_BYTES)
         self._received = b""
-        self._protocol: Protocol | None = None
 
     def abort(self) -> None:
         self.transport.abortConnection()
 
     def connectionMade(self) -> None:
-        self.transport.setTcpNoDelay(True)
+        with suppress(OSError):  # This can fail if the client has already reset.
+            self.transport.setTcpNoDelay(True)
 
     def dataReceived(self, data: bytes) -> None:
-        if self._protocol is not None:
-            self._protocol.dataReceived(data)
-            return
         had_nonce = len(self._received) >= NONCE_BYTES
         self._received += data
         if len(self._received) < NONCE_BYTES:
@@ -376,8 +373,6 @@ class _Handshake(Protocol):
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
         self._on_ended(self)
-        if self._protocol is not None:
-            self._protocol.connectionLost(reason)
 
     def _check_proof(self, client_nonce: bytes, data: bytes) -> None:
         expected = self._endpoint.client_proof(client_nonce, self._nonce)
@@ -385,10 +380,12 @@ class _Handshake(Protocol):
             self.abort()
             return
         self._on_ended(self)
-        self._protocol = self._create_protocol()
-        self._protocol.makeConnection(self.transport)
+        protocol = self._create_protocol()
+        # Twisted reports a half-close only to the transport's own protocol.
+        self.transport.protocol = protocol
+        protocol.makeConnection(self.transport)
         if data[PROOF_BYTES:]:
-            self._protocol.dataReceived(data[PROOF_BYTES:])
+            protocol.dataReceived(data[PROOF_BYTES:])
 
 
 class _RejectedConnection(Protocol):

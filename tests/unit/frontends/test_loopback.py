@@ -30,12 +30,17 @@ from tests.unit.frontends.test_socket import permissions
 TIMEOUT = 30.0
 
 
+@pytest.fixture
+def node() -> FakeNode:
+    return FakeNode()
+
+
 @pytest_twisted.async_yield_fixture()
-async def api_file(tmp_path: Path) -> AsyncIterator[Path]:
+async def api_file(tmp_path: Path, node: FakeNode) -> AsyncIterator[Path]:
     """Serve a node in a directory where a crashed one has left its file."""
     path = tmp_path / "api.json"
     path.write_text("stale")
-    frontend = LoopbackFrontend(FakeNode(), path, reactor)
+    frontend = LoopbackFrontend(node, path, reactor)
     frontend.startService()
     yield path
     await frontend.stopService()
@@ -64,6 +69,26 @@ def say_hello(api_file: Path) -> schema.Sent:
 async def test_client_that_can_read_the_private_file_is_served(api_file: Path) -> None:
     assert permissions(api_file) == 0o600
     assert (await deferToThread(say_hello, api_file)).id
+
+
+async def test_half_closed_client_receives_all_responses(
+    api_file: Path, node: FakeNode
+) -> None:
+    def send_and_half_close() -> bytes:
+        with connect_over_loopback(api_file, TIMEOUT) as sock:
+            sock.settimeout(TIMEOUT)
+            sock.sendall(b'{"v":1,"id":1,"do":"tail","since":0}\n')
+            sock.shutdown(socket.SHUT_WR)
+            return read_until_closed(sock)
+
+    for _ in range(200):
+        node.receive_message("lobby", "bob", "x" * 5000)
+
+    lines = (await deferToThread(send_and_half_close)).splitlines()
+
+    _greeting, *messages, end = map(json.loads, lines)
+    assert len(messages) == 200
+    assert end == {"id": 1, "end": True}
 
 
 async def test_client_that_reflects_the_proof_of_the_node_gets_no_greeting(
