@@ -40,6 +40,10 @@ CLUSTER_SOCKET_RESERVE = 256
 """Sockets that clients must leave for links, transfers and streams, on a system that
 limits how many the reactor can watch."""
 
+GUARANTEED_CONNECTIONS = 16
+"""Connections that a port may have even if they use the cluster's reserve. Otherwise,
+idle connections to one port could lock everyone out of the others."""
+
 FREE_FAILURES = 5
 """Number of failed logins that a source can have before it is slowed down."""
 
@@ -161,7 +165,7 @@ class ConnectionSlots:
         connection from the source that has the most.
         """
         self._anonymous[slot] = None
-        if len(self._anonymous) > self.limits.anonymous or self._is_reactor_full():
+        if len(self._anonymous) > self.limits.anonymous or self._is_out_of_sockets():
             counts = Counter(other.source for other in self._anonymous)
             max(self._anonymous, key=lambda other: counts[other.source]).abort()
 
@@ -185,10 +189,12 @@ class ConnectionSlots:
         self._anonymous.pop(slot, None)
         self._authenticated.discard(slot)
 
-    def _is_reactor_full(self) -> bool:
+    def _is_out_of_sockets(self) -> bool:
         # The limits of all ports add up to more than select can watch. On Windows, one
         # socket too many would stop all of the node's I/O.
         if self._max_sockets is None or not IReactorFDSet.providedBy(self.clock):
+            return False
+        if len(self._anonymous) + len(self._authenticated) <= GUARANTEED_CONNECTIONS:
             return False
         sockets = IReactorFDSet(self.clock).getReaders()
         return len(sockets) > self._max_sockets - CLUSTER_SOCKET_RESERVE

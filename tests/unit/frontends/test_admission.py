@@ -12,6 +12,7 @@ from gossipchat.frontends.admission import (
     CLOSE_TIMEOUT,
     CLUSTER_SOCKET_RESERVE,
     FREE_FAILURES,
+    GUARANTEED_CONNECTIONS,
     SOURCE_FAILURE_INTERVAL,
     TOTAL_FAILURE_INTERVAL,
     ConnectionSlots,
@@ -222,11 +223,27 @@ def test_password_of_a_closed_connection_is_never_checked() -> None:
 def test_anonymous_client_gives_way_when_the_reactor_is_nearly_full() -> None:
     reactor: Any = MemoryReactorClock()
     limits = SlotLimits(anonymous=100, deadline=60.0)
-    slots = ConnectionSlots(limits, reactor, max_sockets=CLUSTER_SOCKET_RESERVE + 2)
-    transports = [transport_from(host) for host in (COLLEAGUE, ATTACKER, ATTACKER)]
+    slots = ConnectionSlots(limits, reactor, max_sockets=CLUSTER_SOCKET_RESERVE + 50)
+    transports = [transport_from(host) for host in [COLLEAGUE] + [ATTACKER] * 50]
 
     for transport in transports:
         reactor.addReader(transport)
         slots.admit(transport)
 
-    assert [transport.disconnecting for transport in transports] == [False, True, False]
+    assert [each for each in transports if each.disconnecting] == [transports[1]]
+
+
+def test_flood_that_fills_the_reactor_leaves_other_ports_usable() -> None:
+    reactor: Any = MemoryReactorClock()
+    for _ in range(CLUSTER_SOCKET_RESERVE):
+        reactor.addReader(transport_from(ATTACKER))
+    limits = SlotLimits(anonymous=100, authenticated=100, deadline=60.0)
+    slots = ConnectionSlots(limits, reactor, max_sockets=2 * CLUSTER_SOCKET_RESERVE)
+
+    def sign_in() -> bool:
+        transport = transport_from(COLLEAGUE)
+        reactor.addReader(transport)
+        return slots.admit(transport).authenticate()
+
+    assert all(sign_in() for _ in range(GUARANTEED_CONNECTIONS))
+    assert not sign_in()
