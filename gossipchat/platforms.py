@@ -55,10 +55,15 @@ SHARING_RETRY_INTERVAL = 0.005
 
 def user_data_dir() -> Path:
     """Return the directory in which this system expects gossipchat to store data."""
-    if sys.platform in ("darwin", "win32"):
+    if sys.platform == "win32":
         import platformdirs
 
         return platformdirs.user_data_path("gossipchat", appauthor=False)
+    if sys.platform == "darwin":
+        # platformdirs would honor XDG_DATA_HOME. A shell may set that, but launchd does
+        # not, so commands would not find the node that starts at login.
+        support = os.path.expanduser("~/Library/Application Support")
+        return Path(support) / "gossipchat"
     # Unlike platformdirs, this works for a container's user who has no home directory.
     xdg_data_home = os.environ.get("XDG_DATA_HOME", "")
     if xdg_data_home.startswith("/"):  # The specification ignores relative paths.

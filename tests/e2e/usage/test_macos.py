@@ -98,6 +98,12 @@ def test_nodes_discover_each_other_and_serve_every_kind_of_client(mac: Lab) -> N
     assert anna.wait_for_exit() == 0
 
 
+def test_commands_ignore_xdg_data_home_which_launchd_does_not_set(mac: Lab) -> None:
+    result = mac.run("env", f"XDG_DATA_HOME={mac.home}/xdg", "gossipchat", "status")
+
+    assert f"{mac.home}/Library/Application Support/gossipchat" in result.stderr
+
+
 def test_status_names_the_local_network_permission_if_the_lan_is_denied(
     mac: Lab,
 ) -> None:
