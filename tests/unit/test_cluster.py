@@ -54,7 +54,7 @@ def test_constructor_rejects_invalid_argument(
 WORKERS = ["web-1", "web-2", "web-3", "web-4", "wéb-5"]
 
 
-def test_owners_never_change_between_versions() -> None:
+def test_owner_of_assigns_keys_to_the_same_members_in_every_version() -> None:
     """The expected owners were computed independently, with `sha256sum`."""
     keys: list[str | bytes] = ["", "job-1", "job-2", "job-3", "jöb", b"\xff"]
 
@@ -63,7 +63,7 @@ def test_owners_never_change_between_versions() -> None:
     assert owners == ["web-3", "web-2", "web-2", "web-2", "web-1", "web-2"]
 
 
-def test_keys_are_spread_evenly_and_only_those_of_a_removed_name_move() -> None:
+def test_keys_are_spread_evenly_and_only_a_removed_members_keys_move() -> None:
     keys = [f"job-{number}" for number in range(2000)]
     before = {key: owner_of(key, WORKERS) for key in keys}
     after = {key: owner_of(key, reversed(WORKERS[1:])) for key in keys}

@@ -14,7 +14,7 @@ steps = st.tuples(st.integers(0, 5), st.integers(0, 5), st.integers(0, 60))
 
 
 @given(st.lists(steps, max_size=80))
-def test_eviction_always_takes_the_oldest_item_of_a_largest_contributor(
+def test_budget_evicts_the_oldest_item_of_the_contributor_that_uses_the_most(
     operations: list[tuple[int, int, int]],
 ) -> None:
     budget = Budget[int, int]("test", 4 * ACCOUNT_BYTES + 200, allowance=1)
@@ -38,7 +38,9 @@ def test_eviction_always_takes_the_oldest_item_of_a_largest_contributor(
         assert budget.used == sum(table.values()) + overhead <= budget.limit
 
 
-def test_established_contributor_keeps_its_allowance_among_many_smaller_ones() -> None:
+def test_contributor_within_its_allowance_is_not_evicted_by_many_small_newcomers() -> (
+    None
+):
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("honest", 0, ALLOWANCE)
 
@@ -49,7 +51,8 @@ def test_established_contributor_keeps_its_allowance_among_many_smaller_ones() -
     assert budget.usage().overflows > 0
 
 
-def test_large_contributors_are_refused_first_and_established_ones_last() -> None:
+def test_budget_refuses_heavy_contributors_first_and_then_newcomers() -> None:
+    """A known contributor that stays within its allowance is still admitted."""
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("honest", 0, 100)
 

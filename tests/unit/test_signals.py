@@ -52,7 +52,7 @@ TERMINATE = "raise_signal(SIGTERM); "
         ),
     ],
 )
-def test_signal_is_held_until_the_node_is_up_and_then_stops_or_reloads_it(
+def test_signal_during_startup_is_deferred_and_then_stops_or_reloads_the_node(
     code: str, output: str, status: int
 ) -> None:
     result = subprocess.run(

@@ -34,7 +34,7 @@ def parse(command_line: str = "", config: str = "") -> NodeSettings:
     return cast(NodeSettings, options.settings)
 
 
-def test_defaults_describe_the_main_node_and_leave_its_nick_unchanged() -> None:
+def test_default_settings_are_for_the_main_node_and_listen_on_loopback() -> None:
     assert parse() == NodeSettings(Path("/data/gossipchat"), is_main_node=True)
     assert parse().listen == ("127.0.0.1", 7946)
 
@@ -81,20 +81,24 @@ def test_option_has_the_same_effect_on_the_command_line_and_in_the_file(
     ("command_line", "config"),
     [("--irc-guests", ""), ("", "irc-guests = true"), ("", "[irc]\nguests = true")],
 )
-def test_irc_guests_can_be_admitted_by_option_or_by_table(
+def test_irc_guests_can_be_enabled_on_the_command_line_or_in_the_config_file(
     command_line: str, config: str
 ) -> None:
     assert parse(command_line, config).irc_config == {"guests": True}
 
 
-def test_irc_table_still_applies_when_the_command_line_sets_the_endpoint() -> None:
+def test_irc_config_table_still_applies_when_the_command_line_sets_the_endpoint() -> (
+    None
+):
     settings = parse("--irc tcp:7001", '[irc]\nlisten = "tcp:7000"\nmotd = "Hello"')
 
     assert settings.irc == "tcp:7001"
     assert settings.irc_config == {"motd": "Hello"}
 
 
-def test_paths_are_made_absolute_relative_to_their_source(tmp_path: Path) -> None:
+def test_relative_paths_resolve_against_the_working_directory_or_the_config_file(
+    tmp_path: Path,
+) -> None:
     """A daemon may change its working directory, so relative paths would break."""
     assert parse("--data d").data == tmp_path / "d"
     assert parse(config='data = "../d"').data == tmp_path / "d"
@@ -135,7 +139,9 @@ def test_command_line_overrides_the_file_and_tags_are_merged() -> None:
 
 
 @pytest.mark.parametrize("profile", ["lan", "wan", "local"])
-def test_tables_override_individual_settings_of_the_profile(profile: str) -> None:
+def test_config_file_tables_override_individual_settings_of_the_profile(
+    profile: str,
+) -> None:
     config = "[membership]\ntcp_pings = false\n[chat]\nsay_rate = 1"
 
     settings = parse(f"--profile {profile}", config)

@@ -23,13 +23,13 @@ STEPS_PER_TURN = 64
 
 
 def step_timer() -> Callable[[], float]:
-    """Create a timer for a ``Pacer``, by which every step takes the same time."""
+    """Create a fake timer for a ``Pacer``, so that every step takes the same time."""
     steps = count()
     return lambda: next(steps) * TURN_BUDGET / STEPS_PER_TURN
 
 
 def stall_requests(node: FakeNode) -> list[Deferred[Any]]:
-    """Make a node's sends wait in the returned list until the test completes them."""
+    """Stall a node's sends. Return the list of Deferreds that will complete them."""
     node.driver.stalled = []
     return node.driver.stalled
 

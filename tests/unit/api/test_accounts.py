@@ -26,7 +26,7 @@ def test_owner_lists_and_removes_accounts() -> None:
     assert [account["nick"] for account in owner.items_of("accounts")] == ["cara"]
 
 
-def test_sign_in_link_for_an_account_can_be_created_by_it_or_the_owner() -> None:
+def test_sign_in_link_can_be_created_by_the_account_itself_or_the_node_owner() -> None:
     node, (cara,) = node_with_accounts("cara")
 
     for link in (cara.call("link"), InMemoryClient(node).call("link", account="cara")):
@@ -47,7 +47,7 @@ def test_account_cannot_manage_anyone_elses_credentials(
     assert "only the owner" in cara.error(do, account=victim, **fields)
 
 
-def test_account_cannot_act_as_a_bot_or_accept_a_key() -> None:
+def test_account_cannot_use_another_nick_or_accept_a_users_key() -> None:
     _, (cara,) = node_with_accounts("cara")
 
     assert "only the" in cara.error("say", room="lobby", text="hi", nick="alice")
@@ -61,7 +61,9 @@ def test_local_socket_cannot_act_as_an_account() -> None:
     assert "cara" in InMemoryClient(node).error("login", nick="cara")
 
 
-def test_irc_password_is_created_on_request_and_revoked_only_by_its_person() -> None:
+def test_irc_password_is_created_on_request_and_another_account_cannot_revoke_it() -> (
+    None
+):
     _, (cara, dan) = node_with_accounts("cara", "dan")
     assert cara.call("irc_settings")["password"] == ""
     assert cara.items_of("sessions") == []

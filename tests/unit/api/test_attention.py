@@ -56,7 +56,9 @@ def test_typing_is_not_sent_to_a_room_with_too_many_devices() -> None:
 
 
 def test_typing_in_private_conversations_is_shown_only_to_their_members() -> None:
-    """Bob and Ivan have accounts on the same node, which gets all of the hints."""
+    """
+    Bob and Ivan have accounts on the same node, but only Bob may see Alice typing.
+    """
     node = FakeNode()
     bob = node.remote("bob", "desk")
     ivan = node.remote("ivan", "desk")
@@ -79,7 +81,7 @@ def test_typing_in_private_conversations_is_shown_only_to_their_members() -> Non
     assert seen_by_bob("&club") == []
 
 
-def test_mentions_lists_read_and_unread_alerts_from_rooms() -> None:
+def test_mentions_request_lists_read_and_unread_mentions_and_replies_in_rooms() -> None:
     node = FakeNode()
     bob = InMemoryClient(node.remote("bob").node)
     alice = InMemoryClient(node)
@@ -108,7 +110,7 @@ def test_mentions_lists_read_and_unread_alerts_from_rooms() -> None:
     assert listed() == []
 
 
-def test_notification_level_is_reported_to_all_clients_and_changes_no_count() -> None:
+def test_new_notification_level_reaches_other_clients_and_keeps_unread_counts() -> None:
     node = FakeNode()
     node.receive_message("ops", "bob", "@alice look")
     follower = InMemoryClient(node)

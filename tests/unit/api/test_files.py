@@ -33,7 +33,7 @@ def test_upload_content_is_not_parsed_but_the_requests_after_it_are() -> None:
     assert "key" not in json.dumps(message["attachment"])
 
 
-def test_failed_upload_closes_the_connection_without_parsing_the_rest() -> None:
+def test_failed_upload_closes_the_connection_without_parsing_later_input() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
     start_upload(client, 2 * WRITE_BYTES)

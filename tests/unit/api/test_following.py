@@ -183,7 +183,10 @@ class SlowStore:
 def test_late_messages_and_edits_are_read_back_from_the_store(
     message: ChatMessage,
 ) -> None:
-    """A delayed message or an edit may already have been redacted when it arrives."""
+    """
+    A delayed message or an edit may already have been redacted when it arrives, so the
+    stream sends the stored version instead of the one that arrived.
+    """
     store = SlowStore()
     tail = Tail(store, MessageTotals("test"), None, since=None, last=0, follow=True)
     tail.start(lambda: None)

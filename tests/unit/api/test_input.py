@@ -11,7 +11,11 @@ from tests.unit.api.builders import InMemoryClient, stall_requests
 
 
 class Typist(InMemoryClient):
-    """A client that follows ``switch_to``, on a node where Bob is online."""
+    """
+    An API client that types text and switches conversations as the node directs.
+
+    Bob is online in #lobby, where the client starts.
+    """
 
     def __init__(self) -> None:
         self.node = FakeNode()
@@ -136,9 +140,13 @@ def test_direct_message_reaches_only_its_recipient(typist: Typist, typed: str) -
         "/join #garden\nsecret",
     ],
 )
-def test_first_message_after_a_failed_switch_is_held_back(
+def test_first_message_after_a_failed_conversation_switch_is_refused(
     typist: Typist, failed_switch: str
 ) -> None:
+    """
+    The user may not have noticed the failure, so the message could reach the wrong
+    people. Later messages are sent as usual.
+    """
     for text in ("secret", "/say secret", "/me secret"):
         typist.refused(failed_switch)
         assert "still in #lobby" in typist.refused(text)
@@ -147,9 +155,13 @@ def test_first_message_after_a_failed_switch_is_held_back(
     assert typist.texts() == ["sent again"]
 
 
-def test_successful_switch_or_refused_direct_message_holds_nothing_back(
+def test_message_is_sent_after_a_successful_room_switch_or_a_refused_msg_command(
     typist: Typist,
 ) -> None:
+    """
+    Only a failed attempt to switch conversations makes the node refuse the next
+    message, and a later successful switch cancels that.
+    """
     typist.refused("/join &unknown")
     typist.type("/join garden")
     typist.type("/go lobby")
@@ -167,7 +179,9 @@ def test_text_typed_while_a_room_is_being_created_is_refused(typist: Typist) -> 
     assert len(stalled) == 1
 
 
-def test_bare_name_of_a_private_room_is_ambiguous(typist: Typist) -> None:
+def test_private_room_name_without_its_ampersand_is_refused_as_ambiguous(
+    typist: Typist,
+) -> None:
     typist.type("/private family")
 
     assert "'&family'" in typist.refused("/join family")
@@ -177,7 +191,7 @@ def test_bare_name_of_a_private_room_is_ambiguous(typist: Typist) -> None:
     assert "#family or &family" in typist.refused("/go family")
 
 
-def test_command_typed_while_editing_is_refused_unless_it_was_there_before(
+def test_edit_may_start_with_a_slash_only_if_the_original_message_did(
     typist: Typist,
 ) -> None:
     plain = typist.type("hello")["sent"]["id"]
@@ -213,7 +227,9 @@ def test_edit_react_and_delete_apply_to_the_last_message(typist: Typist) -> None
     assert "no recent message" in typist.refused("/delete")
 
 
-def test_go_command_accepts_a_number_a_prefix_or_a_nick(typist: Typist) -> None:
+def test_go_command_accepts_a_conversation_number_a_name_prefix_or_a_nick(
+    typist: Typist,
+) -> None:
     typist.type("/join garden")
 
     names = [
@@ -223,7 +239,9 @@ def test_go_command_accepts_a_number_a_prefix_or_a_nick(typist: Typist) -> None:
     assert names == ["#lobby", "#garden", "@bob"]
 
 
-def test_only_join_accepts_an_invitation_to_a_private_room(typist: Typist) -> None:
+def test_private_room_invitation_is_accepted_by_the_join_command_but_not_by_go(
+    typist: Typist,
+) -> None:
     bob = InMemoryClient(typist.bob.node)
     bob.call("create_room", room="club", private=True)
     bob.call("invite_to", room="&club", user="alice")
@@ -285,7 +303,7 @@ def test_command_shows_its_result(
         (" \n", {}),
     ],
 )
-def test_client_action_is_passed_back(
+def test_command_that_the_client_must_perform_is_returned_as_an_action(
     typist: Typist, typed: str, result: JsonObject
 ) -> None:
     assert typist.type(typed) == result
@@ -305,14 +323,18 @@ def test_who_lists_people_whose_node_is_unreachable_as_offline(typist: Typist) -
     assert typist.shown("/who") == "Online in #lobby: alice\nOffline: bob"
 
 
-def test_notify_shows_and_sets_the_level_of_the_conversation(typist: Typist) -> None:
+def test_notify_command_shows_and_sets_the_conversations_notification_level(
+    typist: Typist,
+) -> None:
     assert "mentions and replies" in typist.shown("/notify")
     assert "all messages" in typist.shown("/notify all")
     assert "all messages" in typist.shown("/notify")
     assert typist.refused("/notify loud").startswith("usage: /notify [all|")
 
 
-def test_join_accepts_a_second_word_only_as_the_key_of_a_room(typist: Typist) -> None:
+def test_join_command_accepts_a_second_word_only_as_the_rooms_password(
+    typist: Typist,
+) -> None:
     typist.refused("/join team chat")
     assert "#team" not in typist.shown("/rooms")
 

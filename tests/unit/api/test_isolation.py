@@ -255,7 +255,7 @@ class Scene:
         return aims
 
     def secrets_in(self, responses: list[JsonObject], request: JsonObject) -> list[str]:
-        """Return the secrets in the responses, except those that the request has."""
+        """Return the secrets in the responses, except any that the request supplied."""
         text = json.dumps(responses, ensure_ascii=False)
         supplied = json.dumps(request, ensure_ascii=False)
         secrets = [SECRET_WORD, SECRET_ROOM, SECRET_EMOJI, self.direct.id]
@@ -353,8 +353,13 @@ def test_privacy_probes_find_the_secrets_when_sent_by_a_participant(name: str) -
 
 
 @pytest.mark.parametrize("intruder", ["account", "owner"])
-def test_private_activity_changes_no_count_and_wakes_no_stream(intruder: str) -> None:
-    """The intruder is mentioned in the secrets, and talks to the same people."""
+def test_private_activity_does_not_affect_another_persons_lists_or_streams(
+    intruder: str,
+) -> None:
+    """
+    The private messages mention the intruder, who also has direct conversations with
+    both of their senders. The intruder's unread counts must not change.
+    """
     scene = Scene()
     person = scene.ivan if intruder == "account" else scene.node.people.owner
     client = InMemoryClient(scene.node, person=person)
@@ -403,7 +408,9 @@ def test_removed_account_can_no_longer_read_its_own_conversations() -> None:
         assert response["error"]["kind"] == "refused"
 
 
-def test_every_request_is_refused_below_its_level_of_access() -> None:
+def test_every_request_is_refused_if_the_client_lacks_the_required_access_level() -> (
+    None
+):
     node = FakeNode()
     account = node.people.create(PersonKind.ACCOUNT, "ivan").id
     levels = {schema.Access.SIGNED_IN: account, schema.Access.OWNER: node.people.owner}

@@ -29,7 +29,7 @@ def request_line(request_id: int, do: str, **fields: object) -> bytes:
     return json.dumps({"v": 1, "id": request_id, "do": do, **fields}).encode() + b"\n"
 
 
-def test_pipelined_requests_are_answered_in_order_over_several_turns() -> None:
+def test_pipelined_requests_are_answered_in_order_over_several_reactor_turns() -> None:
     client = InMemoryClient(node_with_messages())
 
     client.feed(b"".join(request_line(number, "version") for number in range(1000)))
@@ -50,7 +50,7 @@ def test_pipelined_requests_are_answered_in_order_over_several_turns() -> None:
         ("tail", {"since": 0}),
     ],
 )
-def test_large_page_is_complete_but_is_not_held_in_memory(
+def test_large_page_of_results_is_sent_in_full_without_being_held_in_memory(
     do: str, fields: dict[str, object]
 ) -> None:
     client = InMemoryClient(node_with_messages(*LARGE_TEXTS))
@@ -65,7 +65,7 @@ def test_large_page_is_complete_but_is_not_held_in_memory(
     assert client.totals.size == 0
 
 
-def test_search_results_that_are_read_again_keep_their_match_spans() -> None:
+def test_search_results_reloaded_for_a_slow_client_still_mark_the_matches() -> None:
     client = InMemoryClient(node_with_messages(*LARGE_TEXTS[:10]))
 
     client.transport.fills_on_next_write = True
@@ -77,7 +77,7 @@ def test_search_results_that_are_read_again_keep_their_match_spans() -> None:
     assert [result["spans"][1]["type"] for result in results] == ["match"] * 10
 
 
-def test_message_that_is_deleted_while_its_page_waits_is_sent_without_text() -> None:
+def test_message_deleted_while_queued_for_a_slow_client_is_sent_without_text() -> None:
     node = node_with_messages(*LARGE_TEXTS)
     client = InMemoryClient(node)
     client.transport.fills_on_next_write = True
@@ -90,7 +90,8 @@ def test_message_that_is_deleted_while_its_page_waits_is_sent_without_text() -> 
     assert texts(client.resume_reading()) == [*LARGE_TEXTS[:-2], "", LARGE_TEXTS[-1]]
 
 
-def test_elided_message_is_read_again_although_the_queue_has_room() -> None:
+def test_queued_message_whose_text_was_omitted_is_reloaded_from_the_store() -> None:
+    """The message must be reloaded even though the queue is below its size limit."""
     node = node_with_messages("hello")
     (stored,) = node.stored_messages
     elided = replace(stored, body=Say(text=""), is_elided=True)
@@ -101,7 +102,7 @@ def test_elided_message_is_read_again_although_the_queue_has_room() -> None:
     assert reading.result == stored
 
 
-def test_stalled_clients_share_one_limit_and_miss_nothing() -> None:
+def test_stalled_clients_share_one_memory_limit_and_miss_no_messages() -> None:
     node = node_with_messages()
     totals = MessageTotals("test")
     clients = [InMemoryClient(node, totals) for _ in range(30)]
@@ -119,7 +120,7 @@ def test_stalled_clients_share_one_limit_and_miss_nothing() -> None:
     assert totals.size == 0
 
 
-def test_late_first_message_does_not_make_a_follower_replay_the_whole_store() -> None:
+def test_delayed_first_message_does_not_make_tail_resend_the_stored_messages() -> None:
     node = node_with_messages("older", "old")
     client = InMemoryClient(node)
     client.request(1, "tail", follow=True)

@@ -1,4 +1,4 @@
-"""Tests for what a client needs in order to only render messages."""
+"""Tests that API messages have everything that a client needs to display them."""
 
 import pytest
 
@@ -74,7 +74,7 @@ def test_messages_and_mentions_show_current_nicks() -> None:
     assert direct["room"] == "@robert"
 
 
-def test_changes_to_a_room_come_with_a_summary() -> None:
+def test_room_changes_include_a_human_readable_summary() -> None:
     node = FakeNode()
     node.remote("bob")
     client = InMemoryClient(node)

@@ -62,7 +62,9 @@ def test_removed_device_refuses_to_send_messages(team: InlineTeam) -> None:
     assert team["carl"].texts() == []
 
 
-def test_admin_moderates_a_public_room_that_is_closed_to_them(team: InlineTeam) -> None:
+def test_admin_can_moderate_an_invite_only_room_that_has_banned_them(
+    team: InlineTeam,
+) -> None:
     carl = team["carl"].api
     carl.call("mode", room="#den", text="+oimb carl anna")
     insult = team["carl"].say("an insult", room="#den")
@@ -79,7 +81,10 @@ def test_admin_moderates_a_public_room_that_is_closed_to_them(team: InlineTeam) 
     assert "operators" not in team["bert"].api.call("mode", room="#den")
 
 
-def test_member_cannot_claim_a_room_whose_operator_is_offline(team: InlineTeam) -> None:
+def test_member_cannot_make_themselves_operator_while_the_operator_is_offline(
+    team: InlineTeam,
+) -> None:
+    """This becomes possible once the room's operator has been removed from the team."""
     team["carl"].api.call("mode", room="#den", text="+o carl")
     team.run()
     bert = team["bert"].api
@@ -91,9 +96,13 @@ def test_member_cannot_claim_a_room_whose_operator_is_offline(team: InlineTeam) 
     assert "bert" in bert.call("mode", room="#den", text="+o bert")["operators"]
 
 
-def test_member_hides_earlier_messages_only_if_an_admin_appointed_them(
+def test_operator_can_redact_older_messages_only_if_appointed_by_an_admin(
     team: InlineTeam,
 ) -> None:
+    """
+    The older message was sent before the room had an operator. Carl made himself and
+    Bert operators, which lets them redact only later messages.
+    """
     earlier = team["anna"].say("before anyone claimed the lobby")
     team.run()
     team["carl"].api.call("mode", room="#lobby", text="+oo carl bert")

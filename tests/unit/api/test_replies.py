@@ -69,7 +69,9 @@ def test_quote_reflects_changes_to_its_parent_in_history_and_in_tail(
 
 
 def test_reply_alerts_only_the_sender_of_its_parent() -> None:
-    """Vera uses the same node as Alice, so a reference cannot tell them apart."""
+    """
+    Bob replies to Alice. Vera has an account on Alice's node, but must not be alerted.
+    """
     node = FakeNode()
     alice = InMemoryClient(node)
     vera = InMemoryClient(
@@ -132,8 +134,13 @@ def test_forged_reference_to_another_conversation_looks_like_a_missing_message()
     assert mention_count(alice) == 0
 
 
-def test_message_that_may_arrive_after_its_replies_includes_as_quote() -> None:
-    """The client connected after the message was dated, so the message is delayed."""
+def test_delayed_message_includes_a_quote_of_itself_for_replies_that_came_first() -> (
+    None
+):
+    """
+    The message counts as delayed because its timestamp is from before the client
+    connected. The quote is in the ``as_quote`` field.
+    """
     node = FakeNode()
     follower = InMemoryClient(node)
     follower.now_ms = node.wall_ms + 1000
@@ -184,7 +191,9 @@ def test_reply_command_answers_the_last_message_of_a_person_in_the_room() -> Non
     assert quotes(alice) == [None, None, "bob: second"]
 
 
-def test_reply_to_an_edit_goes_to_the_original_and_other_kinds_are_refused() -> None:
+def test_reply_to_an_edit_quotes_the_original_and_reply_to_a_reaction_is_refused() -> (
+    None
+):
     alice = InMemoryClient(FakeNode())
     target = alice.call("say", room="lobby", text="helo")["id"]
     edit = alice.call("edit", target=target, text="hello")["id"]

@@ -198,7 +198,7 @@ def test_say_to_a_nick_sends_a_direct_message() -> None:
     assert (message.conversation, message.text) == (node.owner.direct(bob.id), "psst")
 
 
-def test_repeating_a_token_sends_the_message_only_once() -> None:
+def test_requests_with_the_same_token_send_the_message_only_once() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
 

@@ -32,7 +32,7 @@ def test_logged_in_user_is_online_until_the_connection_closes() -> None:
     assert presence(node) == []
 
 
-def test_presence_follows_the_rooms_that_any_of_a_persons_clients_has_joined() -> None:
+def test_presence_lists_the_rooms_joined_by_any_of_a_persons_clients() -> None:
     node = FakeNode()
     other_client = InMemoryClient(node)
     other_client.call("join", room="lobby")

@@ -31,7 +31,10 @@ class Page(HTMLParser):
 async def test_json_export_has_every_conversation_in_its_current_state(
     served: ServedNode, tmp_path: Path
 ) -> None:
-    """One room is longer than a page, one is archived and one is a closed chat."""
+    """
+    One room has more than a page of messages, another room is archived, and the direct
+    conversation has been closed.
+    """
     numbers = [str(number) for number in range(PAGE_LENGTH + 3)]
     for number in numbers:
         served.node.receive_message("lobby", "bob", number)

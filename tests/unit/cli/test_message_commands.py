@@ -37,7 +37,7 @@ async def test_say_and_its_alias_send_a_message_and_print_a_confirmation(
     ],
     ids=["nick", "nick-and-node", "node", "command", "mistyped-command"],
 )
-async def test_slip_that_would_publish_a_direct_message_is_refused(
+async def test_mistyped_direct_message_is_refused_instead_of_being_sent_to_a_room(
     served: ServedNode, args: tuple[str, ...]
 ) -> None:
     served.node.update_member(served.node.member("desk"))
@@ -50,7 +50,7 @@ async def test_slip_that_would_publish_a_direct_message_is_refused(
     assert not served.node.stored_messages
 
 
-async def test_say_does_not_list_the_members_if_the_room_has_messages(
+async def test_say_does_not_fetch_the_member_list_if_the_room_already_has_messages(
     served: ServedNode,
 ) -> None:
     served.node.receive_message("ops", "bob", "hello")
@@ -73,7 +73,7 @@ async def test_existing_room_can_have_the_same_name_as_a_user(
     assert command.lines == ["Sent to deploy."]
 
 
-async def test_pipe_stops_at_a_direct_message_command_unless_it_is_verbatim(
+async def test_piped_input_stops_at_a_msg_command_unless_verbatim_option_is_given(
     served: ServedNode,
 ) -> None:
     lines = ["/tmp is full", "./query", "/msg bob psst", "more"]
@@ -245,7 +245,9 @@ async def test_search_matches_all_words_and_can_be_limited_to_a_room(
     ]
 
 
-async def test_muted_messages_are_flagged_but_still_printed(served: ServedNode) -> None:
+async def test_messages_from_muted_rooms_and_people_are_flagged_but_printed(
+    served: ServedNode,
+) -> None:
     served.node.remote("cron")
     await run_on(served, "mute", "logs")
     assert (await run_on(served, "mute", "@cron")).lines == ["Muted: #logs, @cron"]

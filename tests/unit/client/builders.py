@@ -8,7 +8,7 @@ from gossipchat.identity.person import PersonId
 
 
 def api_message(nick: str, text: str, spans: Spans | None = None) -> schema.Message:
-    """Return an ordinary message in #lobby, which is plain unless it is given spans."""
+    """Build an ordinary message in #lobby. It has no formatting unless given spans."""
     return schema.Message(
         id=text,
         n=1,

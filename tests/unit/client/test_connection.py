@@ -104,7 +104,7 @@ async def test_error_response_raises_the_matching_exception(
         (b'{"id":1,"ok":{"v":"one"}}', RefusedError, "installed version"),
     ],
 )
-def test_response_of_another_version_raises_a_clear_error(
+def test_response_from_another_api_version_raises_a_clear_error(
     tmp_path: Path, response: bytes, error_class: type[Exception], expected_text: str
 ) -> None:
     ours, theirs = socket.socketpair()

@@ -143,7 +143,7 @@ def test_escapes_and_tabs_do_not_make_a_message_longer_than_the_limit(
         ),
     ],
 )
-def test_spans_are_shown_as_plain_text_without_hiding_a_url(
+def test_formatted_text_is_shown_as_plain_text_with_link_urls_visible(
     text: str, lines: list[str]
 ) -> None:
     formatted = format_text(text, parse_markup(text, {}))

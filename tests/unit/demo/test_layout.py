@@ -86,7 +86,7 @@ def test_vertical_line_separates_the_two_sides_of_a_partition() -> None:
     ]
 
 
-def test_marks_of_uncertain_width_are_removed_from_the_columns() -> None:
+def test_combining_marks_of_uncertain_width_are_removed_from_displayed_text() -> None:
     rows = render_screen(
         partitioned_experiment(3), timeline=[], selected=None, footer=[], size=(80, 24)
     )

@@ -85,7 +85,10 @@ async def test_malformed_key_press_is_rejected(
     assert not server.presses
 
 
-async def test_request_for_a_rebound_domain_is_forbidden(server: DemoWebServer) -> None:
+async def test_request_with_a_foreign_host_header_is_forbidden(
+    server: DemoWebServer,
+) -> None:
+    """This is the defense against DNS rebinding."""
     port = urlsplit(server.url).port
     assert port is not None
 

@@ -86,7 +86,7 @@ class Port:
         ("127.0.0.2", "127.9.9.9", True),
     ],
 )
-def test_addresses_that_one_host_can_choose_freely_are_one_source(
+def test_addresses_that_one_host_can_choose_freely_count_as_a_single_source(
     first: str, second: str, is_same: bool
 ) -> None:
     sources = {source_of(transport_from(host)) for host in (first, second)}
@@ -133,7 +133,7 @@ def test_only_anonymous_connections_are_closed_at_the_deadline() -> None:
     assert not signed_in.is_released
 
 
-def test_guess_rate_of_a_source_does_not_grow_with_its_connections() -> None:
+def test_password_guess_rate_of_an_address_does_not_grow_with_its_connections() -> None:
     port = Port()
     for _ in range(50):
         port.keep_guessing(ATTACKER, "carl")
@@ -143,7 +143,7 @@ def test_guess_rate_of_a_source_does_not_grow_with_its_connections() -> None:
     assert 10 <= len(port.checked) <= FREE_FAILURES + 10 / SOURCE_FAILURE_INTERVAL
 
 
-def test_total_guess_rate_does_not_grow_with_the_number_of_sources() -> None:
+def test_total_password_guess_rate_does_not_grow_with_the_number_of_addresses() -> None:
     port = Port()
     for number in range(100):
         port.keep_guessing(f"203.0.113.{number}", "carl")
@@ -172,7 +172,8 @@ def test_continuous_guessing_barely_delays_an_honest_login(
         assert port.is_served_within(seconds, port.connect(host), name)
 
 
-def test_backlog_of_guesses_barely_delays_the_same_source_and_account() -> None:
+def test_queued_password_guesses_barely_delay_a_login_from_the_same_address() -> None:
+    """The login is also for the account whose password is being guessed."""
     port = Port()
     for _ in range(500):
         port.log_in(port.connect(ATTACKER), "carl", is_correct=False)
@@ -194,7 +195,7 @@ def test_source_that_has_logged_in_before_overtakes_a_flood_of_new_sources() -> 
     assert honest.called
 
 
-def test_strangers_do_not_use_up_the_attempts_of_a_signed_in_user() -> None:
+def test_anonymous_guesses_do_not_delay_a_signed_in_users_password_check() -> None:
     port = Port()
     user = port.connect(ATTACKER)
     user.authenticate()
@@ -220,7 +221,9 @@ def test_password_of_a_closed_connection_is_never_checked() -> None:
     assert errors == [LoginAbandonedError]
 
 
-def test_anonymous_client_gives_way_when_the_reactor_is_nearly_full() -> None:
+def test_anonymous_connection_is_evicted_when_the_reactor_nears_its_socket_limit() -> (
+    None
+):
     reactor: Any = MemoryReactorClock()
     limits = SlotLimits(anonymous=100, deadline=60.0)
     slots = ConnectionSlots(limits, reactor, max_sockets=CLUSTER_SOCKET_RESERVE + 50)

@@ -37,7 +37,7 @@ def node() -> FakeNode:
 
 @pytest_twisted.async_yield_fixture()
 async def api_file(tmp_path: Path, node: FakeNode) -> AsyncIterator[Path]:
-    """Serve a node in a directory where a crashed one has left its file."""
+    """Serve a node in a directory that has a stale API file from a crashed node."""
     path = tmp_path / "api.json"
     path.write_text("stale")
     frontend = LoopbackFrontend(node, path, reactor)
@@ -66,7 +66,9 @@ def say_hello(api_file: Path) -> schema.Sent:
         return client.request(schema.SayRequest(room="lobby", text="hello"))
 
 
-async def test_client_that_can_read_the_private_file_is_served(api_file: Path) -> None:
+async def test_api_file_is_private_and_a_client_that_can_read_it_is_served(
+    api_file: Path,
+) -> None:
     assert permissions(api_file) == 0o600
     assert (await deferToThread(say_hello, api_file)).id
 
@@ -91,7 +93,7 @@ async def test_half_closed_client_receives_all_responses(
     assert end == {"id": 1, "end": True}
 
 
-async def test_client_that_reflects_the_proof_of_the_node_gets_no_greeting(
+async def test_client_that_echoes_the_nodes_handshake_proof_is_disconnected(
     api_file: Path,
 ) -> None:
     def reflect() -> bytes:

@@ -288,7 +288,7 @@ def test_sole_accuser_waits_for_a_second_accuser_before_declaring_death() -> Non
         pytest.param(1.52, 0.05, id="during-death-check"),
     ],
 )
-def test_stall_restarts_the_check_in_progress(
+def test_local_stall_restarts_the_verification_or_death_check_in_progress(
     stalled_at: float, expected_seconds: float
 ) -> None:
     node = Verifier()
@@ -572,7 +572,7 @@ def test_crash_confirmed_by_witnesses_is_announced_over_links_and_udp(
         pytest.param(["gone", "gone", "gone"], False, id="connection-not-refused"),
     ],
 )
-def test_crash_is_not_confirmed_without_enough_evidence(
+def test_crash_is_not_confirmed_unless_tcp_is_refused_and_witnesses_agree(
     reports: list[str], refused: bool
 ) -> None:
     node = node_linked_to_bob_and(*OTHERS[: len(reports)])

@@ -52,7 +52,7 @@ def test_gossip_round_sends_a_different_full_packet_to_each_of_three_members() -
 @pytest.mark.parametrize(
     ("cluster_size", "transmits"), [(2, 4), (9, 4), (10, 8), (100, 12)]
 )
-def test_claim_is_retransmitted_more_often_in_a_larger_cluster(
+def test_alive_message_is_retransmitted_more_often_in_a_larger_cluster(
     cluster_size: int, transmits: int
 ) -> None:
     node = Harness(NO_PROBES_CONFIG).start(BOB, *b.numbered_names(cluster_size - 2))
@@ -137,7 +137,10 @@ def test_full_queue_drops_the_message_that_was_sent_most_often() -> None:
 
 
 def test_packet_is_filled_from_the_queues_in_priority_order() -> None:
-    """The order is membership claims, intents, queries and user events."""
+    """
+    The order is alive, suspect and dead messages, then intents, queries and user
+    events.
+    """
     broadcasts = empty_broadcasts()
     broadcasts.events.put(b"event, the longest")
     broadcasts.queries.put(b"query")

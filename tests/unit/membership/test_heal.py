@@ -332,7 +332,10 @@ def test_alive_messages_that_arrive_together_are_flooded_in_one_frame() -> None:
 def test_alive_message_in_a_claims_frame_revives_a_member_if_it_is_newer(
     seconds_dead: int, incarnation: int, expected: Status
 ) -> None:
-    """Once Bob has left the SWIM table, any incarnation counts as newer."""
+    """
+    Once Bob has been dead for so long that memberlist would have forgotten him, any
+    incarnation counts as newer.
+    """
     node = node_with_bob_dead()
     node.advance(seconds_dead)
 

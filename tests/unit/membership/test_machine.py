@@ -141,7 +141,7 @@ def test_same_seed_produces_the_same_effects() -> None:
     assert repr(first) == repr(second)
 
 
-def test_cooldowns_forget_the_oldest_action_when_full() -> None:
+def test_full_cooldown_table_evicts_its_oldest_entry() -> None:
     cooldowns = Cooldowns(2)
 
     allowed = [cooldowns.allows(action) for action in "aabcac"]

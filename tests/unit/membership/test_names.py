@@ -77,8 +77,12 @@ def newcomer_with_rival(
 # --- Other members' names -------------------------------------------------------------
 
 
-def test_relayed_member_moves_to_its_own_address_after_just_a_handshake() -> None:
-    """Gossip about its relayed address is still going around afterward."""
+def test_relayed_member_moves_to_a_direct_address_after_one_identity_handshake() -> (
+    None
+):
+    """
+    A stale alive message with the relayed address arrives afterward and is ignored.
+    """
     meta = b.signed_meta(BOB)
     relayed = alive(BOB, meta=meta, address=relayed_address(BOBS_KEY))
     node = Harness(b.quiet_config(), auto_ack=True).start(EVE)
@@ -103,7 +107,7 @@ def test_relayed_node_never_contacts_a_serf_agent() -> None:
     assert addresses == {b.address_of(BOB)}
 
 
-def test_relayed_node_leaves_the_verdict_on_a_serf_agent_to_others() -> None:
+def test_relayed_node_relies_on_other_members_to_declare_a_serf_agent_dead() -> None:
     local = LocalNode(ME, relayed_address(b.MY_KEY), b.MY_KEY)
     node = Harness(b.LAN_CONFIG, local=local, auto_ack=True).start()
     node.receive(b.signed_alive(BOB), alive(EVE), b.suspect(EVE, by=BOB))
@@ -145,7 +149,9 @@ def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:
 
 
 def test_name_moves_to_a_new_address_if_the_old_address_does_not_respond() -> None:
-    """The new claim is accepted even though its incarnation is lower."""
+    """
+    The alive message for the new address is accepted despite its lower incarnation.
+    """
     node = node_that_knows_bob()
     node.unresponsive.add(b.address_of(BOB))
     node.receive(dead(BOB, incarnation=7))
@@ -176,10 +182,12 @@ def test_new_identity_key_is_accepted_only_after_a_tls_handshake_proves_it() -> 
     assert node.member(BOB).key == b.key_of(EVE)
 
 
-def test_claim_with_an_unreachable_new_address_is_retried_for_thirty_seconds() -> None:
+def test_alive_message_with_an_unreachable_new_address_is_retried_for_30_seconds() -> (
+    None
+):
     """
-    The node retries because the claim may never be gossiped again. It eventually gives
-    up because the claim may be forged.
+    The node retries because the message may never be gossiped again. It eventually
+    gives up because the message may be forged.
     """
     node = node_that_knows_bob(b.signed_meta(BOB))
     moved = alive(BOB, incarnation=2, meta=b.signed_meta(BOB), address=NEW_ADDRESS)
@@ -194,7 +202,9 @@ def test_claim_with_an_unreachable_new_address_is_retried_for_thirty_seconds() -
     assert 25 <= retry_times[-1] <= 30
 
 
-def test_serf_agent_replaces_a_node_only_once_the_old_key_is_gone() -> None:
+def test_serf_agent_takes_over_a_nodes_name_only_if_that_node_fails_a_handshake() -> (
+    None
+):
     node = node_that_knows_bob(b.signed_meta(BOB))
     claim_without_key = alive(BOB, incarnation=2)
 

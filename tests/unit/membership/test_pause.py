@@ -46,9 +46,13 @@ def fail_tcp_pings(node: Harness, *, silent: bool) -> None:
 
 
 @bob_as_node_or_agent
-def test_silent_connection_postpones_the_verdict_and_is_reported_once(
+def test_silent_tcp_connection_delays_death_and_is_reported_once_as_a_pause(
     is_agent: bool,
 ) -> None:
+    """
+    The suspect's host accepts the connection but nothing answers the ping, which
+    suggests that the process is paused rather than dead.
+    """
     node = node_that_suspects_bob(is_agent=is_agent)
 
     fail_tcp_pings(node, silent=True)
@@ -59,7 +63,7 @@ def test_silent_connection_postpones_the_verdict_and_is_reported_once(
 
 
 @pytest.mark.parametrize(("is_agent", "seconds"), [(False, 0.2), (True, 2.6)])
-def test_connection_that_fails_in_another_way_does_not_postpone_the_verdict(
+def test_tcp_ping_that_fails_without_signs_of_a_pause_does_not_delay_death(
     is_agent: bool, seconds: float
 ) -> None:
     node = node_that_suspects_bob(is_agent=is_agent)
@@ -69,7 +73,9 @@ def test_connection_that_fails_in_another_way_does_not_postpone_the_verdict(
     assert node.status_after(seconds, BOB) is Status.DEAD
 
 
-def test_pause_limit_of_zero_treats_a_paused_member_as_vanished() -> None:
+def test_paused_member_is_declared_dead_without_delay_if_the_pause_limit_is_zero() -> (
+    None
+):
     node = node_that_suspects_bob(config=replace(CONFIG, pause_limit=0.0))
 
     fail_tcp_pings(node, silent=True)
@@ -131,7 +137,7 @@ def test_refutation_of_a_paused_member_is_flooded_once() -> None:
 
 
 @pytest.mark.parametrize(("gap", "seconds_left"), [(1.0, 9.0), (3600.0, 10.0)])
-def test_own_stall_extends_the_pause_limit_but_not_beyond_a_fresh_one(
+def test_local_stall_extends_the_wait_for_a_paused_member_up_to_the_pause_limit(
     gap: float, seconds_left: float
 ) -> None:
     node = node_that_suspects_bob()

@@ -97,7 +97,10 @@ def serf_state_of(node: Harness) -> SerfState:
 def test_lone_node_does_not_gossip_a_large_member_list_back_to_the_cluster(
     known_members: int, listed_members: int, is_gossiped: bool
 ) -> None:
-    """A node that already has a cluster must still tell it about the other one."""
+    """
+    A node that already knows other members does gossip the list, because those members
+    may not know the cluster that it has joined.
+    """
     node = Harness(b.quiet_config(), auto_ack=True).start()
     if known_members:
         node.receive(alive(EVE))
@@ -112,7 +115,9 @@ def test_lone_node_does_not_gossip_a_large_member_list_back_to_the_cluster(
     assert claims.has_message_about(ME)
 
 
-def test_unchanged_members_of_a_huge_push_pull_are_checked_in_several_slices() -> None:
+def test_huge_push_pull_is_merged_over_several_turns_even_if_little_has_changed() -> (
+    None
+):
     node = Harness(b.quiet_config(), auto_ack=True).start()
     node.receive(alive(BOB))
     unchanged = (b.listed(BOB),) * (STEPS_PER_SLICE * MEMBERS_CHECKED_PER_STEP)
@@ -124,7 +129,9 @@ def test_unchanged_members_of_a_huge_push_pull_are_checked_in_several_slices() -
     assert node.status(EVE) is Status.ALIVE
 
 
-def test_node_starts_no_catch_up_push_pull_while_it_is_still_merging_one() -> None:
+def test_node_starts_no_extra_push_pull_while_it_is_still_merging_an_earlier_one() -> (
+    None
+):
     node = Harness(MembershipConfig(), auto_ack=True).start(synced=False)
     state = node.membership.state
     node.receive(alive(BOB))
@@ -227,7 +234,7 @@ def test_incoming_stream_ignores_unexpected_message_types() -> None:
 
 
 @pytest.mark.parametrize("is_join", [True, False])
-def test_response_lists_the_swim_table_as_it_was_before_the_merge(
+def test_push_pull_response_lists_the_members_as_they_were_before_the_merge(
     is_join: bool,
 ) -> None:
     node = Harness(stored_members=(b.stored("old"),)).start(BOB)
@@ -253,7 +260,7 @@ def test_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
 ) -> None:
     """
     Only Bob changes. Joe is unknown, and Eve is listed without her key, so that record
-    describes a previous owner of her name. A claim about this node is refuted.
+    describes a previous owner of her name. The node refutes the record about itself.
     """
     node = Harness(b.quiet_config()).start(BOB).add_nodes(EVE)
 
@@ -293,7 +300,10 @@ def test_push_pull_is_rejected_if_any_member_has_incompatible_versions(
 
 
 def test_push_pulls_are_merged_in_slices_and_in_order_of_arrival() -> None:
-    """The 50 members that are already known do not count toward a slice."""
+    """
+    A slice is the work done in one reactor turn. The 50 members that are already known
+    do not count toward its size.
+    """
     node = Harness().start(*b.numbered_names(50))
     names = b.numbered_names(50 + 2 * STEPS_PER_SLICE)
 
@@ -478,7 +488,7 @@ def node_receiving_digests(
         pytest.param(CATCH_UP_CONFIG, OURS, OURS, 0, id="no-catch-up-if-all-match"),
     ],
 )
-def test_digests_in_acks_determine_how_many_push_pulls_are_started(
+def test_state_digests_in_acks_determine_how_many_push_pulls_are_started(
     config: MembershipConfig, bobs: bytes, eves: bytes, expected_count: int
 ) -> None:
     node = node_receiving_digests(config, bobs, eves)
@@ -486,7 +496,7 @@ def test_digests_in_acks_determine_how_many_push_pulls_are_started(
     assert len(node.advance(120).push_pulls()) == expected_count
 
 
-def test_outdated_digests_neither_skip_nor_trigger_a_push_pull() -> None:
+def test_outdated_state_digests_have_no_effect_on_when_push_pulls_start() -> None:
     # Matching digests no longer count after a few probe periods.
     node = node_receiving_digests(FREQUENT_CONFIG, OURS, OURS)
     assert not node.advance(8).push_pulls()

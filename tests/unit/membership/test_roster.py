@@ -69,7 +69,7 @@ def alias(name: str, of: str, incarnation: int = 1) -> Alive:
     return alive(name, incarnation, meta=signed_meta(name, private_key_of(of)))
 
 
-def test_members_without_a_roster_identity_are_ignored() -> None:
+def test_members_whose_key_is_not_on_the_roster_are_ignored() -> None:
     node = team_node("bert")
 
     node.receive(alive("agent"), signed_alive("mallory"))
@@ -113,7 +113,7 @@ def test_stored_member_that_is_not_on_the_roster_is_not_restored() -> None:
     assert node.membership.names() == sorted(["bert", ME])
 
 
-def test_device_cannot_invent_members_with_its_own_key() -> None:
+def test_number_of_member_names_per_device_key_is_limited() -> None:
     node = team_node("bert")
 
     node.receive(*(alias(f"bert{number}", of="bert") for number in range(50)))
@@ -133,7 +133,7 @@ def test_device_cannot_claim_the_address_of_another_live_device() -> None:
     assert node.status("bert") is Status.ALIVE
 
 
-def test_device_that_proves_its_address_displaces_a_squatter() -> None:
+def test_device_that_proves_its_address_evicts_a_member_that_falsely_uses_it() -> None:
     node = restarted_with("bert", roster=roster_of("bert", "mallory"))
     node.receive(replace(signed_alive("mallory"), address=address_of("bert")))
 
@@ -155,7 +155,7 @@ def test_dead_devices_are_dialed_at_a_constant_rate_and_never_reaped() -> None:
     assert len(dials) <= 101 / MembershipConfig().probe_interval
 
 
-def test_removed_device_keeps_dialing_slowly() -> None:
+def test_removed_device_keeps_trying_to_open_links_at_a_low_rate() -> None:
     node = restarted_with("bert", roster=roster_of("bert", includes_us=False))
 
     dials = node.advance(60).of(WantLink)
@@ -173,7 +173,7 @@ def test_removed_device_with_no_live_peers_gives_no_network_warning() -> None:
     assert not effects.warnings()
 
 
-def test_unreadable_packet_from_a_device_causes_one_dial_and_no_warning() -> None:
+def test_undecryptable_packets_from_a_device_cause_one_dial_and_no_warning() -> None:
     node = team_node("bert")
 
     for source in ("stranger", "bert", "bert", "bert"):

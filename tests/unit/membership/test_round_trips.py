@@ -123,8 +123,11 @@ def test_single_late_ack_is_not_mistaken_for_a_slow_path() -> None:
     assert node.timeout_of(BOB) == roughly(0.05)
 
 
-def test_node_measures_other_members_when_one_path_has_become_slow() -> None:
-    """The node's own link has changed. Probing every member would take ten seconds."""
+def test_node_remeasures_all_round_trip_times_when_one_member_becomes_slow() -> None:
+    """
+    The node's own network has become slow. Waiting for regular probes to reach every
+    member would take ten seconds.
+    """
     names = b.numbered_names(10)
     node = NodeWithPaths(**dict.fromkeys(names, FAST))
     node.run(1)
@@ -136,7 +139,7 @@ def test_node_measures_other_members_when_one_path_has_become_slow() -> None:
     assert [node.timeout_of(name) for name in names] == [roughly(0.84)] * len(names)
 
 
-def test_member_that_keeps_refuting_is_measured_only_once_in_a_while() -> None:
+def test_round_trip_measurements_after_repeated_refutations_are_rate_limited() -> None:
     node = NodeWithPaths(bob=FAST)
     node.run(1)
 
@@ -147,7 +150,7 @@ def test_member_that_keeps_refuting_is_measured_only_once_in_a_while() -> None:
     assert [pings_after_refutation(number) for number in (1, 2, 3)] == [1, 0, 0]
 
 
-def test_number_of_concurrent_measurements_is_limited() -> None:
+def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
     names = b.numbered_names(3 * SMALL_CLUSTER_SIZE)
     node = Harness(b.quiet_config(CONFIG, verifier_count=0, probe_interval=900.0))
     node.start().add_nodes(*names).advance(5)
@@ -178,7 +181,7 @@ def test_probes_of_a_slow_member_do_not_hold_up_other_probes() -> None:
     assert node.run(10).counters().count("probes") == 10
 
 
-def test_slow_serf_agent_gets_more_than_memberlists_timeout() -> None:
+def test_slow_serf_agent_gets_a_longer_probe_timeout_than_in_memberlist() -> None:
     node = NodeWithPaths()
     node.set_rtt(BOB, SATELLITE)
     node.receive(b.alive(BOB))
@@ -191,7 +194,7 @@ def test_slow_serf_agent_gets_more_than_memberlists_timeout() -> None:
 @pytest.mark.parametrize(
     ("eves_rtt", "expected"), [(FAST, {EVE}), (SATELLITE, {EVE, "ann"})]
 )
-def test_slow_member_is_a_witness_only_if_there_is_no_nearer_one(
+def test_slow_member_is_asked_to_confirm_a_crash_only_if_no_faster_one_exists(
     eves_rtt: float, expected: set[str]
 ) -> None:
     node = NodeWithPaths(bob=FAST, eve=eves_rtt, ann=SATELLITE)

@@ -1,4 +1,4 @@
-"""Tests for applying claims: what a node accepts, gossips, persists and refutes."""
+"""Tests for applying, gossiping and refuting alive, suspect and dead messages."""
 
 from random import Random
 from typing import Any
@@ -43,7 +43,7 @@ def claim_about_bob(state: State, incarnation: int) -> Alive | Suspect | Dead:
 
 @pytest.mark.parametrize("current", State)
 @pytest.mark.parametrize("claimed", State)
-def test_claim_with_the_higher_incarnation_or_worse_state_wins(
+def test_update_with_the_higher_incarnation_or_worse_state_wins(
     current: State, claimed: State
 ) -> None:
     """
@@ -73,7 +73,7 @@ def test_claim_with_the_higher_incarnation_or_worse_state_wins(
 @pytest.mark.parametrize("current", State)
 @pytest.mark.parametrize("incarnation", [1, 5, 6])
 @pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{b.address_of(BOB).host}"])
-def test_claim_with_a_new_address_starts_a_name_check_instead_of_being_applied(
+def test_update_with_a_new_address_starts_a_name_check_instead_of_being_applied(
     current: State, incarnation: int, host: str
 ) -> None:
     """The IPv4-mapped form of Bob's address counts as a different address."""
@@ -102,7 +102,7 @@ def test_new_member_needs_a_positive_incarnation_that_leaves_room_to_refute(
 
 
 @given(st.lists(st.tuples(st.sampled_from(State), st.integers(1, 5))), st.randoms())
-def test_claims_converge_in_any_order_if_each_is_delivered_twice(
+def test_member_updates_converge_in_any_order_if_each_is_delivered_twice(
     history: list[tuple[State, int]], rng: Random
 ) -> None:
     """One delivery is not enough, because a suspicion of a dead member is dropped."""
@@ -173,7 +173,7 @@ def test_member_changes_are_reported_and_persisted_only_when_necessary() -> None
     assert node.member(BOB).tags == {"a": "b"}
 
 
-def test_claim_that_changes_nothing_is_not_gossiped() -> None:
+def test_member_update_that_changes_nothing_is_not_gossiped() -> None:
     node = Harness(b.quiet_config()).start(BOB, EVE)
     # Wait until the initial alive messages have been fully gossiped.
     node.advance(5.2)
@@ -364,7 +364,7 @@ def repeatedly_listed_as(state: State, times: int, interval: float) -> Harness:
         pytest.param(suspect(ME, 2**32 - 1), 1, id="implausible-incarnation"),
     ],
 )
-def test_false_claim_about_this_node_is_refuted_unless_outdated_or_implausible(
+def test_false_report_about_this_node_is_refuted_unless_outdated_or_implausible(
     claim: Message, expected_incarnation: int
 ) -> None:
     """The new incarnation is persisted first, and then piggybacked on the ack."""
@@ -480,7 +480,7 @@ def test_death_of_the_previous_owner_of_our_name_is_not_reported() -> None:
 
 
 @pytest.mark.parametrize("judge", [ME, EVE])
-def test_only_the_node_that_declared_a_death_tells_the_returning_member(
+def test_returning_member_is_told_of_its_death_only_by_the_node_that_declared_it(
     judge: str,
 ) -> None:
     node = b.idle_node().add_nodes(BOB)

@@ -1,5 +1,5 @@
 """
-Tests that every table that a flood can grow is counted by a memory budget.
+Tests that a memory budget accounts for every table that a flood can grow.
 
 Each flood runs against real state machines while ``tracemalloc`` measures what they
 retain. The result is compared with the growth that the budgets report, so a new table
@@ -210,7 +210,7 @@ def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
 
 
 def new_people(target: Target, step: int) -> Iterator[object]:
-    """Name new people, and send a message from each of them."""
+    """Announce the names of new people, and send a message from each of them."""
     for index in range(4):
         account = AccountId(os.urandom(16).hex())
         statement = NameStatement(
@@ -253,7 +253,7 @@ def direct_messages(target: Target, step: int) -> Iterator[object]:
 
 
 def private_rooms(*, invites_us: bool) -> Flood:
-    """Return a flood of rooms that each have a large change and some keys."""
+    """Return a flood of private rooms, each with a large removal entry and keys."""
 
     def flood(target: Target, step: int) -> Iterator[object]:
         writer = target.writers[step % FLOODERS]

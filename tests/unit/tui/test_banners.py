@@ -32,7 +32,7 @@ def set_warnings(node: FakeNode, *warnings: StatusWarning) -> None:
     node.update_member(node.member(node.name))
 
 
-def test_partition_is_one_banner_that_leaves_nothing_in_the_room() -> None:
+def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
     ui = ui_with_colleagues("bob", "carol", "dave")
 
     set_status(ui, Status.DEAD, "bob", "carol")
@@ -49,7 +49,9 @@ def test_partition_is_one_banner_that_leaves_nothing_in_the_room() -> None:
     assert ui.status_bar.endswith("4 online")
 
 
-def test_laptops_that_are_closed_at_different_times_are_just_offline() -> None:
+def test_nodes_that_die_at_different_times_are_shown_as_offline_not_partitioned() -> (
+    None
+):
     ui = ui_with_colleagues("bob", "carol", "dave")
 
     set_status(ui, Status.DEAD, "bob")
@@ -71,7 +73,7 @@ def test_last_colleague_going_offline_is_not_blamed_on_the_local_network() -> No
     assert ui.body == []
 
 
-def test_warnings_take_turns_in_the_banner_and_can_be_hidden() -> None:
+def test_banner_shows_one_warning_at_a_time_and_each_can_be_dismissed() -> None:
     ui = ScreenDriver()
     long_text = "move the key " * 20 + "to the safe"
     set_warnings(ui.node, StatusWarning(None, long_text), StatusWarning(None, "\x1b!"))

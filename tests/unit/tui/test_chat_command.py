@@ -110,7 +110,7 @@ async def test_script_stops_if_it_fails_to_switch_rooms(
     assert [message.text for message in served.node.stored_messages] == ["hello"]
 
 
-async def test_dumb_terminal_drops_lines_typed_ahead_of_a_failed_switch(
+async def test_dumb_terminal_does_not_send_lines_typed_after_a_failed_query_command(
     served: ServedNode,
 ) -> None:
     terminal = open_chat(*data_option(served), term="dumb")

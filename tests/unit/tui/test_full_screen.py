@@ -119,7 +119,7 @@ def test_message_in_a_single_node_cluster_is_marked_as_not_delivered() -> None:
     assert ui.body[-1] == "<alice> anybody?  Not delivered yet"
 
 
-def test_refused_message_is_reported_and_can_be_recalled() -> None:
+def test_refused_message_is_reported_and_the_up_key_restores_its_text() -> None:
     ui = ScreenDriver()
     ui.node.next_error = StoreError("the disk is full")
 
@@ -223,7 +223,7 @@ def test_alt_a_visits_unread_rooms_in_priority_order() -> None:
     assert ui.title_bar == " #lobby"
 
 
-def test_keys_that_follow_a_switch_go_to_the_new_conversation() -> None:
+def test_keys_typed_right_after_a_query_command_go_to_the_new_conversation() -> None:
     ui = ScreenDriver(node_with_history("hello"))
 
     ui.press_ahead(*"/query bob", "enter", *"psst", "enter", *"half a")

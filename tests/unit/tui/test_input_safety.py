@@ -49,7 +49,7 @@ recipients = st.sampled_from(["bob", "carol"])
 
 
 def identity(conversation: str) -> str:
-    """Ignore Bob's nick changes, which append digits to his nick."""
+    """Return a conversation's name without the digits that Bob's renames append."""
     return conversation.rstrip("0123456789")
 
 
@@ -284,7 +284,7 @@ class InputMachine(RuleBasedStateMachine):
         return set(self.written_for) - self.deleted - set(self.sent_words)
 
     def teardown(self) -> None:
-        """Check that the history keys lead to every word that has not been sent."""
+        """Check that every unsent word can be recovered from the input history."""
         if not self.is_connected:
             self.set_connected(is_connected=True)
         self.handle_responses()

@@ -69,7 +69,9 @@ def test_ctrl_d_ends_the_input_only_on_an_empty_line() -> None:
 
 
 @given(st.text(), st.integers(-2, 20))
-def test_visible_input_is_the_longest_suffix_that_fits(text: str, columns: int) -> None:
+def test_visible_input_is_the_longest_suffix_that_fits_the_terminal_width(
+    text: str, columns: int
+) -> None:
     visible = truncate_left(text, columns)
 
     assert text.endswith(visible)

@@ -80,7 +80,9 @@ def test_muted_person_stays_muted_after_changing_nick(chat: SessionDriver) -> No
     assert chat.receive("lobby", "alice: it is me again") == []
 
 
-def test_reaction_quotes_its_target_until_it_is_deleted(chat: SessionDriver) -> None:
+def test_reaction_quotes_its_target_message_until_that_message_is_deleted(
+    chat: SessionDriver,
+) -> None:
     message = chat.node.receive_message("lobby", "bob", "x" * 60)
     chat.refresh()
 
@@ -132,7 +134,7 @@ def test_result_of_a_command_is_printed(
 
 
 @pytest.mark.parametrize("typed", ["hello", "/msg bob psst", "/me waves", "//etc"])
-def test_refused_text_is_reported_and_recalled_unchanged(
+def test_refused_text_is_reported_and_can_be_restored_from_the_input_history(
     chat: SessionDriver, typed: str
 ) -> None:
     chat.node.next_error = RefusedError("not now")
@@ -145,7 +147,7 @@ def test_refused_text_is_reported_and_recalled_unchanged(
 
 
 @pytest.mark.parametrize("command", ["/query bob", "/private club", "/query nobody"])
-def test_text_that_follows_a_late_switch_is_held_back(
+def test_text_typed_after_a_conversation_switch_times_out_is_not_sent(
     chat: SessionDriver, command: str
 ) -> None:
     chat.session.handle_input(command)
@@ -162,8 +164,12 @@ def test_text_that_follows_a_late_switch_is_held_back(
     ]
 
 
-def test_message_after_a_withdrawn_switch_is_held_back(chat: SessionDriver) -> None:
-    """The node never sees the switch, because the message before it is refused."""
+def test_message_after_a_canceled_conversation_switch_is_not_sent(
+    chat: SessionDriver,
+) -> None:
+    """
+    The session cancels the /query command because the message before it is refused.
+    """
     chat.node.next_error = RefusedError("not now")
     chat.session.handle_input("hello")
     chat.type("/query bob")
@@ -171,7 +177,9 @@ def test_message_after_a_withdrawn_switch_is_held_back(chat: SessionDriver) -> N
     assert "still in #lobby" in chat.type("psst")[0]
 
 
-def test_failed_switch_is_remembered_across_a_restart(chat: SessionDriver) -> None:
+def test_message_after_a_failed_conversation_switch_is_refused_after_a_reconnect(
+    chat: SessionDriver,
+) -> None:
     chat.type("/query nobody")
 
     chat.disconnect()
@@ -268,7 +276,7 @@ def test_people_and_mentions_are_printed_on_request(chat: SessionDriver) -> None
     assert mention.endswith("<bob> alice: look")
 
 
-def test_changes_to_a_person_are_announced_only_in_their_rooms(
+def test_presence_and_nick_changes_are_announced_only_in_the_persons_rooms(
     chat: SessionDriver,
 ) -> None:
     bob = chat.node.remote("bob")
@@ -285,7 +293,7 @@ def test_changes_to_a_person_are_announced_only_in_their_rooms(
     assert chat.refresh() == ["-- rob went offline (good night)"]
 
 
-def test_person_whose_handle_has_a_suffix_is_asked_once_to_rename(
+def test_person_whose_nick_is_also_used_elsewhere_is_asked_once_to_change_it(
     chat: SessionDriver,
 ) -> None:
     chat.node.remote("alice", "elsewhere")

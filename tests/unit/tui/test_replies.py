@@ -9,7 +9,7 @@ def quotes(ui: ScreenDriver) -> list[str]:
     return [row.partition("in reply to ")[2] for row in ui.body if "┌" in row]
 
 
-def test_chosen_message_is_quoted_and_the_quote_follows_its_changes() -> None:
+def test_reply_quotes_the_chosen_message_and_reflects_later_changes_to_it() -> None:
     ui = ScreenDriver()
     parent = str(ui.node.receive_message("lobby", "bob", "hunter2").id)
     ui.node.receive_message("lobby", "bob", "newer")
@@ -58,7 +58,9 @@ def test_reply_target_stays_with_its_conversation_until_it_is_canceled() -> None
     ]
 
 
-def test_refused_reply_is_recalled_with_its_target() -> None:
+def test_refused_reply_restored_with_the_up_key_still_replies_to_the_same_message() -> (
+    None
+):
     ui = ScreenDriver()
     ui.node.receive_message("lobby", "bob", "question")
     ui.refresh()

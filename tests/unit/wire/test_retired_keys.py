@@ -31,7 +31,7 @@ def receive_stream(message: Message, key: bytes) -> Message:
     return reader.finish()
 
 
-def test_packet_under_a_retired_key_is_reduced_to_its_probes() -> None:
+def test_only_probe_messages_are_accepted_from_a_packet_with_a_retired_key() -> None:
     messages = (PING, Dead(incarnation=9, node=BERT, by=BERT), Ack(seq_no=2))
     parts = [encode(message) for message in messages]
     receiver = PacketCodec(rotated_keyring())
@@ -43,7 +43,7 @@ def test_packet_under_a_retired_key_is_reduced_to_its_probes() -> None:
     assert retired.messages == (PING, Ack(seq_no=2))
 
 
-def test_stream_under_a_retired_key_can_ping_but_not_push_pull() -> None:
+def test_stream_encrypted_with_a_retired_key_can_ping_but_not_push_pull() -> None:
     push_pull = PushPull(join=True, nodes=())
 
     assert receive_stream(PING, OLD_KEY) == PING

@@ -238,7 +238,7 @@ def test_coordinate_round_trips_without_losing_precision(
 @pytest.mark.parametrize(
     ("sent", "decoded"), [(b"v", b"v"), (5, b""), (bytes(33), b"")]
 )
-def test_coordinate_keeps_a_valid_digest_and_ignores_an_invalid_one(
+def test_coordinate_decoding_keeps_a_valid_state_digest_and_drops_an_invalid_one(
     sent: object, decoded: bytes
 ) -> None:
     payload = raw_message(COORDINATE_VERSION, {"Vec": [0.0] * 8, "gc": sent})

@@ -126,7 +126,9 @@ def test_encrypted_response_has_no_label_header_but_authenticates_the_label() ->
 
 
 @pytest.mark.parametrize("keyring", [None, KEYRING], ids=["plain", "encrypted"])
-def test_only_large_messages_are_marked_as_expensive(keyring: KeyRing | None) -> None:
+def test_only_large_stream_messages_are_marked_as_expensive_to_decode(
+    keyring: KeyRing | None,
+) -> None:
     small = encode_stream(PushPull(join=True, nodes=(NODE,) * 3), keyring)
     large = encode_stream(PushPull(join=True, nodes=(NODE,) * 300), keyring)
 

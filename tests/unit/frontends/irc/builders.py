@@ -81,7 +81,7 @@ class AsyncNode(FakeNode):
 
 
 class _StallingView:
-    """A real view whose next write or read can be held up by its ``AsyncNode``."""
+    """A ``PersonView`` wrapper whose next write or history read a test can delay."""
 
     def __init__(self, node: AsyncNode, view: PersonView) -> None:
         self._node = node

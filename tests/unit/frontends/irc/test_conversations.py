@@ -33,7 +33,9 @@ def test_client_is_put_into_the_rooms_that_its_person_has_joined(
     assert sorted(joined) == ["#lobby", "&family"]
 
 
-def test_room_opened_and_closed_elsewhere_follows_on_irc(server: Server) -> None:
+def test_opening_and_closing_a_room_in_another_client_sends_join_and_part(
+    server: Server,
+) -> None:
     anna = server.sign_in("anna")
     view = server.account("anna")
 

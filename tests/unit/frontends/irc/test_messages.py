@@ -78,7 +78,9 @@ def test_offline_person_receives_a_direct_message_when_they_connect(
     assert texts(server.sign_in("bert").welcome) == ["for later"]
 
 
-def test_direct_history_follows_both_people_through_renames(server: Server) -> None:
+def test_direct_message_history_shows_current_nicks_after_both_people_rename(
+    server: Server,
+) -> None:
     anna = server.sign_in("anna", "draft/chathistory")
     bert = server.node.remote("bert")
     anna.send("PRIVMSG bert :question")
@@ -161,7 +163,7 @@ def test_truncated_replay_starts_with_a_notice(server: Server) -> None:
     assert received[-MAX_REPLAYED - 1 :] == ["NOTICE", *["PRIVMSG"] * MAX_REPLAYED]
 
 
-def test_lines_of_an_abandoned_batch_are_reported_and_reach_no_other_target(
+def test_abandoned_multiline_batch_fails_and_does_not_leak_into_the_next_batch(
     server: Server,
 ) -> None:
     anna = server.register("anna", "draft/multiline", "batch", "message-tags")

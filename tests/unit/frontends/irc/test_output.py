@@ -1,4 +1,4 @@
-"""Tests that output is bounded, is spread over turns and waits for slow clients."""
+"""Tests that IRC output is bounded and paced, and that it waits for slow clients."""
 
 import pytest
 from hypothesis import given, settings
@@ -109,10 +109,10 @@ def test_line_break_in_a_tag_name_cannot_forge_a_line(server: Server) -> None:
     assert not [line for line in anna.receive() if "KILL" in line]
 
 
-def test_burst_of_messages_is_relayed_completely_over_several_turns(
+def test_burst_of_messages_is_relayed_completely_over_several_reactor_turns(
     server: Server,
 ) -> None:
-    """The burst exceeds what is held in memory, so most is read from the store."""
+    """The burst exceeds the memory limit, so most messages are read from the store."""
     anna = in_lobby(server, "anna")
     sent = [str(number) for number in range(MAX_QUEUED_MESSAGES + 150)]
     flood(server, sent)
@@ -125,7 +125,9 @@ def test_burst_of_messages_is_relayed_completely_over_several_turns(
     assert first_turn + texts(anna.receive()) == sent
 
 
-def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -> None:
+def test_message_from_an_irc_client_overtakes_a_flood_and_is_delivered_once(
+    server: Server,
+) -> None:
     anna = in_lobby(server, "anna")
     bert = in_lobby(server, "bert")
     flood(server, ["flood"] * 500)
@@ -139,10 +141,13 @@ def test_local_message_overtakes_a_flood_and_is_delivered_once(server: Server) -
     assert len(received) == 501
 
 
-def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
+def test_client_is_told_of_its_kick_even_if_the_kick_is_queued_behind_a_flood(
     server: Server,
 ) -> None:
-    """The node removes the user from the room without waiting for the relay."""
+    """
+    The node removes the user from the room before the queued messages have been sent to
+    IRC clients.
+    """
     server.receive_remote("eve", "A room with history has no operator.")
     anna = in_lobby(server, "anna")
     user = anna.state.user
@@ -160,7 +165,9 @@ def test_local_user_is_told_of_a_kick_that_arrives_behind_a_flood(
     assert LOBBY not in user.rooms
 
 
-def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) -> None:
+def test_slow_client_misses_only_the_flooders_messages_and_stays_connected(
+    server: Server,
+) -> None:
     anna = in_lobby(server, "anna")
     bert = in_lobby(server, "bert")
     anna.stop_reading()
@@ -180,7 +187,9 @@ def test_slow_client_skips_only_the_flood_and_stays_connected(server: Server) ->
 
 
 def test_queues_of_all_clients_together_are_bounded(server: Server) -> None:
-    """Each message comes from a new node, so no sender counts as heavy."""
+    """
+    Each message comes from a different node, so no single sender looks like a flooder.
+    """
     clients = [in_lobby(server, f"u{number}") for number in range(20)]
     for client in clients:
         client.stop_reading()
@@ -280,7 +289,9 @@ def test_stalled_client_does_not_block_a_join_by_its_users_other_client(
     assert commands(phone.continue_reading())[0] == "JOIN"
 
 
-def test_netsplit_of_thousands_of_users_is_spread_over_turns(server: Server) -> None:
+def test_netsplit_of_thousands_of_users_is_spread_over_several_reactor_turns(
+    server: Server,
+) -> None:
     anna = in_lobby(server, "anna", "batch")
     users = [server.announce(f"u{n}", f"north{n % 5}", "lobby") for n in range(2000)]
     for user in users:
@@ -301,7 +312,9 @@ def test_netsplit_of_thousands_of_users_is_spread_over_turns(server: Server) -> 
     )
 
 
-def test_pipelining_clients_share_one_budget_for_each_turn(server: Server) -> None:
+def test_commands_per_reactor_turn_are_limited_across_all_clients(
+    server: Server,
+) -> None:
     clients = [server.register(f"u{number}") for number in range(20)]
 
     for client in clients:
@@ -312,7 +325,7 @@ def test_pipelining_clients_share_one_budget_for_each_turn(server: Server) -> No
     assert all(client.receive() for client in clients)
 
 
-def test_node_with_too_many_users_loses_only_its_own_from_the_directory(
+def test_full_user_directory_drops_only_users_of_the_node_that_flooded_it(
     server: Server,
 ) -> None:
     directory = server.network.directory
@@ -334,7 +347,7 @@ def test_node_with_too_many_users_loses_only_its_own_from_the_directory(
     assert usage.used <= MAX_DIRECTORY_BYTES
 
 
-def test_reader_with_the_most_positions_loses_them_first() -> None:
+def test_full_position_table_evicts_from_the_reader_with_the_most_entries() -> None:
     table = PositionTable(Budget("test", 100_000), max_readers=3, saved={})
     table.put("anna", "#lobby", 7)
 
@@ -351,7 +364,7 @@ def test_reader_with_the_most_positions_loses_them_first() -> None:
 
 
 @pytest.mark.parametrize("next_line", ["BATCH +b draft/multiline #lobby", "BATCH -b"])
-def test_abandoned_multiline_batch_fails_under_its_own_label(
+def test_abandoned_multiline_batch_gets_a_fail_reply_with_the_batchs_label(
     server: Server, next_line: str
 ) -> None:
     anna = in_lobby(server, "anna", "batch", "labeled-response", "draft/multiline")

@@ -104,7 +104,9 @@ def test_whois_describes_an_offline_person_but_ison_does_not(server: Server) -> 
     assert anna.send("ISON bert anna") == [":irc.test 303 anna anna"]
 
 
-def test_private_room_sends_a_join_whenever_a_member_appears(server: Server) -> None:
+def test_client_gets_a_join_when_a_private_room_member_is_invited_or_returns(
+    server: Server,
+) -> None:
     anna = server.sign_in("anna")
     bert = server.node.add_user("bert", "bert", "lobby")
     anna.send("JOIN #lobby")
@@ -133,7 +135,9 @@ def test_private_room_sends_a_join_whenever_a_member_appears(server: Server) -> 
     assert "&family" not in repr(anna.send())
 
 
-def test_offline_member_of_a_private_room_is_renamed(server: Server) -> None:
+def test_nick_change_of_an_offline_private_room_member_is_sent_to_the_client(
+    server: Server,
+) -> None:
     anna = server.sign_in("anna")
     bert = server.node.remote("bert")
     anna.send("JOIN &family")

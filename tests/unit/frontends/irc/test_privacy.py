@@ -60,7 +60,7 @@ class Secrets:
 
 
 def probes(command: str, secrets: Secrets) -> list[str]:
-    """Return lines that aim a command at the secrets, in each position of argument."""
+    """Return IRC lines that try a command with secret targets in each parameter."""
     targets = ["&board", "anna", "bert", "eve", "#lobby", "*", secrets.direct.id]
     ids = [str(id) for id in secrets.ids[:2]]
     bounds = [LONG_AGO, FAR_AHEAD, "*", *(f"msgid={id}" for id in ids)]
@@ -126,7 +126,10 @@ def private_messages(server: Server, secrets: Secrets) -> list[EntryId]:
     ]
 
 
-def test_member_reads_the_secrets_with_the_same_probes(server: Server) -> None:
+def test_privacy_probes_find_the_secrets_when_sent_by_a_participant(
+    server: Server,
+) -> None:
+    """Without this control, the probes could pass by looking for the wrong thing."""
     secrets = Secrets(server)
     secrets.client.receive()
 
@@ -146,7 +149,9 @@ def read_everything(client: FakeClient) -> list[str]:
 def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
     server: Server, kind: str
 ) -> None:
-    """Bert gives up his nick while his message is still waiting for the relay."""
+    """
+    Bert gives up his nick while a direct message is still queued for IRC delivery.
+    """
     anna = server.account("anna")
     bert = server.node.remote("bert", "far")
     direct = anna.direct(bert.id)
@@ -162,7 +167,7 @@ def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
 
 
 @pytest.mark.parametrize("kind", ["guest", "account"])
-def test_successor_of_a_removed_person_inherits_nothing(
+def test_person_who_reuses_a_removed_persons_nick_gets_no_messages_or_rooms(
     server: Server, kind: str
 ) -> None:
     connect = server.register if kind == "guest" else server.sign_in

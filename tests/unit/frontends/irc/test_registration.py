@@ -1,4 +1,4 @@
-"""Tests for which clients are admitted, as whom, and for how long."""
+"""Tests for which IRC clients may connect, under which identity and for how long."""
 
 import pytest
 
@@ -111,7 +111,9 @@ def test_account_can_take_the_nick_of_a_guest_but_of_nobody_else(
     assert "also claims the nick eve" in notice
 
 
-def test_guest_is_marked_and_ceases_to_exist_when_they_quit(server: Server) -> None:
+def test_guest_is_labeled_in_whois_and_is_removed_when_they_quit(
+    server: Server,
+) -> None:
     eve = server.register("eve")
     person = server.node.people.resolve("eve")
     assert person.kind is PersonKind.GUEST
@@ -165,7 +167,7 @@ def test_guest_who_registers_becomes_the_account_and_stays_in_their_rooms() -> N
     assert eve.is_closed
 
 
-def test_guest_who_signs_in_becomes_the_account_by_taking_its_nick(
+def test_guest_who_signs_in_switches_to_the_account_after_taking_its_nick(
     server: Server,
 ) -> None:
     carl = server.account("carl")
@@ -184,7 +186,7 @@ def test_guest_who_signs_in_becomes_the_account_by_taking_its_nick(
     assert guest.is_closed
 
 
-def test_client_that_signs_in_as_someone_else_leaves_its_first_person(
+def test_client_that_signs_in_to_another_account_loses_access_to_the_first(
     server: Server,
 ) -> None:
     carl = server.account("carl")
@@ -202,9 +204,10 @@ def test_client_that_signs_in_as_someone_else_leaves_its_first_person(
 
 
 @pytest.mark.parametrize("cause", ["timeout", "revocation"])
-def test_login_that_ends_before_registration_completes_gets_no_session(
+def test_client_is_disconnected_if_its_sasl_login_ends_before_it_registers(
     server: Server, cause: str
 ) -> None:
+    """The login ends either by timing out or because its session is revoked."""
     carl = server.account("carl")
     password = result_of(server.node.accounts.create_irc_password(carl.id, "phone"))
     client = FakeClient(server)

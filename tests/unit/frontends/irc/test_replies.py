@@ -27,7 +27,7 @@ def parents(line: str) -> list[str | None]:
 
 
 @pytest.mark.parametrize("tag", REPLY_TAGS)
-def test_tagged_message_is_a_reply_with_tags_or_a_quote_for_each_client(
+def test_reply_is_relayed_with_tags_or_as_a_quote_depending_on_the_client(
     server: Server, tag: str
 ) -> None:
     anna = join(server, "anna", "message-tags")
@@ -101,7 +101,10 @@ def test_reply_to_a_message_in_another_conversation_is_refused(server: Server) -
 
 
 def test_reply_does_not_overtake_its_parent_in_a_backlog(server: Server) -> None:
-    """Other messages from local clients do go first when many messages are waiting."""
+    """
+    When many messages are queued, a message from a local IRC client normally skips the
+    queue. A reply must not, if its parent is still queued.
+    """
     anna = join(server, "anna", "message-tags")
     basic = join(server, "dora")
     server.node.add_user("clara", "clara", "lobby")

@@ -64,7 +64,7 @@ def test_overlong_line_does_not_close_a_registered_connection(server: Server) ->
     assert commands(anna.send("x" * 20_000, "PING x")) == ["417", "PONG"]
 
 
-def test_stranger_gets_a_limited_number_of_responses(server: Server) -> None:
+def test_unregistered_client_gets_a_limited_number_of_responses(server: Server) -> None:
     client = FakeClient(server, is_secure=False)
 
     received = commands(client.send(*["PING x"] * 1000))
@@ -72,7 +72,9 @@ def test_stranger_gets_a_limited_number_of_responses(server: Server) -> None:
     assert received == ["PONG"] * MAX_ANONYMOUS_LINES + ["ERROR"]
 
 
-def test_stranger_cannot_tell_which_nicks_and_accounts_exist(server: Server) -> None:
+def test_unregistered_client_cannot_tell_which_nicks_and_accounts_exist(
+    server: Server,
+) -> None:
     server.account("carl")
     server.register("anna")
     client = FakeClient(server, is_secure=False)
@@ -80,7 +82,7 @@ def test_stranger_cannot_tell_which_nicks_and_accounts_exist(server: Server) -> 
     assert client.send("NICK nobody", "NICK carl", "NICK anna") == []
 
 
-def test_connection_flood_does_not_keep_a_user_from_the_same_address_out(
+def test_connection_flood_does_not_lock_out_a_user_at_the_same_address(
     server: Server,
 ) -> None:
     anna = server.register("anna")
@@ -94,7 +96,7 @@ def test_connection_flood_does_not_keep_a_user_from_the_same_address_out(
     assert sum(not client.is_closed for client in flood) < IRC_LIMITS.anonymous
 
 
-def test_client_beyond_the_limit_is_disconnected_without_a_session(
+def test_client_beyond_the_connection_limit_is_disconnected_at_registration(
     server: Server,
 ) -> None:
     for _ in range(IRC_LIMITS.authenticated):
@@ -143,7 +145,7 @@ def test_operator_password_guesses_are_limited_across_connections() -> None:
     assert 1 <= rejected <= FREE_FAILURES + 2
 
 
-def test_one_source_creates_accounts_at_a_limited_rate() -> None:
+def test_account_creation_is_rate_limited_per_source_address() -> None:
     server = Server(registration="open")
     for number in range(20):
         server.register(f"u{number}").feed("REGISTER * * password")

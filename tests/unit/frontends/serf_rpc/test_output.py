@@ -37,7 +37,7 @@ def test_records_beyond_the_limit_are_dropped_until_the_client_reads() -> None:
     assert transport.value() == bytes(MAX_QUEUED_RECORD_BYTES) + b"later"
 
 
-def test_closing_releases_a_waiting_request_without_writing() -> None:
+def test_closing_the_queue_releases_a_waiting_request_without_writing() -> None:
     output, transport = stalled_output()
     written = output.respond([b"response"])
 

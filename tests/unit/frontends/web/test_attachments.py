@@ -80,7 +80,7 @@ async def test_upload_is_refused_before_its_body_is_read(tab: Tab) -> None:
     await deferToThread(check)
 
 
-async def test_upload_works_once_and_an_interrupted_one_cannot_be_sent(
+async def test_upload_url_works_only_once_and_an_interrupted_upload_cannot_be_shared(
     tab: Tab,
 ) -> None:
     def check() -> None:
@@ -157,7 +157,7 @@ async def test_file_link_is_unforgeable_and_expires_with_its_message_or_session(
     await deferToThread(check)
 
 
-async def test_clients_that_do_not_read_stall_their_downloads_up_to_a_limit(
+async def test_stalled_downloads_count_toward_the_limit_on_concurrent_transfers(
     tab: Tab,
 ) -> None:
     """

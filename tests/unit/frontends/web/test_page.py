@@ -60,8 +60,8 @@ def test_first_visit_downloads_less_than_160_kb() -> None:
     assert sum(len(gzip.compress(path.read_bytes())) for path in loaded) < 160_000
 
 
-def test_startup_modules_include_the_chat_but_not_the_lazy_parts() -> None:
-    """A single static import of a lazy part would pull it into every page load."""
+def test_startup_modules_include_the_chat_but_not_the_lazily_loaded_modules() -> None:
+    """A single static import would add a lazily loaded module to every page load."""
     bodies = {name: path.read_bytes() for name, path in SERVED_FILES.items()}
     lazy_parts = re.findall(r'from "\./(.+)";', bodies["lazy-parts.js"].decode())
 

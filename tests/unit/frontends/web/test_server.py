@@ -161,7 +161,7 @@ async def test_local_client_gets_no_response_until_it_has_signed_in(
     assert messages == [{"refused": "sign_in_required"}, None]
 
 
-async def test_link_works_only_once(web: WebServer) -> None:
+async def test_sign_in_link_works_only_once(web: WebServer) -> None:
     carl = await web.node.accounts.add("carl")
     link = web.node.accounts.create_sign_in_link(carl.id)
 
@@ -177,7 +177,7 @@ async def test_link_works_only_once(web: WebServer) -> None:
     assert not greeting["is_owner"]
 
 
-async def test_new_link_does_not_add_a_session_for_a_signed_in_browser(
+async def test_new_sign_in_link_does_not_add_a_session_for_a_signed_in_browser(
     web: WebServer,
 ) -> None:
     accounts = web.node.accounts
@@ -253,7 +253,7 @@ async def test_one_port_serves_http_locally_and_https_to_other_devices(
         assert greeting["nick"] == "alice"
 
 
-async def test_port_for_phones_stays_open_across_restarts_until_it_is_closed(
+async def test_network_access_to_the_web_ui_persists_across_restarts_until_disabled(
     web: WebServer,
 ) -> None:
     address = source_address_for("192.0.2.1")
@@ -398,7 +398,7 @@ async def test_file_is_sent_again_only_if_the_etag_differs(web: WebServer) -> No
     assert changed.status == 200
 
 
-def test_address_of_the_cached_files_changes_with_their_contents(
+def test_urls_of_static_files_change_when_their_contents_change(
     tmp_path: Path,
 ) -> None:
     (tmp_path / "index.html").write_text('<script src="{static}/main.js">')
@@ -528,7 +528,7 @@ async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
 
 
 @pytest.mark.parametrize("is_owner", [True, False])
-async def test_tab_beyond_the_limit_is_told_to_close_another(
+async def test_tab_beyond_the_connection_limit_is_told_to_close_another_tab(
     web: WebServer, is_owner: bool
 ) -> None:
     """An account has a lower limit, so that it cannot lock the owner out."""
@@ -551,7 +551,7 @@ async def test_tab_beyond_the_limit_is_told_to_close_another(
     assert refusal == {"refused": "too_many_tabs"}
 
 
-async def test_request_for_irc_path_is_handed_off_with_the_bytes_already_read(
+async def test_request_for_the_irc_path_goes_to_the_irc_server_with_the_bytes_read(
     web: WebServer,
 ) -> None:
     handed_off: list[bytes] = []

@@ -217,7 +217,7 @@ def test_query_seen_before_a_restart_cannot_be_replayed() -> None:
 
 
 @pytest.mark.parametrize("last_seen_ltime", [None, 3], ids=["new", "restarted"])
-def test_node_accepts_only_queries_that_are_newer_than_its_first_push_pull(
+def test_node_ignores_queries_that_were_sent_before_its_first_push_pull(
     last_seen_ltime: int | None,
 ) -> None:
     node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime))
@@ -230,7 +230,9 @@ def test_node_accepts_only_queries_that_are_newer_than_its_first_push_pull(
     assert replies_to(node, make_query(ltime=8))
 
 
-def test_node_still_answers_queries_after_an_attacker_advances_its_clock() -> None:
+def test_node_still_answers_queries_after_an_attacker_advances_its_lamport_clock() -> (
+    None
+):
     """
     The attacker's messages reach no other member, so only this node's clock jumps.
     """
@@ -503,7 +505,7 @@ def test_key_list_limits_the_number_and_length_of_keys_and_error_messages() -> N
 
 
 @pytest.mark.parametrize("operation", ["install", "use", "remove"])
-def test_driver_performs_a_key_change_and_the_result_is_sent_once(
+def test_key_query_is_delegated_to_the_driver_and_its_result_is_sent_once(
     operation: str,
 ) -> None:
     origin = b.idle_node(BOB)
@@ -588,7 +590,7 @@ def votes_started(node: Harness) -> list[Query]:
         pytest.param("aaa", "b", None, False, id="repeated-vote"),
     ],
 )
-def test_node_switches_to_its_fallback_name_if_it_loses_the_vote(
+def test_node_switches_to_its_fallback_name_if_it_loses_a_name_conflict_vote(
     for_rival: str, for_us: str, rival_key_owner: str | None, loses_name: bool
 ) -> None:
     """

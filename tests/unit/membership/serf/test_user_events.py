@@ -92,7 +92,9 @@ def test_only_new_events_are_delivered_gossiped_and_buffered(
     assert counters["event-heard"] == max(delivered_times)
 
 
-def test_merged_and_oversized_events_are_buffered_but_not_gossiped() -> None:
+def test_oversized_events_and_events_from_a_push_pull_are_buffered_not_gossiped() -> (
+    None
+):
     node = b.idle_node(BOB)
     push_serf_state(node, SerfState(ltime=1, events=(EventsAt(5, (("e", b"x"),)),)))
 
@@ -183,8 +185,13 @@ def test_only_events_sent_since_the_node_started_are_delivered_by_a_push_pull() 
     assert ages == pytest.approx([15_000, 13_000], abs=1)
 
 
-def test_events_of_the_first_serf_agent_are_not_delivered_but_later_ones_are() -> None:
-    """The node's first push/pull is with a node that has just restarted too."""
+def test_user_events_in_the_first_push_pull_with_a_serf_agent_are_not_delivered() -> (
+    None
+):
+    """
+    Events in later push/pulls are delivered. An earlier push/pull with a gossipchat
+    node that has also just restarted does not count as the first.
+    """
     node = Harness(b.quiet_config()).start(synced=False)
     push_serf_state(node, SerfState(ltime=1, is_gossipchat=True))
 
@@ -205,7 +212,7 @@ def test_node_that_knows_members_only_from_gossip_starts_a_push_pull() -> None:
     assert "push_pulls.catch_up" in effects.counters()
 
 
-def test_limit_on_lamport_times_advances_with_the_wall_clock() -> None:
+def test_highest_accepted_lamport_time_advances_with_the_wall_clock() -> None:
     local = replace(b.local_node(), started_ms=MIN_LTIME_LIMIT)
     node = Harness(b.quiet_config(), local=local).start()
     assert not delivered(node, event(MIN_LTIME_LIMIT + 1000))
