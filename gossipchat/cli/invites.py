@@ -60,7 +60,8 @@ def create_invite(
     """
     Create an invite, after starting a node and creating a team if there is none.
 
-    The node keeps running, because it has to let the joiner in.
+    The node keeps running, because the invited device must contact it to redeem the
+    code.
 
     Raises:
         RefusedError: The user has not agreed to a new team, or the node cannot invite.

@@ -107,8 +107,8 @@ def _write_redirect(data_dir: Path, link: str) -> str:
     """
     Write a private page that redirects to a link, and return the page's URL.
 
-    Other users can see the browser's command line, and could use the link first.
-    Jupyter avoids that in the same way.
+    Other users can see the browser's command line, so they could use a sign-in link
+    that appeared there. Jupyter uses such a page for the same reason.
     """
     path = data_dir.absolute() / REDIRECT_FILE
     try:

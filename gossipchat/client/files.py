@@ -200,7 +200,8 @@ def save_file(
         client: The connection. It must be closed if this function fails.
         message: The message.
         destination: The file to create or replace, or a directory. In a directory, the
-            file gets a safe form of the sender's name, and never replaces another one.
+            file gets a sanitized form of the attachment's name, and never replaces
+            another file.
         report: Receives the progress.
 
     Raises:

@@ -331,7 +331,11 @@ def format_private_room(
 def format_voided_changes(
     room: schema.PrivateRoomInfo, commands: Mapping[str, str]
 ) -> list[str]:
-    """List a private room's invalidated invites and removals, and how to redo them."""
+    """
+    List a private room's invites and removals that had no effect.
+
+    Their author no longer had permission. Each line says how to repeat the change.
+    """
     lines = []
     for action, members, command in (
         ("invited", room.voided_invites, commands["invite"]),
@@ -408,7 +412,7 @@ def format_availability(person: schema.PersonInfo) -> str:
 
 
 def format_person_notes(person: schema.PersonInfo) -> str:
-    """List whatever is special about a person, as in ``guest, muted``."""
+    """Format the labels that apply to a person, as in ``guest, muted``."""
     applies = {
         "you": person.is_self,
         _KIND_LABELS.get(person.kind, ""): person.kind in _KIND_LABELS,
@@ -774,7 +778,11 @@ def _widest_possible(character: str) -> int:
 
 
 def _grapheme_boundary(text: str, start: int, end: int) -> int:
-    """Return the last index in a range that does not split a grapheme cluster."""
+    """
+    Return the last index up to ``end`` that does not split a grapheme cluster.
+
+    If there is none close to ``end``, return ``end`` itself.
+    """
     for index in range(end, max(start, end - _MAX_GRAPHEME_LENGTH), -1):
         is_joined = text[index - 1] == _ZERO_WIDTH_JOINER
         if not is_joined and not _MODIFIER.match(text[index]):

@@ -41,7 +41,7 @@ def fit_to_terminal(stream: TextIO, text: str) -> str:
 
 
 def without_autowrap(text: str) -> str:
-    """Turn automatic wrapping off around text, unless its width is certain."""
+    """Surround non-ASCII text with codes that turn line wrapping off and on again."""
     return text if text.isascii() else DISABLE_AUTOWRAP + text + ENABLE_AUTOWRAP
 
 

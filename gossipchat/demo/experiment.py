@@ -299,7 +299,7 @@ class Experiment:
     # Conditions
 
     def membership_has_converged(self) -> bool:
-        """Return whether each running node lists exactly the nodes it can reach."""
+        """Return whether each running node reports the right status for every node."""
         return all(
             self._has_correct_status(observer, member)
             for observer in self._running_nodes()

@@ -119,7 +119,7 @@ class FilteringReactor(SelectReactor):
             deliver(datagram, source)
 
     def _choose_source_port(self) -> int:
-        """Return a port that identifies this node, and that is free if any is."""
+        """Return a source port that identifies this node, preferring a free one."""
         ports = SOURCE_PORTS[self._port % PORT_STRIDE :: PORT_STRIDE]
         start = SystemRandom().randrange(len(ports))
         for port in chain(ports[start:], ports[:start]):

@@ -268,7 +268,7 @@ def _ensure_empty_directory(path: Path) -> None:
 
 
 def _find_free_ports(count: int) -> range:
-    """Find consecutive free ports, the first of which is a multiple of the stride."""
+    """Find consecutive free ports, starting at a multiple of ``PORT_STRIDE``."""
     # The order is random, so that demos that start together rarely collide.
     first_ports = list(LISTEN_PORTS[::PORT_STRIDE])
     SystemRandom().shuffle(first_ports)

@@ -2,8 +2,8 @@
 Limit what clients can use before they authenticate, separately from signed-in users.
 
 Anyone who can reach a port can connect and guess passwords. Such *anonymous* clients
-never share a limit with authenticated ones, and within their own limits, the source
-that uses the most gives way first.
+never share a limit with authenticated ones. When anonymous clients reach a limit, the
+source address that uses the most is penalized first.
 
 ``ConnectionSlots`` limits the connections to a port and the time to authenticate.
 ``LoginQueue`` limits the rate of guesses and the CPU time spent on checking them.
@@ -175,7 +175,9 @@ class ConnectionSlots:
             slot.abort()
 
     def can_promote(self, slot: Slot) -> bool:
-        """Return whether a slot is anonymous and fits into the authenticated pool."""
+        """
+        Return whether a slot is unauthenticated and the authenticated pool has room.
+        """
         has_room = len(self._authenticated) < self.limits.authenticated
         return has_room and slot in self._anonymous
 
@@ -297,7 +299,9 @@ class LoginAbandonedError(Exception):
 
 @dataclass
 class _SourceRecord:
-    """What a source has done recently. Times are in reactor seconds."""
+    """
+    The recent login attempts from one client address. Times are in reactor seconds.
+    """
 
     served_at: float = float("-inf")
     has_logged_in: bool = False

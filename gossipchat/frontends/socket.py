@@ -183,15 +183,19 @@ class ApiFrontend(Service, ABC):
 
     @abstractmethod
     def _remove_stale_socket(self) -> None:
-        """Delete the file that a crashed node may have left at the path."""
+        """
+        Delete the socket or ``api.json`` that a crashed node may have left behind.
+        """
 
     @abstractmethod
     def _listen(self) -> None:
-        """Set ``_port``, and create the file at the path."""
+        """Start listening, set ``_port``, and create the file that clients look for."""
 
     @abstractmethod
     def _stop_listening(self, port: IListeningPort) -> Deferred[Any]:
-        """Clear ``_port``, and delete the file at the path."""
+        """
+        Stop listening, clear ``_port``, and delete the file that clients look for.
+        """
 
 
 class SocketFrontend(ApiFrontend):
@@ -282,7 +286,8 @@ class LoopbackFrontend(ApiFrontend):
     """
     A service that listens for API clients on a loopback TCP port, as on Windows.
 
-    The file at the path holds the port and a secret. See ``gossipchat.api.handshake``.
+    Clients read the port and a secret from ``api.json``. See
+    ``gossipchat.api.handshake``.
     """
 
     def __init__(self, node: ChatNode, path: Path, reactor: Any = None) -> None:

@@ -193,7 +193,9 @@ class Broadcasts:
         return f"Broadcasts{self._queues}"
 
     def memory_usage(self) -> MemoryUsage:
-        """Return the usage of all queues together. Gossip has no known contributors."""
+        """
+        Return the memory usage of all queues together, with no breakdown by sender.
+        """
         return MemoryUsage(
             name="gossip_queues",
             used=sum(queue.used for queue in self._queues),
@@ -208,7 +210,7 @@ class Broadcasts:
     def put_claim(
         self, claim: Alive | Suspect | Dead, *, urgent: bool = False
     ) -> BroadcastQueued:
-        """Queue a claim, replacing any older claim about the same member."""
+        """Queue an alive, suspect or dead message, replacing any about that member."""
         self.put(self.claims, encode(claim), about=claim.node)
         return BroadcastQueued(about=claim.node, urgent=urgent)
 

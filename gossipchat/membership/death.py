@@ -119,9 +119,9 @@ def handle_suspect(state: MembershipState, claim: Suspect, now: float) -> list[E
     """
     Handle a suspect message that arrived in a packet.
 
-    An accuser that has missed the verdict on the member, for example while it slept, is
-    sent that verdict. Nobody can confirm its suspicion, so it would otherwise wait for
-    the longest timeout.
+    The accuser may have missed that the member was already declared dead, for example
+    while its host was asleep. It is then sent the dead message. No other node would
+    confirm its suspicion, so it would otherwise wait for the longest timeout.
     """
     return _send_missed_verdict(state, claim, now) + apply_suspect(state, claim, now)
 
@@ -256,9 +256,9 @@ def _handle_suspicion_timeout(
     """
     Handle a suspect that did not refute before its timeout expired.
 
-    A member that has reached the pause limit gets a death check. Otherwise, a Serf
-    agent is declared dead, and a gossipchat node is verified by this node. The timeout
-    is restarted in case the member passes the check or the verification.
+    A paused member whose ``pause_limit`` has expired gets a few last pings (a death
+    check). Otherwise, a Serf agent is declared dead, and a gossipchat node is verified
+    by this node. The timeout is restarted in case the member responds.
     """
     suspect = state.members.get(name)
     if suspect is None or suspect.suspicion is None:
@@ -610,7 +610,11 @@ def ping_accused(
 def _was_recently_unreachable(
     state: MembershipState, name: NodeName, now: float
 ) -> bool:
-    """Return whether a member's reports may come from the far side of a partition."""
+    """
+    Return whether a member is not live, or has only just returned from being dead.
+
+    Such a member's reports may describe the far side of a partition.
+    """
     member = state.members.get(name)
     if member is None:
         return False
@@ -770,7 +774,7 @@ def handle_witness_request(
 def handle_witness_response(
     state: MembershipState, peer: AuthorKey, response: Verified, now: float
 ) -> list[Effect]:
-    """Record a witness's result, and confirm the crash once every witness agrees."""
+    """Record a peer's crash check. Confirm the crash once all asked peers agree."""
     for check in state.crash_checks.values():
         if check.nonce == response.nonce and peer in check.witnesses:
             if not response.gone:

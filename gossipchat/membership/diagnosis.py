@@ -107,9 +107,10 @@ def record_valid_packet(state: MembershipState, source: Address) -> list[Effect]
 
 def report_own_death(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
     """
-    Report a verdict about this run of this node, once per incarnation.
+    Notify the user that others declared this node dead, once per incarnation.
 
-    An outdated verdict counts too, because other members have already acted on it.
+    Deaths from before this node's last restart are ignored. A death that this node has
+    already refuted is reported, because other members have acted on it.
     """
     symptoms = state.symptoms
     if not symptoms.reported_death < claim.incarnation <= state.local.incarnation:

@@ -423,7 +423,7 @@ class JoinFailed(Struct, frozen=True):
 
 
 class NameChanged(Struct, frozen=True):
-    """This node switched to or from its fallback name because of a name conflict."""
+    """This node took its fallback name after a name conflict, or got its name back."""
 
     name: NodeName
     previous_name: NodeName

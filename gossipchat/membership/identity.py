@@ -68,8 +68,8 @@ def with_route(tags: Mapping[str, str], route: str) -> dict[str, str]:
     """
     Return a copy of the tags in which ``gc-route`` is set, or removed if it is empty.
 
-    The tag is omitted if the user's tags leave no room for it. Members then learn the
-    route from the packets that they receive.
+    The tag is omitted if it would make the encoded tags exceed their size limit.
+    Members then learn the route from the packets that they receive.
     """
     others = {name: value for name, value in tags.items() if name != ROUTE_TAG}
     if not route:

@@ -66,7 +66,8 @@ class Membership:
         budget: The bytes available for messages in a packet. Must be at least 1,100.
         stored_members: The members that were persisted before the last restart, with
             the most useful first. The node tries to reconnect to them.
-        roster: The team's roster, whose devices alone can be members, or None.
+        roster: The team's roster, or None outside a team. Only devices on the roster
+            can be members.
 
     Raises:
         UsageError: The encoded tags exceed 512 bytes.

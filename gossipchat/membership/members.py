@@ -67,7 +67,11 @@ _by_position = attrgetter("position")
 
 
 class SerfStatus(Enum):
-    """A member's status in Serf, which reflects intents. The values go on the wire."""
+    """
+    A member's status in Serf, which takes join and leave intents into account.
+
+    The values are those of Serf's wire format.
+    """
 
     ALIVE = 1
     LEAVING = 2
@@ -288,7 +292,7 @@ class MemberRecord(Struct, eq=False):
         return incarnation > self.incarnation + MAX_INCARNATION_JUMP
 
     def is_up_to_date_with(self, node: NodeState) -> bool:
-        """Return whether a push/pull entry is alive and adds nothing to this record."""
+        """Return whether a push/pull lists the member as alive, with nothing new."""
         return (
             self.in_table
             and node.state is State.ALIVE
@@ -509,7 +513,11 @@ class Members:
         return None
 
     def can_reach(self, member: MemberRecord) -> bool:
-        """Return False for a Serf agent if this node is relayed, and else True."""
+        """
+        Return whether this node can contact a member.
+
+        A node that is reached through a relay cannot contact Serf agents.
+        """
         return member.key is not None or not self.local.address.is_relayed
 
     def ring_neighbor(self, step: int) -> MemberRecord | None:

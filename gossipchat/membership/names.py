@@ -119,7 +119,7 @@ def handle_vote_lost(state: MembershipState, rival: Alive, now: float) -> list[E
 def handle_identity_checked(
     state: MembershipState, result: IdentityChecked, now: float
 ) -> list[Effect]:
-    """Accept or reject the claim that was waiting for a TLS handshake."""
+    """Accept or reject an alive message whose key was checked by a TLS handshake."""
     target = (result.key, result.address)
     claim = state.names.handshakes.pop(target, None)
     if claim is None:
@@ -137,10 +137,10 @@ def handle_identity_checked(
 
 def _check_identity(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """
-    Start a TLS handshake to verify a claim whose address is not disputed.
+    Start a TLS handshake to verify the identity key in an alive message.
 
-    If the claim has a key, the handshake must find that key at the address. If it has
-    none, the handshake must show that the member's previous key is no longer there.
+    If the message has a key, the node at its address must have that key. If the message
+    has none, the node there must no longer have the member's previous key.
     """
     member = state.members.get(claim.node)
     key = _key_of(state, claim)

@@ -65,7 +65,9 @@ class WorkQueue(Struct):
     """The number of jobs for which there was no room."""
 
     def has_room(self, size: int) -> bool:
-        """Return whether a job of this size fits. An empty queue accepts any job."""
+        """
+        Return whether a job fits within the queue's byte limit, or the queue is empty.
+        """
         fits = not self.jobs or self.waiting_bytes + size <= MAX_WAITING_BYTES
         self.overflows += not fits
         return fits

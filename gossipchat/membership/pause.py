@@ -79,7 +79,7 @@ def handle_pause_report(
 
 def discount_stall(state: MembershipState, gap: float, now: float) -> None:
     """
-    Extend the pause limits by the length of this node's own stall.
+    Give paused suspects more time, because this node was itself stalled.
 
     A paused member may have resumed meanwhile, and its refutation may still be unread.
     """

@@ -216,7 +216,7 @@ def _end_probe(state: MembershipState, probe: ProbeRound) -> None:
 def _min_probe_duration(
     state: MembershipState, target: MemberRecord, timeout: float
 ) -> float:
-    """Return the seconds that the path to a target requires for a whole probe."""
+    """Return the minimum seconds to allow for a probe, given the path's latency."""
     if target.key is not None and state.config.adaptive_timeouts:
         return ACK_TIMEOUTS_PER_PROBE * timeout
     return ACK_TIMEOUTS_PER_PROBE * round_trips.slow_path_timeout(state, target)
@@ -383,7 +383,8 @@ def ping_suspect(
     """
     Ping a suspect, and include the suspicion so that it can refute immediately.
 
-    This is Lifeguard's "buddy system". If a check is given, the ack counts toward it.
+    This is Lifeguard's "buddy system". If ``check`` is given, an ack is recorded as a
+    response to that check.
     """
     ping = state.ping(suspect.name, check)
     return suspect.packet(ping, state.suspicion_of(check or suspect))

@@ -336,7 +336,7 @@ def _merge_steps(
 
 
 def _do_nothing(now: float) -> list[Effect]:
-    """Use up a step, so that the slice ends even if no member has changed."""
+    """Do nothing. This step makes an unchanged member count toward the work limit."""
     return []
 
 
@@ -383,7 +383,9 @@ def _merge_node(
 def _accept_death_unchecked(
     state: MembershipState, node: NodeState, now: float
 ) -> list[Effect]:
-    """Trust a report about a Serf agent, because a relayed node cannot ping it."""
+    """
+    Accept that a Serf agent is dead, since this node is relayed and cannot ping it.
+    """
     dead = memberlist.Dead(
         incarnation=node.incarnation, node=node.name, by=state.local.name
     )

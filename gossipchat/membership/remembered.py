@@ -3,8 +3,9 @@ Choose which members a node remembers across a restart, and tries first afterwar
 
 Two kinds of member are likely to lead back into the cluster. Those seen most recently
 are the best guess where hosts come and go. But any member can invent thousands of new
-members, and these are always the most recent. It cannot make them older than the real
-ones, so the members that this node has known longest get an equal share of the space.
+members, and these are always the most recent. An attacker cannot make invented members
+older than the real ones, so the members that this node has known longest get an equal
+share of the space.
 """
 
 from collections.abc import Sequence

@@ -1,9 +1,10 @@
 """
-Keep the member list in step with a team's roster.
+Keep the member list in sync with a team's roster.
 
-A device that leaves the roster is forgotten, and is never declared dead. Every node
-does this when the statement reaches it, so nothing is gossiped. ``updates`` then
-ignores the device's alive messages, and claims about unknown members have no effect.
+A device that is removed from the roster is forgotten instead of being declared dead.
+Every node does this when it receives the signed removal, so nothing is gossiped. From
+then on, ``updates`` ignores the device's alive messages. Suspect and dead messages
+about it have no effect, because it is unknown.
 """
 
 from gossipchat.identity.roster.events import RosterChanged

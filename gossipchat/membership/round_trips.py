@@ -106,7 +106,9 @@ def slow_path_timeout(state: MembershipState, member: MemberRecord) -> float:
 
 
 def verification_window(state: MembershipState, member: MemberRecord) -> float:
-    """Return the seconds for which a member is pinged before it counts as gone."""
+    """
+    Return the seconds for which verifiers ping a suspect before declaring it dead.
+    """
     slow_window = ACK_TIMEOUTS_PER_WINDOW * slow_path_timeout(state, member)
     return max(state.config.verification_window, slow_window)
 
@@ -145,7 +147,7 @@ def _is_relayed(state: MembershipState, member: MemberRecord) -> bool:
 def handle_sample(
     state: MembershipState, member: MemberRecord, rtt: float, now: float
 ) -> list[Effect]:
-    """Record the round-trip time of a probe, after confirming it if it is a jump."""
+    """Record a probe's round-trip time, or measure again if it is unexpectedly high."""
     if _is_credible(state, member, rtt) or not state.config.adaptive_timeouts:
         return _record(state, member, rtt)
     return _start_measurement(state, member, now, unconfirmed_rtt=rtt)

@@ -97,7 +97,11 @@ class Check(Struct, eq=False):
     answered: bool = False
 
     def is_known_to(self, member: MemberRecord) -> bool:
-        """Return False if the target is relayed and ``member`` is a Serf agent."""
+        """
+        Return whether ``member`` can ping the target of this check.
+
+        A Serf agent cannot ping a target that is reached through a relay.
+        """
         return member.key is not None or not self.address.is_relayed
 
 
@@ -302,7 +306,7 @@ class NameState(Struct):
 
 
 class Symptoms(Struct):
-    """The evidence that ``diagnosis`` collects, and the warnings that are active."""
+    """The signs of network problems that ``diagnosis`` has seen, and its warnings."""
 
     tcp_only_probes: BoundedDict[NodeName, int] = msgspec.field(
         default_factory=BoundedDict

@@ -131,8 +131,8 @@ def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
     """
     Return whether an alive message is from a device on the roster, if there is one.
 
-    A message from any other device is saved, because the statement that adds the device
-    to the team may still arrive.
+    A message from any other device is saved, because the roster change that adds the
+    device may still arrive.
     """
     if state.devices is None:
         return True
@@ -357,10 +357,10 @@ def _verdict_to_deliver(
     state: MembershipState, member: MemberRecord, key: AuthorKey | None
 ) -> Dead | None:
     """
-    Return our verdict on a returning member, so that it learns that it was dead.
+    Return a dead message for a returning member that this node had declared dead.
 
-    A member that was unreachable has missed the gossip about its death, and it usually
-    comes back by refuting a mere suspicion. The verdict is out of date by now, so it
+    The message only informs the member, which missed the gossip about its death and
+    usually comes back by refuting a mere suspicion. It is out of date by now, so it
     changes no member list.
     """
     if member.state is not State.DEAD or not member.is_our_verdict:

@@ -247,7 +247,8 @@ def _has_carrier(name: str) -> bool:
     """
     Return whether an interface is up and connected. See netdevice(7).
 
-    Only Linux is asked, where it is common for such an interface to keep its address.
+    On Linux, a disconnected interface often keeps its address. On other systems, this
+    always returns True.
     """
     if sys.platform == "linux":
         import fcntl

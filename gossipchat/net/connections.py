@@ -202,7 +202,7 @@ class NetContext:
             self.is_lan_unroutable = True
 
     def record_member_address(self, source: Address) -> None:
-        """Record that a member uses this address, because it has the cluster key."""
+        """Record an address as a member's, after authenticated traffic from it."""
         site = site_of(source)
         if site not in self.member_sites:
             self.member_sites.put(site, None)
@@ -397,7 +397,7 @@ class TcpConnection(Protocol, ClientFactory):
         self.abort(UnreachableError(message, refused=refused))
 
     def _add_proxy_error(self, exc: PeerError) -> PeerError:
-        """Explain why the proxy did not help, if the peer could not be reached."""
+        """Add the proxy's failure to a connection error, if the proxy was tried too."""
         race = self._connector
         if self.transport is not None or not isinstance(race, ConnectionRace):
             return exc

@@ -64,7 +64,9 @@ class DeliveryMonitor(Protocol):
         """Whether an acknowledgment is overdue, however slightly."""
 
     def check(self) -> DeliveryState:
-        """Return the state. Repeat this every ``CHECK_INTERVAL`` until ``COMPLETE``."""
+        """
+        Return the delivery state. Poll every ``CHECK_INTERVAL`` until ``COMPLETE``.
+        """
 
 
 class KernelMonitor:
@@ -165,7 +167,12 @@ class AckMonitor:
             self._seconds_without_ack = 0.0
 
     def check(self) -> DeliveryState:
-        """Return ``SILENT``, and later ``TIMED_OUT``, if nothing has been arriving."""
+        """
+        Return the delivery state, based on how long the peer has sent nothing.
+
+        While data is unacknowledged, silence leads to ``SILENT`` and then
+        ``TIMED_OUT``.
+        """
         if not self.has_unacked_data:
             return DeliveryState.COMPLETE
         self._seconds_without_ack += CHECK_INTERVAL

@@ -311,7 +311,11 @@ class LinkManager:
             link.end(reason)
 
     def charge_buffers(self, link: Link) -> None:
-        """Update the size of a link's buffers, and close the links that do not fit."""
+        """
+        Charge a link's buffers to the memory budget that all links share.
+
+        If that exceeds the budget, links are closed as overloaded.
+        """
         size = len(link.unread) + link.unsent_bytes
         # An untrusted link has a quota of its own, so that it cannot displace others.
         if size <= MAX_UNREAD_BYTES or link.is_ended or not link.is_trusted:

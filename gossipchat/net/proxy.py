@@ -66,7 +66,9 @@ class Proxy:
         return not (is_excluded or self.config.excludes(address.host))
 
     def record_name(self, name: str, addresses: Sequence[Address]) -> None:
-        """Exclude a seed's addresses from the proxy if ``NO_PROXY`` lists its name."""
+        """
+        Bypass the proxy for a seed's addresses if ``NO_PROXY`` lists its host name.
+        """
         if self.config.excludes(name):
             for address in addresses:
                 self._excluded_hosts.put(address.host, None)
@@ -83,7 +85,11 @@ class Proxy:
         return result
 
     def forget_address(self, address: Address) -> None:
-        """Move on to the proxy's next address, or look it up again after the last."""
+        """
+        Drop one of the proxy's IP addresses, so that the next one is tried.
+
+        When none are left, the proxy's host name is resolved again.
+        """
         if address in self._addresses:
             self._addresses.remove(address)
 
@@ -183,7 +189,7 @@ class ConnectionRace(ClientFactory):
 
 
 class _Tunnel(Protocol, ClientFactory):
-    """One CONNECT request. ``opened`` fires with the transport if it is granted."""
+    """One CONNECT request. ``opened`` fires with the transport if the proxy accepts."""
 
     transport: Any
     noisy = False

@@ -1,9 +1,9 @@
 """
 Transfer connections: the short-lived TLS connections that carry files.
 
-A transfer connection has the same port, handshake and limits for strangers as a link,
-and differs by a flag in its hello frame. It has its own manager, so that files cannot
-use up the buffers or the reading budget of the links that carry chat.
+A transfer connection has the same port, handshake and limits for unauthenticated peers
+as a link, and differs by a flag in its hello frame. It has its own manager, so that
+files cannot use up the buffers or the reading budget of the links that carry chat.
 
 The transfer state machine limits what is written (see ``gossipchat.files.pacing``).
 """

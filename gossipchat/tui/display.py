@@ -354,7 +354,9 @@ class FullScreenApp:
             )
 
     def _replay_typeahead(self) -> None:
-        """Apply the keys that waited for a command, until they submit another one."""
+        """
+        Apply keys typed while a command was pending, until another one is pending.
+        """
         if self._is_replaying:
             return
         self._is_replaying = True
@@ -408,7 +410,8 @@ class FullScreenApp:
         Show recent messages without bars or indentation until a key is pressed.
 
         The terminal wraps the lines itself, so a long URL can be copied in one piece. A
-        wrapped row can then imitate a message, so real ones get a highlighted time.
+        wrapped row could then look like a new message, so the time at the start of each
+        real message is highlighted.
         """
         lines = [
             line if line.startswith(" ") else _highlight_first_word(line)

@@ -25,7 +25,7 @@ does not count, because it is never evicted."""
 
 
 class ReplyTarget(Struct, frozen=True, kw_only=True):
-    """The message that some text answers. It has no copy of that message's text."""
+    """The ID and sender of the message that the user is replying to."""
 
     id: str
     sender: PersonId

@@ -179,7 +179,7 @@ class FullScreenSession(ChatSession):
 
     @property
     def tabs(self) -> list[Tab]:
-        """The joined conversations in the node's order, and always the current one."""
+        """The tabs: the joined conversations, plus the current one if not joined."""
         joined = [each for each in self._sorted_conversations() if each.is_joined]
         tabs = [self._tab(each, number) for number, each in enumerate(joined, start=1)]
         if not any(tab.is_current for tab in tabs):
@@ -213,7 +213,7 @@ class FullScreenSession(ChatSession):
         return escape_controls(self._suggest(cursor)) or describe_typists(nicks)
 
     def pending_rows(self, columns: int) -> list[Row]:
-        """Render the messages here that the node has not accepted yet."""
+        """Render this conversation's messages that the node has not accepted yet."""
         nick = self.people.me.nick if self.people.me else ""
         texts = [
             outgoing.text
@@ -379,7 +379,11 @@ class FullScreenSession(ChatSession):
         return message.is_mention or (conversation.is_joined and not is_quiet)
 
     def _update_quotes_in_search_results(self, parent: schema.Message) -> None:
-        """Keep the quotes current, because opening a result puts it in the timeline."""
+        """
+        Update the search results that quote a message which has changed.
+
+        Opening a result copies it into the timeline, so its quote must be current.
+        """
         for id, (result, row) in self._search_results.items():
             if result.reply_to == parent.id:
                 self._search_results[id] = (replace(result, quote=parent.as_quote), row)
@@ -453,7 +457,9 @@ class FullScreenSession(ChatSession):
             self.timeline.divider_after = self.current.read
 
     def go_to(self, conversation: schema.ConversationInfo) -> None:
-        """Switch to a conversation at once, and have the node keep it in the list."""
+        """
+        Switch to a conversation now, and ask the node to add it to the user's list.
+        """
         self.switch_to(conversation)
         request = schema.JoinRequest(room=conversation.id, accept=False)
         self._requests.call(request, f"Could not join {conversation.name}")

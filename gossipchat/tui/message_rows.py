@@ -167,7 +167,7 @@ def _quote_row(quote: schema.QuoteInfo, columns: int | None) -> Row:
 
 
 def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
-    """Return what precedes a message's text and the text, or None if it has none."""
+    """Return a message's heading and text, or None if its kind is not displayed."""
     if message.summary:
         return [("notice", "-- ")], (Text(message.summary),)
     if message.redacted:

@@ -150,7 +150,7 @@ def describe_warning(warning: schema.WarningInfo) -> str:
 
 def _find_partitioned(members: Iterable[schema.MemberInfo]) -> list[schema.MemberInfo]:
     """
-    Return the members that seem to be behind a partition, since they failed together.
+    Return the members that failed together, and so seem to be behind a partition.
 
     A closed laptop and a partitioned one look the same from here. One such device is an
     everyday event, so only several at once count as a partition.

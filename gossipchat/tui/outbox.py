@@ -47,8 +47,9 @@ class InputQueue:
         queue: The inputs, oldest first.
         retry_after: Seconds to wait before calling ``retry``, or None if no retry is
             needed.
-        doubted: The conversation that the user may wrongly believe to have left, if the
-            node cannot know that. The next input from there tells the node.
+        doubted: A conversation that the user may wrongly believe they have left, for
+            example after a slow ``/query``. The next input there is flagged, so that
+            the node refuses a message that was meant for somewhere else.
     """
 
     def __init__(
@@ -78,14 +79,21 @@ class InputQueue:
             self._send_first()
 
     def withdraw(self, conversation: schema.ConversationInfo) -> list[Outgoing]:
-        """Remove and return a conversation's inputs that the node has not been sent."""
+        """
+        Remove and return a conversation's inputs that are still waiting to be sent.
+        """
         waiting = self.queue[1:] if self._in_flight else self.queue
         withdrawn = [o for o in waiting if o.conversation.id == conversation.id]
         self.queue = [outgoing for outgoing in self.queue if outgoing not in withdrawn]
         return withdrawn
 
     def doubt_on_next_connection(self, conversation: ConversationId) -> None:
-        """Set ``doubted``, even for an input that was sent on the lost connection."""
+        """
+        Flag a conversation's next input as possibly meant for another conversation.
+
+        An input that was in flight when the connection was lost is submitted again, so
+        that it can carry the flag too.
+        """
         self.doubted = conversation
         if self._in_flight is not None and self.retry_after is None:
             self._requests.discard(self._in_flight)

@@ -242,7 +242,11 @@ class PlainApp:
             session.quit_requested = True
 
     def _stop_typeahead(self) -> None:
-        """Keep lines that were meant for another room from going to the current one."""
+        """
+        Discard the lines that were queued behind a failed command.
+
+        They may have been meant for another room.
+        """
         if self._input_queue and self._input_queue[0].strip() in QUIT_COMMANDS:
             return
         if self._terminal.has_keyboard:
@@ -431,7 +435,7 @@ class LineEditor:
         self.apply_typeahead()
 
     def apply_typeahead(self) -> None:
-        """Apply the keys that have arrived, until one of them submits a command."""
+        """Apply the buffered keys, stopping after any key that submits a command."""
         session = self._session
         while session.typeahead and session.awaited is None:
             key = session.typeahead.popleft()

@@ -165,7 +165,11 @@ class PlainSession(ChatSession):
 
 
 def _describe_target(amendment: schema.Message, target: schema.Message) -> str:
-    """Say which message was changed, since the earlier line cannot be redrawn."""
+    """
+    Describe the message that an edit, deletion or reaction applies to.
+
+    The plain mode cannot redraw the line that showed that message.
+    """
     if target.redacted or amendment.kind is not schema.MessageKind.REACT:
         return f" (sent at {format_time(target.time)})"
     text = plain_text(target.spans)

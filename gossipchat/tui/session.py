@@ -1,8 +1,8 @@
 """
 The part of the terminal UI that both modes share: the node's streams and typed input.
 
-The node interprets all input, and refuses text that looks like a mistyped command. What
-remains for the terminal is to send text only to the conversation that it was written
+The node interprets all input, and refuses text that looks like a mistyped command. The
+terminal only has to make sure that text is sent to the conversation that it was written
 for. A command such as ``/query bob`` takes effect only when the node responds, so:
 
 - Keys that follow a command wait in ``typeahead`` until its result has been applied.
@@ -132,12 +132,18 @@ class ChatSession(ABC):
 
     @abstractmethod
     def _perform(self, result: schema.InputResult) -> None:
-        """Display the lines of a result, and perform any action other than quitting."""
+        """
+        Display a command's output, and carry out its action unless that is to quit.
+        """
 
     # --- The connection ---------------------------------------------------------------
 
     def start(self) -> None:
-        """Log in and enter the lobby. Messages are loaded once mutes are known."""
+        """
+        Log in, join the lobby and subscribe to the node's streams.
+
+        Messages are loaded later, once the session knows who is muted.
+        """
         requests = self._requests
         self._log_in()
         requests.call(schema.JoinRequest(room=LOBBY.id), f"Could not join {LOBBY.name}")
@@ -449,7 +455,7 @@ class ChatSession(ABC):
         self._withdraw(outgoing.conversation)
 
     def _withdraw(self, conversation: schema.ConversationInfo) -> None:
-        """Hold back the inputs that were typed before the user could see a failure."""
+        """Stop the inputs that were queued behind a failed one from being sent."""
         for outgoing in self.outbox.withdraw(conversation):
             if outgoing.may_be_command:
                 self.outbox.doubted = conversation.id

@@ -21,7 +21,7 @@ FILE_NAME = "unsent.txt"
 
 
 class UnsentText:
-    """The notices about unsent text for the terminals that use one data directory."""
+    """Reports unsent text when the UI exits, or saves it in the data directory."""
 
     def __init__(self, data_dir: Path) -> None:
         self._path = data_dir / FILE_NAME

@@ -79,7 +79,9 @@ class PeopleView:
         return [PresenceNotice(time=now, names=names, action=action, person=person.id)]
 
     def rename_requests(self) -> list[str]:
-        """Ask the user to rename, once, if their handle has been given a suffix."""
+        """
+        Return a one-time notice that asks the user to rename if their nick is taken.
+        """
         me = self.me
         already_asked = self._contested_nick
         self._contested_nick = me.nick if me and me.nick != me.handle else None
@@ -141,7 +143,9 @@ def _describe_person_change(
     person: schema.PersonInfo,
     conversation: schema.ConversationInfo,
 ) -> str | None:
-    """Describe a change, or return None if it does not affect the conversation."""
+    """
+    Describe a change to a person, or return None if the conversation is unaffected.
+    """
     is_present = _is_present(person, conversation)
     if previous is None or not _is_present(previous, conversation):
         return _describe_arrival(person) if is_present else None

@@ -85,7 +85,7 @@ def export(
 def _conversations_to_export(
     client: Client, room: str | None
 ) -> list[ExportedConversation]:
-    """Return the conversations that have messages, among all or the one named."""
+    """Return the given conversation, or every conversation that has messages."""
     references = [room] if room is not None else _all_conversations(client)
     conversations = []
     for reference in references:

@@ -250,10 +250,12 @@ def _check_text(text: str, *, verbatim: bool) -> str | None:
 
 def _reject_name_of_person(session: NodeSession, room: str) -> None:
     """
-    Keep ``say bert secret``, which lacks the ``@``, from creating a public room #bert.
+    Refuse to create a public room that has the name of a person or a node.
 
-    A room that already exists is allowed. Otherwise anyone could break a script by
-    choosing the name of its room as their nick.
+    A user who types ``say bert secret`` has probably forgotten the ``@``.
+
+    A room that already exists is allowed. Otherwise anyone could break a script that
+    posts to a room, by taking that room's name as their nick.
     """
     if room.startswith(("#", "&", "@")):
         return

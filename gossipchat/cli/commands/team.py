@@ -45,7 +45,8 @@ class _ReviewOptions(NamedTuple):
     """
     The ``--yes`` and ``--discard`` options of a command that changes the roster.
 
-    They answer in advance the prompt about which earlier roster changes to keep.
+    A change, such as a removal, can undo earlier roster changes. These options say
+    which of the earlier changes stay in effect, so that the user is not prompted.
     """
 
     yes: bool
@@ -56,8 +57,8 @@ def review_options(command: Command) -> Command:
     """
     Add the ``--yes`` and ``--discard`` options to a command that changes the roster.
 
-    A change, such as a removal, can undo earlier changes. These options answer in
-    advance the prompt about which of those to keep.
+    A change, such as a removal, can undo earlier changes. These options say which of
+    the earlier changes stay in effect, so that the user is not prompted.
     """
     yes = click.option(
         "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
@@ -250,10 +251,10 @@ def _change(
 
 def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, ...]:
     """
-    Ask which earlier roster changes should survive an edit, and return their IDs.
+    Ask which earlier roster changes should stay in effect, and return their IDs.
 
-    Without a terminal, or with ``--yes``, every change is kept except those named by
-    ``--discard``.
+    A new change, such as a removal, would otherwise undo them. Without a terminal, or
+    with ``--yes``, all of them stay in effect except those named by ``--discard``.
     """
     ids = [change.id for change in review.changes]
     if DISCARD_ALL in options.discard:

@@ -73,8 +73,8 @@ class Call:
         Iterate over the items of a long response, only as fast as the client reads.
 
         Other events are handled between items, so ``items`` must not be a live view of
-        a table. Each item is taken only after the wait, so that it is up to date. The
-        iteration ends early if the client disconnects.
+        a table. Each item is fetched only once the client is ready for it, so that it
+        is up to date. The iteration ends early if the client disconnects.
         """
         if not await self._wait_to_send():
             return

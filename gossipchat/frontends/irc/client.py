@@ -273,7 +273,7 @@ class IrcClient:
         self.disconnect("Signed out")
 
     def stop_sending(self, *, flush: bool = False) -> None:
-        """Close the send queue. Its messages are replayed when the client returns."""
+        """Close the send queue. Unsent chat messages are replayed on reconnection."""
         if self.send_queue.has_relayed_lines:
             self.is_unresponsive = True
         self.send_queue.close(flush=flush)
@@ -302,8 +302,8 @@ class Response:
         client: The recipient.
         label: The command's label, if it has one.
         is_requested: False if the command came from another client of the same user.
-            That client does not wait for this one to read, so the replies are relayed
-            lines, which this client may skip.
+            The command then does not wait for this client to read, so replies may be
+            dropped if this client falls behind.
     """
 
     def __init__(

@@ -128,7 +128,9 @@ class IrcConnection(Protocol):
                 self._websocket.send_line(line)
 
     def write(self, data: bytes) -> None:
-        """Send bytes, and count them if the transport's buffer is already full."""
+        """
+        Send bytes. If the send buffer is full, add them to the count of unsent bytes.
+        """
         if self.is_send_buffer_full:
             self._unsent_bytes += len(data)
         self.transport.write(data)

@@ -75,7 +75,9 @@ class DeliveryPositions:
         self.record_in(client, [*client.user.rooms, DIRECT_MESSAGES])
 
     def record_in(self, client: IrcClient, scopes: Sequence[Scope]) -> None:
-        """Record the client's position in the given scopes."""
+        """
+        Record how far a client has received the messages of the given conversations.
+        """
         position = self.latest_arrival
         if client.is_unresponsive:
             position = client.last_active_arrival

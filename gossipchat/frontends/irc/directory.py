@@ -97,7 +97,9 @@ class UserDirectory:
         return (self.users.get(id) or self.people.get(id)).nick
 
     def describe(self, id: PersonId, presence: Presence | None) -> User:
-        """Take a new snapshot of a person, which clients have not been told about."""
+        """
+        Return an up-to-date snapshot of a person, without storing or announcing it.
+        """
         local = self.local_users.get(id)
         if local is None or not local.clients:
             return describe_user(self.people, id, presence)
@@ -115,7 +117,9 @@ class UserDirectory:
             self.local_users[user.id].profile = user
 
     def charge(self, user: User) -> list[User]:
-        """Account for a user's update, and return the users who no longer fit."""
+        """
+        Charge a user to the memory budget, and return the users evicted as a result.
+        """
         # Release the charge from the device that it was made to. A user's device
         # changes when the person replaces it.
         charged = self._charged.pop(user.id, None)
@@ -154,8 +158,8 @@ class UserDirectory:
         Each user is looked up when their turn comes. A client that has been sent a PART
         or a NICK in the meantime is therefore never given the outdated name.
 
-        For a private room, this includes the members who are offline. There are none
-        unless the viewer is a member.
+        For a private room, this includes the members who are offline. A private room
+        yields no users unless the viewer is a member.
         """
         if isinstance(room, PrivateRoom):
             view = viewer.private_room(room)

@@ -98,7 +98,9 @@ class Dispatcher:
 
     @property
     def pacer(self) -> Pacer:
-        """The pacer for this client's input. Strangers have one of their own."""
+        """
+        The pacer for this client's input. Unregistered clients use a separate pacer.
+        """
         is_registered = self.client.user is not None
         return self._network.pacer if is_registered else self._network.anonymous_pacer
 
@@ -158,8 +160,8 @@ class Dispatcher:
         """
         Remove the next line from the input.
 
-        An overlong line is returned as far as it has arrived, so that it is rejected.
-        Its remainder yields None.
+        If a line is too long, the part that has arrived is returned, so that the caller
+        rejects it. The result is None for the rest of that line.
         """
         end = self._input.find(b"\n")
         size = len(self._input) if end < 0 else end + 1

@@ -42,7 +42,7 @@ Beyond this, the oldest are skipped."""
 
 
 class _Arrivals:
-    """The messages of everyone on the node, as a source for a ``Tail``."""
+    """An adapter that lets a ``Tail`` follow every message that the node receives."""
 
     def __init__(self, node: ChatNode) -> None:
         self._node = node
@@ -60,7 +60,8 @@ class EventPump:
     """
     Deliver the node's events as fast as the frontend's pacer allows.
 
-    An event is delivered immediately unless the current turn is used up.
+    An event is delivered immediately unless the pacer's time for the current reactor
+    turn is used up.
 
     Args:
         directory: The frontend's view of the users.
@@ -144,7 +145,12 @@ class EventPump:
         self._wake()
 
     def _is_local(self, id: PersonId) -> bool:
-        """Local changes never wait, as NICK and JOIN rely on their immediate effect."""
+        """
+        Return whether this node is one of the person's devices.
+
+        Updates about such a person are never queued, because NICK and JOIN rely on
+        their immediate effect.
+        """
         return self._node.key in self._node.people.devices_of(id)
 
     def _deliver_user(self, id: PersonId, presence: Presence | None) -> None:

@@ -11,7 +11,7 @@ ENTRY_BYTES = 200
 
 class PositionTable:
     """
-    Integer positions by reader and then by conversation, with a limit on their total.
+    A size-limited table of how far each reader has got in each conversation.
 
     If the budget is exceeded, the reader with the most positions loses one.
 

@@ -109,7 +109,7 @@ class PrivateRoomRelay:
                 self.send_invite(user, new)
 
     def rejoin_sender(self, message: ChatMessage, recipients: list[LocalUser]) -> None:
-        """Send a JOIN for a message's sender to the recipients who saw them QUIT."""
+        """Send a JOIN for a message's sender to recipients who saw that sender QUIT."""
         for user in recipients:
             if message.sender in user.quit_members:
                 self._rejoin(user, self._directory.user(message.sender))
@@ -148,7 +148,9 @@ class PrivateRoomRelay:
                     self._send_join(observer, room, member, returning)
 
     def _record_sources(self, user: LocalUser) -> None:
-        """Record the names of new members, and forget the members who are gone."""
+        """
+        Record the ``nick!user@host`` of new room members, and forget former members.
+        """
         known = user.member_sources
         views = user.private_views.values()
         members = [member.person for view in views for member in view.members]

@@ -133,9 +133,7 @@ class MessageRelay:
                 origin.release()
 
     def handle_hidden(self, message: ChatMessage) -> None:
-        """
-        Retract a message from IRC clients after its device was removed from the team.
-        """
+        """Retract a message that is hidden because its sender's device was removed."""
         self._directory.forget_topic(message)
         self._route(message, origin=None)
 
@@ -187,7 +185,9 @@ class MessageRelay:
     def _changes_to_announce(
         self, body: ModeChanges, id: EntryId, room: Room, rules: RoomRules
     ) -> ModeChanges:
-        """Return the changes in a message that are current and that concern clients."""
+        """
+        Return the mode changes to send to clients, omitting any that are superseded.
+        """
         # Clients apply changes in the order of receipt. After a partition, a change can
         # arrive after the newer change that overrides it.
         changes = tuple(
@@ -199,7 +199,7 @@ class MessageRelay:
         return ModeChanges(changes=changes)
 
     def _concerns_clients(self, change: ModeChange, room: Room) -> bool:
-        """Return False for a rank that clients learn of in another way."""
+        """Return False for a +o or +v change that another relay reports to clients."""
         if isinstance(room, PrivateRoom):
             # ``PrivateRoomRelay`` reports operators along with the membership changes.
             return change.mode != "o"

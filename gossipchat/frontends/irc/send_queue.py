@@ -2,10 +2,11 @@
 Queue the output for one client, and write it as the client reads.
 
 Output is of two kinds. *Essential* lines respond to the client's commands or change its
-own state. They are never dropped, and they stay bounded because commands wait for room.
-*Relayed* lines report what other users do, at a rate that those users choose. If a
-client falls far behind, it skips the lines of the nodes that have queued the most. A
-flood therefore neither disconnects the client nor hides other people's messages.
+own state. They are never dropped, and they stay bounded because commands pause while
+the queue is full. *Relayed* lines report what other users do, at a rate that those
+users choose. If a client falls far behind, new lines are dropped, starting with those
+from the nodes that already have the most in its queue. A flood therefore neither
+disconnects the client nor hides other people's messages.
 """
 
 from collections import Counter, deque
@@ -52,7 +53,7 @@ class LineWriter(Protocol):
 
 @dataclass
 class OutputTotals:
-    """The output of all clients together."""
+    """Counters for the queued and dropped output of all IRC clients together."""
 
     queued_bytes: int = 0
     skipped: int = 0
@@ -110,7 +111,9 @@ class SendQueue:
 
     @property
     def has_room(self) -> bool:
-        """Whether the client has read enough for its commands to produce more."""
+        """
+        Whether the queue is short enough for the client's commands to add replies.
+        """
         return self._bytes_by_sender[None] < WINDOW_BYTES
 
     @property
@@ -120,7 +123,9 @@ class SendQueue:
 
     @property
     def is_overflowing(self) -> bool:
-        """Whether so many essential lines are waiting that the client must go."""
+        """
+        Whether the client must be disconnected for leaving too many replies unread.
+        """
         limit = MAX_ESSENTIAL_BYTES
         if self._totals.queued_bytes > 2 * TOTAL_BACKLOG_BYTES:
             limit //= 8
@@ -134,7 +139,12 @@ class SendQueue:
             await waiter
 
     def admit(self, sender: Hashable) -> bool:
-        """Return whether to relay a sender's lines. If not, tell the client once."""
+        """
+        Return whether the queue has room for another user's lines from this sender.
+
+        If not, a notice that lines were skipped is queued, unless one is already
+        waiting.
+        """
         if self.queued_bytes < FAIR_SHARE_BYTES:
             return True
         fullness = max(

@@ -144,7 +144,7 @@ class WebSite:
         return _HttpConnection(self._handle, slot)
 
     def stop(self) -> None:
-        """Abandon the work that is left over from closed connections."""
+        """Cancel the queued work of connections that have closed."""
         self._context.pacer.cancel()
         self._context.anonymous_pacer.cancel()
 

@@ -539,7 +539,9 @@ def _count_keys(tally: KeyTally, response: QueryResponse) -> None:
 
 
 def _add_keys(counts: Counter[str], keys: Iterable[str]) -> None:
-    """Count each distinct key once, within the limits on their number and length."""
+    """
+    Add one member's keys to the tally, skipping duplicates and any over the limits.
+    """
     for key in dict.fromkeys(keys):
         has_room = key in counts or len(counts) < MAX_KEYS_COUNTED
         if has_room and 0 < len(key) <= MAX_KEY_CHARACTERS:

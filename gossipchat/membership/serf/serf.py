@@ -4,14 +4,16 @@ Dispatch Serf messages and requests, and handle user events and Serf's push/pull
 On the wire, Serf's messages travel inside memberlist's user messages.
 
 An event such as ``reboot`` must not run on a node that was down when it was sent, but
-every push/pull carries recent events. Three rules keep a node from delivering those:
+every push/pull carries recent events. Three rules keep a node from delivering events
+that predate it:
 
 1. It ignores gossiped events until its first push/pull, and from then on ignores every
    event that its partner in that push/pull had already seen.
 2. That partner may have just restarted too. A push/pull therefore states the age of
    each event, and a node does not deliver events that are older than its own process.
 3. Serf agents state no ages, and the events of a cluster that does not know this node
-   were not meant for it. Both count as old when this node first receives them.
+   were not meant for it. In both cases, this node treats the events that it first
+   receives as too old to deliver.
 """
 
 from collections.abc import Iterable, Iterator
@@ -306,10 +308,10 @@ def merge_remote_state(
 
 def _event_slots(state: MembershipState, now: float) -> tuple[wire.EventsAt, ...]:
     """
-    Return the recent events. The newest slot always marks the latest time seen.
+    Return the recent user events for a push/pull, grouped by Lamport time.
 
-    A node that joins through this one needs that time as its cutoff, even if we have
-    not buffered any event, so the slot may be empty.
+    The first group always has the latest Lamport time seen, even if it contains no
+    events. A node that joins through this one uses that time to ignore older events.
     """
     slots = list(_recent_events(state, now))
     newest = state.serf.events.newest

@@ -112,7 +112,9 @@ class LamportRing(Generic[Item]):
         self.cutoff = self.newest
 
     def sync(self, cutoff: int) -> list[Effect]:
-        """Start accepting remote items after ``cutoff``, unless already synced."""
+        """
+        Start accepting items newer than ``cutoff``. Only the first call has effect.
+        """
         if self.is_synced:
             return []
         self.is_synced = True
@@ -120,7 +122,7 @@ class LamportRing(Generic[Item]):
         return self.advance(self.cutoff)
 
     def advance(self, ltime: int) -> list[Effect]:
-        """Move the end of the window forward to the given time, and persist it."""
+        """Record and persist a Lamport time if it is the newest one seen."""
         if ltime <= self.newest:
             return []
         self.newest = ltime

@@ -57,7 +57,7 @@ async def cap(call: Call) -> None:
 
 
 def pass_(call: Call) -> None:
-    """Handle ``PASS [<account>:]<password>``, unless NICK and USER are both sent."""
+    """Handle ``PASS [<account>:]<password>``, which is ignored after NICK and USER."""
     client = call.client
     if client.user is not None:
         call.reply("462", "You may not reregister")
@@ -196,7 +196,11 @@ async def _is_admitted(call: Call) -> bool:
 
 
 async def _check_pass(call: Call, password: str) -> bool:
-    """Check the argument of PASS, and record on the client what it has proved."""
+    """
+    Return whether the argument of PASS is the guest password or an account's.
+
+    The result is also recorded on the client.
+    """
     client = call.client
     settings = call.network.settings
     is_guest_password = compare_digest(settings.password.encode(), password.encode())

@@ -186,7 +186,7 @@ async def _announce_join(call: Call, room: Room) -> None:
 
 async def _accept_invite_or_create(call: Call, room: PrivateRoom) -> bool:
     """
-    Accept an invite to a private room, or create the room if the caller has none.
+    Accept an invite to a private room, or create it if the caller has no such room.
 
     Returns:
         Whether to go on with the join. If not, the client has been sent the reason.

@@ -1,9 +1,10 @@
 """
-Attach a client to a person, and keep their IRC clients in step with their other ones.
+Attach an IRC client to a person, and sync it with the person's other clients.
 
-The node owns each person's list of conversations and their read markers. A person who
-connects is therefore put into the rooms that they have joined anywhere, and a room that
-they open, close or read in the web UI or the terminal follows on IRC.
+The node stores each person's list of conversations and their read markers. A person who
+connects is therefore put into the rooms that they have joined from any client. When
+they open, close or read a room in the web UI or the terminal, their IRC clients are
+updated too.
 """
 
 from contextlib import suppress
@@ -77,7 +78,11 @@ def attach_guest(call: Call) -> None:
 
 
 def switch_hint(call: Call, login: Login) -> str:
-    """Explain how to switch to an account, if signing in leaves the client a guest."""
+    """
+    Return a hint for a guest who must take the account's nick to finish signing in.
+
+    The result is empty if no hint is needed.
+    """
     if call.client.user is None or not call.user.profile.is_guest:
         return ""
     account = call.people.get(login.person)
@@ -113,10 +118,11 @@ async def sign_in_again(call: Call, login: Login) -> None:
 
 async def switch_person(call: Call, login: Login) -> None:
     """
-    Move a registered client to the person of another login.
+    Switch a registered client to the person that it has just signed in as.
 
-    Everyone else sees one person quit and the other join. The new person gets none of
-    the previous one's messages or ranks, but tries to join a guest's rooms.
+    Everyone else sees one person quit and the other join. The new person inherits no
+    messages, operator status or voice. If the client was a guest, it tries to rejoin
+    the rooms that it was in.
     """
     client = call.client
     previous = call.user.profile
@@ -164,7 +170,7 @@ async def catch_up(call: Call) -> None:
 
 
 def _open_session(call: Call, login: Login) -> None:
-    """Tie a client to a login's session, and untie it from any previous one."""
+    """Open a sign-in session for a client, and close its previous one, if any."""
     client = call.client
     label = f"IRC client ({client.device})" if client.device else "IRC client"
     close_previous = client.close_session

@@ -22,7 +22,7 @@ T = TypeVar("T")
 
 async def retry(call: Call, operation: Callable[[], Awaitable[T]]) -> T:
     """
-    Run an operation on the node, and repeat it until the rate limit allows it.
+    Run an operation on the node, and retry it for as long as it is rate limited.
 
     Raises:
         GossipChatError: The node rejected the operation, or the client was closed while
