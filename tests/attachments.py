@@ -66,10 +66,10 @@ def stored_files(data_dir: Path) -> list[Path]:
 
 def photo(image_format: str = "JPEG", orientation: int = 6) -> bytes:
     """
-    Return a 1600 by 800 image that names ``PLACE`` in every way its format allows.
+    Return a 1600 by 800 image with ``PLACE`` in each metadata field of its format.
 
-    The left half is red and the right half is blue. With the default orientation, it is
-    to be shown turned clockwise, with the red half on top.
+    The left half is red and the right half is blue. With the default orientation, a
+    viewer should rotate the image clockwise, so that the red half is on top.
     """
     image = Image.new("RGB", (1600, 800), BLUE)
     image.paste(RED, (0, 0, 800, 800))

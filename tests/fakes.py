@@ -345,7 +345,9 @@ class FakeNode(ChatNode):
     def receive_message(
         self, room: str, nick: str, text: str, kind: str = "say"
     ) -> ChatMessage:
-        """Receive a message from another node. To ``@`` and any nick, it is direct."""
+        """
+        Receive a message from another node. A ``room`` of ``@nick`` makes it direct.
+        """
         sender = self.remote(nick)
         conversation: Conversation
         if room.startswith("@"):
@@ -562,7 +564,7 @@ class FakeNode(ChatNode):
 
 class RemotePerson:
     """
-    A person on another node. Everything that they do reaches the first node at once.
+    A person on another fake node, whose actions immediately reach the node under test.
 
     Attributes:
         id: The person's ID.
@@ -583,7 +585,9 @@ class RemotePerson:
     def send(
         self, conversation: Conversation, body: SendableBody, tags: str = ""
     ) -> ChatMessage:
-        """Send any body, and return the message as the first node has received it."""
+        """
+        Send a message body, and return the message as the node under test received it.
+        """
         self.node.wall_ms = self._observer.wall_ms
         request = SendRequest(object(), self.id, conversation, body, tags=tags)
         results: list[EntryId | Failure] = []

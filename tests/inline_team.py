@@ -243,8 +243,10 @@ class InlineTeam:
 
     def remove(self, name: str, *, by: str = "anna") -> None:
         """
-        Sign a person's removal. Their entries stay valid only as far as the signer's
-        node has received them.
+        Sign a person's removal from the team.
+
+        Only those of the person's entries that the signer's node has received stay
+        valid.
         """
         self.builder.remove(name, by=by, view=self[by].roster, tips=self.tips_on(by))
 

@@ -29,7 +29,7 @@ from gossipchat.types import AuthorKey
 def sign_statement(
     key: Ed25519PrivateKey, room: bytes, terms: RoomTerms, **fields: Any
 ) -> RoomStatement:
-    """Sign a ``RosterGrant`` with the given fields."""
+    """Sign a private room's membership change, a ``RosterGrant`` with these fields."""
     grant = RosterGrant(terms=msgpack.encode(terms), **fields)
     team = Team(id=room, root_keys=frozenset(), signers={})
     signed = RosterStatement.sign(team, key, grant)
@@ -62,12 +62,12 @@ def sign_under(
     **terms: Any,
 ) -> RoomStatement:
     """
-    Sign a grant about the owner of a device, on the authority of another grant.
+    Sign a *grant*, a statement that sets a person's role in a private room.
 
     Args:
         key: The signer's key.
-        holder: The grant that the signer claims to hold.
-        device: The device of the person whom the grant is about.
+        holder: The earlier grant that the signer cites as its authority.
+        device: The device of the person whose role is set.
         role: That person's new role, or None for a removal or a leave.
         person: The person's ID, if it is not derived from the device.
         grant_fields: Fields of the ``RosterGrant`` that override the defaults.

@@ -25,7 +25,7 @@ CHARACTERS_PER_LINE = 7
 
 
 def read_prototypes() -> dict[str, str]:
-    """Return the prototype of every character that the standard lists."""
+    """Map each confusable character to its *prototype*: the text that it looks like."""
     source = files("confusable_homoglyphs").joinpath("confusables.json")
     # The package lists each pair in both directions, and pads right-to-left characters.
     similar = {
@@ -45,7 +45,11 @@ def read_prototypes() -> dict[str, str]:
 
 
 def build_table() -> dict[str, str]:
-    """Return the look-alikes of each prototype, without those that NFKD handles."""
+    """
+    Map each prototype (a text that others imitate) to the characters that resemble it.
+
+    A character is omitted if its NFKD decomposition already leads to the prototype.
+    """
     prototypes = read_prototypes()
     translation = str.maketrans(prototypes)
     table: dict[str, str] = {}

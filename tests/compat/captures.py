@@ -210,7 +210,9 @@ def _decode_body(entry: Entry) -> object:
 
 
 def _decode_plaintext(data: bytes) -> object:
-    """Decode what an encrypted entry contains. The three formats share no keys."""
+    """
+    Decode the plaintext of an encrypted entry, whose map keys identify its format.
+    """
     keys = msgpack.decode(data).keys()
     if "body" in keys:
         return decode_payload(data)

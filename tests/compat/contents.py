@@ -38,7 +38,7 @@ def read_contents(node: NodeProcess) -> Row:
 
 
 def read_messages(node: NodeProcess) -> dict[str, list[Row]]:
-    """Return the history of each conversation that has one, by its name."""
+    """Return the messages of each nonempty conversation, keyed by its name."""
     histories = {
         row["name"]: node.stream("history", room=row["id"], limit=1000, all=True)
         for row in node.stream("conversations")

@@ -86,7 +86,7 @@ def extend_plaintexts(pad: Encoder) -> Encoder:
 
 
 def extend_entries(compose: Callable[..., object]) -> Callable[..., object]:
-    """Add a key to each entry's body, and give polls a kind of their own."""
+    """Add a field to each entry's body, and give poll messages a new entry kind."""
 
     def compose_extended(author: object, entries: Sequence[Any]) -> object:
         return compose(author, [_extended_entry(entry) for entry in entries])

@@ -150,9 +150,10 @@ def _sent_messages(lab: Lab, invite_code: str) -> Iterator[Capture]:
 
 def _choose_captures(sent: list[Capture]) -> list[Capture]:
     """
-    Choose a few small captures that together use every type and field.
+    Choose a few small captures that together use every message type and field.
 
-    A sample is chosen only if it has a type or field that the nodes never sent.
+    Messages that real nodes sent are preferred. A synthetic message from ``samples`` is
+    chosen only if it has a type or field that the nodes never sent.
     """
     samples = list(build_samples())
     for sample in samples:

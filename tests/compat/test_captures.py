@@ -21,7 +21,7 @@ def test_captured_messages_have_their_recorded_meanings(release: Release) -> Non
 def test_captured_frames_are_encoded_as_before_apart_from_new_fields_at_the_end(
     release: Release,
 ) -> None:
-    """This is the other direction: the release can read what this version sends."""
+    """An unchanged encoding means that the release can read what this version sends."""
     for capture in read_captures(release):
         data = bytes.fromhex(capture.data)
         if capture.format == "frame":

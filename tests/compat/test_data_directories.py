@@ -59,7 +59,9 @@ def read_all_files(directory: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_team_has_its_contents_and_keeps_working(lab: Lab, release: Release) -> None:
+def test_team_started_from_a_releases_data_loses_nothing_and_keeps_working(
+    lab: Lab, release: Release
+) -> None:
     set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")
     # Each node is checked while it is alone, so that it cannot fetch what it has lost.
     anna = start_copy(lab, release, "anna", *FRONTENDS)
@@ -97,7 +99,11 @@ def test_team_has_its_contents_and_keeps_working(lab: Lab, release: Release) -> 
 def test_linked_device_fetches_and_decrypts_the_history_after_losing_it(
     lab: Lab, release: Release
 ) -> None:
-    """A database holds decrypted messages, so only this tests their encryption."""
+    """
+    A database stores messages in decrypted form. The device must therefore lose its
+    database and refetch them to show that this version can decrypt a release's
+    messages.
+    """
     set_clocks(lab, release, HOUR, "anna", "desktop")
     desktop = start_copy(lab, release, "desktop")
     assert_recorded_contents(desktop, release)
@@ -118,7 +124,7 @@ def test_linked_device_fetches_and_decrypts_the_history_after_losing_it(
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_shared_key_cluster_has_its_contents_after_twenty_years(
+def test_shared_key_cluster_can_read_a_releases_data_twenty_years_later(
     lab: Lab, release: Release
 ) -> None:
     set_clocks(lab, release, 20 * YEAR, "sam", "agent")

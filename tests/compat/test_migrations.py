@@ -117,7 +117,7 @@ def run_out_of_space(database: sqlite3.Connection) -> None:
 
 
 def run_script(database: sqlite3.Connection) -> None:
-    """``executescript`` would commit the migrations that have run so far."""
+    """Act as a faulty migration whose ``executescript`` would commit earlier ones."""
     database.executescript("DROP TABLE previews;")
 
 

@@ -31,7 +31,7 @@ def files_on(node: ChatNode) -> list[Path]:
 
 
 def count_from(uploader: ChatNode, node: ChatNode) -> int:
-    """Count the complete files of one uploader that a node keeps."""
+    """Count one uploader's complete files that are stored on a node."""
     paths = (path for path in files_on(node) if path.suffix == ".kept")
     return sum(path.parent.name == uploader.key.hex() for path in paths)
 
@@ -145,7 +145,9 @@ class FileTests(NodeTestCase):
         )
         await wait_until(lambda: not files_on(cara))
 
-    async def test_linked_device_reads_and_deletes_a_direct_messages_file(self) -> None:
+    async def test_linked_device_reads_and_deletes_a_file_sent_in_a_direct_message(
+        self,
+    ) -> None:
         team = TeamBuilder.of("anna", "bert")
         team.link("phone", to="anna")
         nodes: list[ChatNode] = []

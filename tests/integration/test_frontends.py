@@ -82,7 +82,9 @@ class FrontendTestCase(TestCase):
         return socket.create_connection((host, self.port_of(frontend)), timeout=20)
 
     def external_address(self) -> str:
-        """Return an address from which connections count as those of another host."""
+        """
+        Return a non-loopback address of this host, so that connections look remote.
+        """
         address = source_address_for("192.0.2.1")
         if address is None:
             raise SkipTest("this host has only loopback addresses")
@@ -235,7 +237,9 @@ class WebStrangerTests(FrontendTestCase):
 
         await deferToThread(run)
 
-    async def test_stranger_cannot_send_much_over_a_websocket(self) -> None:
+    async def test_oversized_websocket_message_before_sign_in_closes_the_connection(
+        self,
+    ) -> None:
         token = await self.create_token()
 
         def run() -> None:

@@ -102,8 +102,9 @@ class InviteTests(NodeTestCase):
 
     async def test_join_can_be_repeated_after_both_sides_lost_its_result(self) -> None:
         """
-        The joiner crashes before its commit, and the inviter after it has marked the
-        invite as used, but before the grant is on disk.
+        The joiner crashes before it has committed its switch to the new team. The
+        inviter crashes after marking the invite as used, but before it has stored the
+        roster statement that admits the joiner.
         """
         team = TeamBuilder()
         anna = await self.start_device(team, "anna")
@@ -171,9 +172,9 @@ class InviteTests(NodeTestCase):
         self,
     ) -> None:
         """
-        A member who has no link to the inviter must forward a join request to the
-        inviter's relay. Real links come and go, so the test hides them from that
-        member.
+        A member that has no link to the inviter must forward a join request to the
+        inviter's relay. The test cannot control which links are open, so it gives that
+        member a routing table without any.
         """
         team = TeamBuilder.of("anna", "hub", "cleo")
         hub = (await self.start_device(team, "hub", "--no-chat")).node
@@ -197,7 +198,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(await join(bert, code), "Joined Lab as bert.")
 
-    async def test_flood_with_a_real_invites_id_is_limited_and_does_not_use_it(
+    async def test_forged_requests_are_rate_limited_and_do_not_use_up_the_invite(
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
@@ -220,7 +221,9 @@ class InviteTests(NodeTestCase):
         self.assertEqual(deliveries, {InviteDelivery.DELIVERED, InviteDelivery.BUSY})
         self.assertEqual(await join(bert.node, code), "Joined Lab as bert.")
 
-    def test_one_source_cannot_use_up_the_total_rate(self) -> None:
+    def test_one_source_cannot_exhaust_the_overall_rate_limit_for_join_requests(
+        self,
+    ) -> None:
         limiter = RequestLimiter(rate_per_source=2, total_rate=20)
 
         self.assertEqual(sum(limiter.allows("flood", 0) for _ in range(1000)), 10)
@@ -237,7 +240,7 @@ class InviteTests(NodeTestCase):
         with self.assertRaises(RefusedError):
             node.enrollment.create_team("")
 
-    async def test_member_of_another_team_is_told_to_leave_it_and_a_removed_one_can(
+    async def test_current_or_removed_member_of_another_team_must_leave_it_to_join(
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(seed=1), "anna")

@@ -254,7 +254,9 @@ class HelloTests(LinkTestCase):
         self.assertEqual(hello, expected)
         self.assertTrue(bob.wait_for(LinkOpened)[0].has_log)
 
-    def test_older_peer_is_reported_and_exchanges_no_logs(self) -> None:
+    def test_link_to_a_peer_with_an_older_protocol_is_flagged_and_carries_no_logs(
+        self,
+    ) -> None:
         class OlderClient(LinkClient):
             version = 2
 
@@ -531,7 +533,9 @@ class AckTests(LinkTestCase):
         self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
         self.assertFalse(alice.links.open[link].monitor.is_stalled)
 
-    def test_link_is_not_silent_while_its_acks_may_be_behind_other_input(self) -> None:
+    def test_link_is_not_reported_as_silent_while_other_input_may_delay_its_acks(
+        self,
+    ) -> None:
         alice, link, other_end = self.link_pair()
         other_end.transport.pauseProducing()
         alice.links.send(link, [SMALL_FRAME])
@@ -542,7 +546,9 @@ class AckTests(LinkTestCase):
 
         self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
 
-    def test_node_that_was_asleep_does_not_blame_its_peer(self) -> None:
+    def test_node_that_wakes_from_sleep_does_not_report_its_link_as_silent(
+        self,
+    ) -> None:
         alice, link, _ = self.link_pair()
         alice.links.send(link, [SMALL_FRAME])
 
@@ -551,7 +557,9 @@ class AckTests(LinkTestCase):
 
         self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
 
-    def test_incomplete_frame_is_acknowledged_only_to_a_peer_that_asked(self) -> None:
+    def test_incomplete_frame_is_acknowledged_only_if_the_peer_requested_acks(
+        self,
+    ) -> None:
         class ClientThatWantsAcks(LinkClient):
             wants_acks = True
 
@@ -637,11 +645,15 @@ class FlowControlTests(LinkTestCase):
         bob.wait_for_frames(5)
         self.assertEqual(bob.frames_per_turn, [1] * 5)
 
-    def test_frame_with_one_large_batch_takes_a_whole_turn(self) -> None:
+    def test_frame_with_one_large_batch_is_handled_alone_in_its_reactor_turn(
+        self,
+    ) -> None:
         batch = bytes(links.MAX_COST_PER_TURN * links.BYTES_PER_COST)
         self.assert_takes_a_whole_turn(Batches((batch,)))
 
-    def test_large_frame_without_batches_takes_a_whole_turn(self) -> None:
+    def test_large_frame_without_batches_is_handled_alone_in_its_reactor_turn(
+        self,
+    ) -> None:
         messages = (bytes(links.BYTES_PER_COST),) * links.MAX_COST_PER_TURN
         self.assert_takes_a_whole_turn(Claims(messages))
 
@@ -672,7 +684,9 @@ class FlowControlTests(LinkTestCase):
         self.assertEqual(bob.wait_for(LinkEnded), [LinkEnded(link, "overloaded")])
         self.assertEqual(bob.links.buffers.used, 0)
 
-    def test_frame_with_many_small_batches_takes_a_whole_turn(self) -> None:
+    def test_frame_with_many_small_batches_is_handled_alone_in_its_reactor_turn(
+        self,
+    ) -> None:
         self.assert_takes_a_whole_turn(Batches((b"batch",) * links.MAX_COST_PER_TURN))
 
     def assert_reading_never_pauses(self, frames: list[Frame], interval: float) -> None:
@@ -687,7 +701,7 @@ class FlowControlTests(LinkTestCase):
             bob.wait_for_frames(repetition * len(frames))
             self.reactor.advance(interval)
 
-    def test_reading_does_not_pause_below_the_busy_rate(self) -> None:
+    def test_reading_does_not_pause_while_traffic_is_light(self) -> None:
         self.assert_reading_never_pauses(
             [ONE_BATCH, SMALL_FRAME, SMALL_FRAME], interval=1.1 / links.BUSY_RATE
         )
@@ -700,7 +714,7 @@ class FlowControlTests(LinkTestCase):
     def test_reading_does_not_pause_when_the_clock_goes_backward(self) -> None:
         self.assert_reading_never_pauses([SMALL_FRAME], interval=-7200)
 
-    def test_heavy_traffic_pauses_all_links_including_new_ones(self) -> None:
+    def test_heavy_traffic_pauses_reading_on_all_links_including_new_ones(self) -> None:
         bob, client, _ = self.connect_client()
         for count in range(1, int(links.BUSY_RATE) + 2):
             client.send(ONE_BATCH)
@@ -736,7 +750,9 @@ class ClockTests(LinkTestCase):
         self.assertFalse(alice.has_emitted(FrameReceived))
 
     def measured_offsets(self, *, round_trip: float, clock_step: float) -> list[float]:
-        """Send an unsolicited response and a duplicate one, and return the offsets."""
+        """
+        Send unsolicited and duplicate clock responses; return the measured offsets.
+        """
         bob, client, _ = self.connect_client()
         request = client.frames()[1]
         self.reactor.advance(round_trip)

@@ -1,4 +1,4 @@
-"""Tests for what each person on a real node can read, do, and sees as unread."""
+"""Tests for what each person on a real node can read and do, and for unread counts."""
 
 from collections.abc import Awaitable, Callable
 from inspect import getmembers, isawaitable, isfunction
@@ -166,7 +166,7 @@ class CountTests(ViewTestCase):
         self.assertEqual((await state_of(cara, LOBBY)).unread, 0)
         self.assertEqual(cara.read_until_ms(LOBBY), last.wall_ms + 60_000)
 
-    async def test_closed_conversation_returns_only_for_a_new_mention(self) -> None:
+    async def test_closed_conversation_reopens_only_for_a_new_mention(self) -> None:
         node = await self.start_node()
         anna = owner_of(node)
         bert = add_person(node, "bert")
@@ -186,7 +186,7 @@ class CountTests(ViewTestCase):
             await say(bert, conversation, "anna: after")
             await sidebar.shows(conversation, is_joined=True)
 
-    async def test_muted_or_archived_room_has_no_counts(self) -> None:
+    async def test_muted_or_archived_room_reports_no_mentions(self) -> None:
         node = await self.start_node()
         anna = owner_of(node)
         bert = add_person(node, "bert")
@@ -203,7 +203,7 @@ class CountTests(ViewTestCase):
         await bert.send(LOGS, Archive(is_archived=False))
         await sidebar.shows(LOGS, is_archived=False, is_joined=True, mentions=1)
 
-    async def test_counts_follow_retention(self) -> None:
+    async def test_mention_count_drops_when_retention_deletes_the_message(self) -> None:
         config = self.make_directory() / "config.toml"
         config.write_text("[store]\nmax_age = 2\ntrim_interval = 0.1\n")
         node = await self.start_node("anna", f"--config={config}")
@@ -217,7 +217,9 @@ class CountTests(ViewTestCase):
 
 
 class IdentityTests(ViewTestCase):
-    async def test_person_keeps_everything_after_a_rename_and_a_restart(self) -> None:
+    async def test_conversations_mutes_and_authorship_survive_a_rename_and_a_restart(
+        self,
+    ) -> None:
         data_dir = self.make_directory()
         service = await self.start_service("anna", data_dir=data_dir)
         anna = owner_of(service.node)
@@ -270,7 +272,9 @@ class IdentityTests(ViewTestCase):
         texts = [message.text for message in await anna.history(LOBBY)]
         self.assertEqual(texts, ["hers", "his"])
 
-    async def test_withdrawing_a_repeated_reaction_leaves_other_peoples(self) -> None:
+    async def test_removing_a_repeated_reaction_leaves_other_peoples_reactions(
+        self,
+    ) -> None:
         node = await self.start_node()
         anna = owner_of(node)
         bert = add_person(node, "bert")
@@ -287,7 +291,10 @@ class IdentityTests(ViewTestCase):
             await anna.unreact(sent, "👍")
 
     async def test_send_cannot_bypass_the_check_of_who_may_delete(self) -> None:
-        """Deletions are authorized per node, so only the view tells accounts apart."""
+        """
+        Other nodes check only that a deletion comes from the message's node. It is up
+        to ``PersonView`` to stop one account from deleting another account's messages.
+        """
         node = await self.start_node()
         await say(owner_of(node), LOBBY, "mine")
         (message,) = await owner_of(node).history(LOBBY)
@@ -314,7 +321,7 @@ TAKE_NO_DATA_FROM_THE_NODE = {
 def calls_about(
     view: PersonView, conversation: Any, target: EntryId
 ) -> dict[str, Call]:
-    """Return a call of each method that takes a conversation or a message."""
+    """Return a callable for each view method that takes a conversation or a message."""
     return {
         "conversation": lambda: view.conversation(conversation.id),
         "send": lambda: view.send(conversation, Say(text="hello")),
@@ -350,7 +357,7 @@ def calls_about(
 
 
 def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
-    """Return a call of each remaining method."""
+    """Return a callable for each view method that ``calls_about`` does not cover."""
     reaction = ChatMessage(
         id=target,
         hlc=0,
@@ -418,13 +425,13 @@ class Eavesdropper:
 
 
 class AccessTests(ViewTestCase):
-    async def test_namesake_reads_nothing_that_was_meant_for_a_remote_person(
+    async def test_taking_a_persons_former_nick_does_not_reveal_their_direct_messages(
         self,
     ) -> None:
         """
-        A guest and then an account on Anna's node take the nick that Bert gave up.
-
-        If messages were selected by nick, they could read both sides.
+        A guest and then an account on Anna's node take the nick that Bert gave up. If
+        messages were selected by nick, the new holder could read Anna and Bert's
+        conversation.
         """
         annas_node, berts_node = await self.start_pair()
         anna = owner_of(annas_node)
@@ -444,7 +451,9 @@ class AccessTests(ViewTestCase):
             annas_node.people.remove(namesake.view.id)
         self.assertEqual(len(await anna.history(direct)), 3)
 
-    async def test_not_even_the_owner_reads_the_conversations_of_accounts(self) -> None:
+    async def test_node_owner_cannot_read_the_private_conversations_of_accounts(
+        self,
+    ) -> None:
         node = await self.start_node()
         bert = add_person(node, "bert")
         cara = add_person(node, "cara")
@@ -462,7 +471,7 @@ class AccessTests(ViewTestCase):
                 self.assertEqual(await outsider.findings(sent), [])
         self.assertEqual(len(await bert.search("secret", None, 9)), 3)
 
-    async def test_kicked_member_loses_a_private_room(self) -> None:
+    async def test_kicked_member_loses_access_to_a_private_room(self) -> None:
         node = await self.start_node()
         anna = owner_of(node)
         bert = add_person(node, "bert")

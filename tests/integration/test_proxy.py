@@ -67,7 +67,9 @@ class ProxyTests(TransportTestCase):
         self.assertIsNone(server.transport)
         self.assertFalse(proxy.is_needed)
 
-    def test_failure_of_the_proxy_is_explained_without_quoting_it(self) -> None:
+    def test_proxy_failure_is_explained_without_quoting_the_proxys_response(
+        self,
+    ) -> None:
         explanations = {
             b"HTTP/1.1 407 al:secret\r\n\r\nal:secret": "check the user name",
             b"HTTP/1.0 403 No\r\n\r\n": "may allow only port 443",
@@ -87,7 +89,9 @@ class ProxyTests(TransportTestCase):
             self.assertNotIn("secret", failure.reason)
             self.assertTrue(failure.refused)
 
-    def test_refusal_is_no_evidence_of_a_crash_while_the_proxy_is_needed(self) -> None:
+    def test_refused_connection_does_not_indicate_a_crash_if_a_proxy_is_needed(
+        self,
+    ) -> None:
         """The refusal may come from a firewall that rejects all direct connections."""
         client, proxy = self.start_client(ScriptedServer(b"HTTP/1.1 503 No\r\n\r\n"))
         proxy.is_needed = True

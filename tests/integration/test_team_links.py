@@ -34,7 +34,9 @@ class TeamLinkTests(TransportTestCase):
         client = LinkClient(server, cluster_key=team_key(TEAM, b"link"))
         return client, server.wait_for(LinkOpened, count + 1)[-1].link
 
-    def test_seed_is_reached_without_its_identity_or_a_common_cluster_key(self) -> None:
+    def test_seed_is_reached_without_knowing_its_identity_or_its_cluster_key(
+        self,
+    ) -> None:
         anna = self.start_in(TEAM, KEY)
         bert = self.start_in(TEAM, OTHER_KEY)
 
@@ -44,7 +46,9 @@ class TeamLinkTests(TransportTestCase):
         assert anna.wait_for(SeedReached)[0].opened.peer == bert.key
         assert anna.wait_for(SeedNotReached)[0].is_local
 
-    def test_nodes_of_different_kinds_explain_why_they_refuse_each_other(self) -> None:
+    def test_nodes_that_are_not_in_the_same_team_refuse_to_link_and_explain_why(
+        self,
+    ) -> None:
         for ours, theirs, explanation in [
             (TEAM, OTHER_TEAM, "belongs to a different team"),
             (TEAM, None, "is not in a team"),
@@ -65,7 +69,9 @@ class TeamLinkTests(TransportTestCase):
 
         assert client.frames() == [Close(reason="team")]
 
-    def test_link_is_limited_in_size_until_it_is_trusted(self) -> None:
+    def test_link_may_send_only_a_limited_number_of_bytes_until_it_is_trusted(
+        self,
+    ) -> None:
         server = self.start_in(TEAM)
         untrusted, untrusted_link = self.connect_client(server)
         trusted, trusted_link = self.connect_client(server)

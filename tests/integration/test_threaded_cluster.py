@@ -223,7 +223,7 @@ class BlockingTests(ThreadedTestCase):
         alice.query("count", timeout=0.5)
         self.assertEqual(queries.get(timeout=WAIT_TIMEOUT), 2)
 
-    def test_member_whose_only_seed_is_itself_has_joined(self) -> None:
+    def test_joined_returns_if_the_members_only_seed_is_itself(self) -> None:
         for listen, seed in [
             ("127.0.0.1", "127.0.0.1"),
             ("127.0.0.1", "localhost"),
@@ -298,7 +298,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
 
     @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
-    def test_forked_child_neither_uses_nor_keeps_nor_stops_the_parents_member(
+    def test_forked_child_cannot_use_or_stop_the_parents_member_or_hold_its_port(
         self,
     ) -> None:
         """
@@ -330,7 +330,9 @@ class BlockingTests(ThreadedTestCase):
 
 
 class AsyncioTests(ThreadedTestCase):
-    def test_canceling_a_wait_loses_nothing_and_does_not_stop_the_member(self) -> None:
+    def test_canceling_a_wait_loses_no_events_and_does_not_stop_the_member(
+        self,
+    ) -> None:
         async def cancel_and_continue() -> None:
             threads: asyncio.Queue[threading.Thread] = asyncio.Queue()
             seed = f"127.0.0.1:{port}"

@@ -207,7 +207,9 @@ class PacketTests(TransportTestCase):
 
         self.assertEqual(received, [b"ack"])
 
-    def test_lan_counts_as_unroutable_until_a_datagram_is_sent_there(self) -> None:
+    def test_lan_is_unroutable_from_a_no_route_error_until_a_lan_send_succeeds(
+        self,
+    ) -> None:
         alice = self.start_transport()
 
         for host, error_number, expected in [
@@ -284,7 +286,9 @@ class StreamTests(TransportTestCase):
         self.assertFalse(timeout.refused)
         self.assertRegex(timeout.reason, "within 3 s$")
 
-    def test_only_an_accepted_connection_that_stays_open_counts_as_silent(self) -> None:
+    def test_failed_stream_is_flagged_silent_only_if_it_connected_and_stayed_open(
+        self,
+    ) -> None:
         """A proxy whose backend has crashed accepts the connection and closes it."""
         alice = self.start_transport()
         listener, address = self.bind_socket(socket.SOCK_STREAM)

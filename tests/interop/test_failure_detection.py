@@ -83,8 +83,8 @@ def test_paused_members_are_declared_dead_on_time_and_rejoin_when_resumed(
     """
     The cluster has two agents and two nodes, and two of the four are paused. The other
     two confirm each other's suspicions. Agents declare the paused members dead after
-    Lifeguard's suspicion timeout. A node waits for the pause limit, whatever the agents
-    report.
+    Lifeguard's suspicion timeout. A node does so only after its ``pause_limit``,
+    whatever the agents report.
     """
     agent_one = SerfAgent(lab, "one")
     agent_two = SerfAgent(lab, "two")

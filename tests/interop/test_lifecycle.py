@@ -46,7 +46,9 @@ def send_event(sender: SerfAgent, name: str, *receivers: MemberProcess) -> None:
 
 
 def wait_until_event_is_no_longer_gossiped(sender: SerfAgent) -> None:
-    """Empty the sender's queue. An agent runs any event that it gets by gossip."""
+    """
+    Drain the sender's event queue, so that rejoining members get no event by gossip.
+    """
     # The queue drains only while there is a live member to gossip to.
     listener = SerfAgent(sender.lab, "listener", f"-join={sender.address}")
 
@@ -101,7 +103,7 @@ def test_restarted_node_and_agent_handle_missed_events_only_with_replay(
 def test_after_a_crash_only_the_agent_handles_missed_events_when_it_rejoins(
     lab: Lab,
 ) -> None:
-    """Both have no seed, and rejoin through the members that they remember."""
+    """The agent and the node have no seeds, and rejoin through their stored members."""
     sender = SerfAgent(lab, "sender")
     snapshot = lab.home / "snapshot"
     handler = f"--event-handler={recorder()}"
@@ -214,8 +216,9 @@ def test_early_signal_kills_an_agent_but_reloads_or_cleanly_stops_a_node(
     lab: Lab, command: tuple[str, ...], name: str
 ) -> None:
     """
-    The agent is held in its startup by a seed that never responds, and the node by a
-    keyring that it cannot read yet. Both survive SIGUSR1 and SIGPIPE there.
+    The signal arrives during startup. A seed that never responds delays the agent, and
+    a keyring that cannot be read yet delays the node. Neither process is killed by
+    SIGUSR1 or SIGPIPE at that stage.
     """
     number = signal.Signals[name]
     with socket.create_server((loopback_host(), 7946)) as silent_seed:
@@ -242,7 +245,7 @@ def test_early_signal_kills_an_agent_but_reloads_or_cleanly_stops_a_node(
 
 
 @pytest.mark.parametrize(("name", "node_status"), [("SIGHUP", 0), ("SIGTERM", 143)])
-def test_signal_during_a_leave_aborts_it_except_for_sighup_on_a_node(
+def test_signal_aborts_a_graceful_leave_except_that_a_node_ignores_sighup(
     lab: Lab, name: str, node_status: int
 ) -> None:
     agent = SerfAgent(lab, "agent")

@@ -130,7 +130,9 @@ def wait_for_statuses(twins: Twins, **statuses: str) -> None:
     twins[0].lab.wait_for_each(twins, has_statuses, timeout=120)
 
 
-def test_serf_command_reads_and_changes_a_node_like_an_agent(twins: Twins) -> None:
+def test_serf_command_gives_the_same_results_for_a_node_and_an_agent(
+    twins: Twins,
+) -> None:
     assert same(twins, TwinCluster.join)[0] == 0
     assert len(same(twins, TwinCluster.members)) == 2
     same_output(twins, "members")
@@ -176,7 +178,7 @@ def test_serf_command_reads_and_changes_a_node_like_an_agent(twins: Twins) -> No
     assert KEY not in twins[1].first.output()
 
 
-def test_serf_command_rotates_keys_and_removes_members_like_with_an_agent(
+def test_serf_keys_and_force_leave_work_the_same_on_a_node_and_an_agent(
     twins: Twins,
 ) -> None:
     same(twins, TwinCluster.join)

@@ -1,4 +1,4 @@
-"""Check that the clients of one person agree, whatever happens to the person."""
+"""Check that one person's clients show the same state after renames and faults."""
 
 import shutil
 from collections.abc import Iterator
@@ -91,7 +91,7 @@ class Clients:
         assert not any(text in line for line in self.irc.received)
 
 
-def test_person_keeps_everything_after_a_rename_a_partition_and_a_restart(
+def test_rank_mutes_and_unread_counts_survive_renames_a_partition_and_a_restart(
     wired: NamespaceLab,
 ) -> None:
     """

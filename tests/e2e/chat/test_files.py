@@ -78,7 +78,9 @@ def link_to(client: Irc, name: str) -> str:
     return line.split()[-1]
 
 
-def test_private_files_reach_only_their_readers_on_any_node(lab: Lab) -> None:
+def test_private_file_can_be_downloaded_only_by_people_in_its_conversation(
+    lab: Lab,
+) -> None:
     """Dora and Ivan have accounts on Bert's node. Cara's node only stores replicas."""
     team = TeamBuilder.of("bert", "anna", "cara")
     bert, anna, cara = lab.start_team(team, options=(*WEB_UI_OPTIONS, "--irc", "tcp:0"))
@@ -128,7 +130,7 @@ def test_private_files_reach_only_their_readers_on_any_node(lab: Lab) -> None:
     assert http(own_link)[0].status == 404
 
 
-def test_commands_handle_hostile_names_cancellation_and_a_missing_holder(
+def test_file_commands_handle_hostile_names_cancellation_and_an_unavailable_file(
     lab: Lab,
 ) -> None:
     """

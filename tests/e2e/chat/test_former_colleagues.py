@@ -10,12 +10,12 @@ from tests.teams import TeamBuilder
 pytestmark = pytest.mark.processes
 
 
-def test_newcomer_reads_a_removed_persons_history_but_not_what_came_after(
+def test_newcomer_sees_only_the_messages_that_a_removed_persons_remover_had_seen(
     lab: Lab,
 ) -> None:
     """
-    Anna's node is down while Carl writes to Bert. It then removes Carl without having
-    seen those messages.
+    Carl sends messages that reach Bert while Anna's node is down. Anna then removes
+    Carl without having seen those messages, so they are hidden everywhere.
     """
     team = TeamBuilder.of("anna", "bert", "carl")
     anna, bert, carl = lab.start_team(team)

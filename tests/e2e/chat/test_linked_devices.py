@@ -1,4 +1,4 @@
-"""Check with real nodes that one person on two devices is one person everywhere."""
+"""Check with real nodes that a person's two devices appear as a single person."""
 
 import shutil
 from contextlib import ExitStack, closing

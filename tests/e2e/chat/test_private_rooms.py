@@ -465,12 +465,13 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
 
 
 @pytest.mark.soak
-def test_every_frontend_retracts_voided_actions_and_offers_to_redo_them(
+def test_every_frontend_retracts_a_removed_members_actions_and_offers_a_redo(
     lab: Lab,
 ) -> None:
     """
-    Anna removes Bert while everyone else is offline. Unaware of this, Bert invites Dan
-    and sends a message. Both actions are voided when Anna comes back.
+    Anna removes Bert from a private room while everyone else is offline. Unaware of
+    this, Bert invites Dan and sends a message. Both actions become invalid when Anna
+    comes back, and Cleo's clients offer to repeat the invitation.
     """
     anna, bert, cleo, dan = nodes = start_people(
         lab, 4, *WEB_UI_OPTIONS, "--irc", "tcp:0"

@@ -33,7 +33,7 @@ def start_reply_to_first_message(web: Browser) -> None:
 
 
 def reply_on_the_web(web: Browser) -> None:
-    """Cancel one reply, and leave the next one in #lobby for a while before sending."""
+    """Start and cancel a reply, then send one after visiting another conversation."""
     start_reply_to_first_message(web)
     web.click_button("Cancel")
     web.wait_for(lambda: not web.texts(".draft-mode"), "it is canceled")
@@ -48,7 +48,9 @@ def reply_on_the_web(web: Browser) -> None:
     web.composer.send_keys(Keys.ENTER)
 
 
-def test_every_client_sends_replies_and_forgets_a_deleted_parent(lab: Lab) -> None:
+def test_every_client_sends_replies_and_stops_quoting_a_deleted_message(
+    lab: Lab,
+) -> None:
     anna, bert = lab.cluster("anna", "bert", options=(*WITH_GUESTS, *WEB_UI_OPTIONS))
     anna.request("nick", nick="anna")
     bert.request("nick", nick="bert")

@@ -31,7 +31,7 @@ PADDINGS = (
 
 
 @pytest.mark.parametrize("command", MODES, ids=["full-screen", "plain"])
-def test_slips_neither_publish_private_text_nor_lose_a_draft(
+def test_typing_mistakes_neither_publish_private_text_nor_lose_a_draft(
     lab: Lab, command: str
 ) -> None:
     anna = lab.start("anna", "--nick", "anna")
@@ -86,7 +86,9 @@ def test_draft_is_shown_in_the_next_session_if_the_window_is_closed(
     assert not saved.exists()
 
 
-def test_no_row_of_a_hostile_message_starts_in_the_first_column(lab: Lab) -> None:
+def test_wrapped_text_is_indented_so_that_it_cannot_imitate_a_new_message(
+    lab: Lab,
+) -> None:
     node = lab.start("node", "--nick", "nina", *lab.no_rate_limit())
     node.say_many([f"{padding * 45}{FORGERY}" for padding in PADDINGS])
     node.say("the end")

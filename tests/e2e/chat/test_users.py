@@ -90,7 +90,10 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
 def test_reinstalled_node_gets_its_nick_back_once_its_key_is_accepted(
     lab: Lab,
 ) -> None:
-    """Until then, it is a different person, to whom no private text can be sent."""
+    """
+    A reinstalled node has a new identity key. Until others accept that key, they treat
+    its owner as a different person and refuse to send them private messages.
+    """
     ann, old = lab.cluster("ann", "bert")
     old.say("off on holiday")
     lab.wait_for_texts([ann], "off on holiday")

@@ -337,7 +337,9 @@ def test_leaving_node_is_live_but_not_ready() -> None:
     assert responses == [(503, "this node is leaving\n"), (200, "ok\n")]
 
 
-def test_disabled_features_are_not_imported(lab: Lab) -> None:
+def test_metrics_and_event_handler_modules_are_not_imported_when_disabled(
+    lab: Lab,
+) -> None:
     lab.command_prefixes["anna"] = ("env", "PYTHONPROFILEIMPORTTIME=1")
     output = lab.start("anna").output()
     assert "gossipchat.node.service" in output

@@ -104,7 +104,7 @@ def test_real_transfer_resumes_after_a_kill(lab: Lab, victim: str) -> None:
 @pytest.mark.parametrize(
     "uplink", [pytest.param(Uplink.OPEN, marks=pytest.mark.soak), Uplink.PROXY_ONLY]
 )
-def test_file_moves_between_two_homes_through_a_relay_that_stores_nothing(
+def test_file_crosses_two_nats_through_a_relay_that_stores_nothing(
     internet: NatLab, uplink: Uplink
 ) -> None:
     contents = os.urandom(2 * MIB)

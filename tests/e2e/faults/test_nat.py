@@ -32,7 +32,7 @@ EVERYONE = {"hub", "anna", "ben", "cleo"}
         Uplink.PROXY_ONLY,
     ],
 )
-def test_members_in_two_homes_have_every_feature(
+def test_messages_events_and_queries_work_between_members_behind_different_nats(
     internet: NatLab, uplink: Uplink
 ) -> None:
     team = RemoteTeam.start(internet, uplink)
@@ -52,7 +52,9 @@ def test_members_in_two_homes_have_every_feature(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("uplink", list(Uplink))
-def test_two_homes_are_quiet_for_two_minutes(internet: NatLab, uplink: Uplink) -> None:
+def test_members_behind_nat_have_no_suspicions_and_log_little_for_two_minutes(
+    internet: NatLab, uplink: Uplink
+) -> None:
     team = RemoteTeam.start(internet, uplink)
     use_every_feature(team, sender=team.cleo, recipient=team.ben)
 
@@ -62,7 +64,7 @@ def test_two_homes_are_quiet_for_two_minutes(internet: NatLab, uplink: Uplink) -
     assert all(len(node.log_lines()) < 15 for node in team.nodes)
 
 
-def test_homes_survive_the_loss_of_either_relay(internet: NatLab) -> None:
+def test_members_behind_nat_survive_the_loss_of_either_relay(internet: NatLab) -> None:
     team = RemoteTeam.start(internet)
     relay = team.add_second_relay()
     homes = [team.anna, team.ben, team.cleo]
@@ -82,7 +84,7 @@ def test_homes_survive_the_loss_of_either_relay(internet: NatLab) -> None:
         assert not node.log_lines(r"'(anna|ben|cleo)' .* is dead")
 
 
-def test_offline_home_keeps_chatting_across_a_restart(internet: NatLab) -> None:
+def test_lan_without_internet_keeps_chatting_across_a_restart(internet: NatLab) -> None:
     team = RemoteTeam.start(internet)
     home = [team.anna, team.ben]
 
@@ -103,11 +105,13 @@ def test_offline_home_keeps_chatting_across_a_restart(internet: NatLab) -> None:
         wait_for_message(team.nodes, message_id)
 
 
-def test_laptop_recovers_from_lost_mappings_sleep_and_moves(internet: NatLab) -> None:
+def test_laptop_recovers_from_lost_nat_mappings_sleep_and_network_changes(
+    internet: NatLab,
+) -> None:
     """
-    The laptop starts with a public address, so it has to become relayed.
-
-    Both hosts have ``HTTPS_PROXY`` set to a proxy that is never reachable.
+    The laptop starts with a public address, and must start using a relay when it moves
+    behind a router. Both hosts have ``HTTPS_PROXY`` set to a proxy that is never
+    reachable.
     """
     for name in ("hub", "laptop"):
         internet.set_https_proxy(name, "http://10.9.9.9:3128")
@@ -146,7 +150,9 @@ def test_laptop_recovers_from_lost_mappings_sleep_and_moves(internet: NatLab) ->
 def test_relayed_member_is_declared_dead_if_it_fails_but_not_if_it_pauses(
     internet: NatLab,
 ) -> None:
-    """Two Serf agents are in the cluster throughout, and must notice none of it."""
+    """
+    The cluster also has two Serf agents, which must never see the relayed members.
+    """
     # The limit is raised so that a busy host cannot make the pause outlast it.
     patient = internet.config_option("membership.pause_limit = 60")
     hub = internet.start("hub", *patient)
@@ -188,7 +194,7 @@ def test_relayed_member_is_declared_dead_if_it_fails_but_not_if_it_pauses(
 def use_every_feature(
     team: RemoteTeam, sender: NodeProcess, recipient: NodeProcess
 ) -> None:
-    """Check a message and its receipts, a direct message, an event and a query."""
+    """Send a room message, a direct message, an event and a query, and check each."""
     lab = team.lab
     message_id = deliver(sender, team.nodes)
     lab.wait_for(lambda: confirmed_by(sender, message_id) == EVERYONE, "receipts")

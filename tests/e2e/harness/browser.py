@@ -98,7 +98,7 @@ class Browser:
         self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)
 
     def open(self) -> None:
-        """Open the web UI's bare URL with an existing session, and wait for it."""
+        """Open the web UI without a sign-in link, reusing the browser's session."""
         self.driver.get(self.url)
         self.wait_until_loaded()
 
@@ -126,7 +126,7 @@ class Browser:
             self.wait_until_loaded()
 
     def wait_until_loaded(self) -> None:
-        """Wait for the chat. On a node that is alone, skip the welcome page."""
+        """Wait for the chat view, skipping the welcome page that a lone node shows."""
         self.wait_for(lambda: self.driver.execute_script(SKIP_WELCOME), "the chat")
 
     @property

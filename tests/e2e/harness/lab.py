@@ -104,7 +104,8 @@ class Lab:
         self, team: TeamBuilder, *names: str, options: Sequence[str] = ()
     ) -> list[NodeProcess]:
         """
-        Start devices of a team, like ``cluster``. The default is all of its devices.
+        Start the named devices of a team (by default, all) and wait for them to
+        converge.
 
         To start a device in another way, first call ``team.install`` with the directory
         ``lab.home / name``.

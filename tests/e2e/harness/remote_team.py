@@ -22,7 +22,7 @@ TIMEOUT = 90.0
 
 
 class Uplink(Enum):
-    """What the routers let out. The value is the only TCP port that is allowed."""
+    """The outbound traffic that the routers allow: everything, or a single TCP port."""
 
     OPEN = None
     HTTPS_ONLY = HTTPS_PORT
@@ -32,10 +32,10 @@ class Uplink(Enum):
 @dataclass
 class RemoteTeam:
     """
-    One public node and two homes.
+    A cluster of one public node and three nodes in two *homes* (LANs behind NAT).
 
-    Anna and Ben live in the first home, and Cleo in the second. Anna and Cleo have the
-    same private address.
+    Anna and Ben are in the first home, and Cleo is in the second. Anna and Cleo have
+    the same private address.
     """
 
     lab: NatLab

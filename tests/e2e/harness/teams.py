@@ -7,7 +7,7 @@ from tests.teams import TeamBuilder
 
 
 def remove(remover: NodeProcess, team: TeamBuilder, name: str) -> None:
-    """Remove the person whom a device belongs to, who must not have invited anyone."""
+    """Remove the named device's owner from the team. They must have invited nobody."""
     assert remover.request("remove", user=team.person(name))["is_done"]
 
 

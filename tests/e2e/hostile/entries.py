@@ -78,7 +78,7 @@ SHARED_ROOM = "#lobby"
 
 
 class Shape(Enum):
-    """The ways in which a flood can be arranged."""
+    """The ways in which the entries of a flood can be arranged."""
 
     LARGE = auto()
     """Entries of almost the maximum size."""
@@ -99,7 +99,7 @@ class Shape(Enum):
 
 
 class FloodKind(NamedTuple):
-    """What a flood consists of."""
+    """The kind of entry in a flood, and the function that generates the bodies."""
 
     entry_kind: str
     generate_body: Callable[["Attacker", int], bytes]
@@ -161,7 +161,11 @@ class Attacker:
         return self._author.compose(entries)
 
     def flood(self, kind: str, shape: Shape, volume: int) -> Iterator[Batch]:
-        """Generate batches of one kind of entry that cost about ``volume`` bytes."""
+        """
+        Generate about ``volume`` bytes of batches that hold one kind of entry.
+
+        Small entries and batches are counted as a minimum size.
+        """
         while volume > 0:
             if kind == EntryKind.PRESENCE:
                 batch = self._register_batch()
@@ -205,7 +209,12 @@ class Attacker:
         return self._author.compose(entries)
 
     def _with_deletions(self, entries: list[Entry]) -> list[Entry]:
-        """Lock entries like edits, and add deletions of the previous ones and more."""
+        """
+        Make entries look like deletable edits, and append entries that delete others.
+
+        One deletion has the key that erases the previous call's entries. The other 50
+        have random keys.
+        """
         previous_key = self._deletion_key
         self._deletion_key = self.rng.randbytes(DELETION_KEY_BYTES)
         locked = [
@@ -258,13 +267,15 @@ class Attacker:
     # --- Bodies. Each of these takes the approximate size in bytes. -------------------
 
     def introduction(self, size: int) -> bytes:
-        """Return an introduction with a name that has not been used before."""
+        """
+        Return the entry body that announces an author, with a previously unused name.
+        """
         name = self._word(min(size, 256))
         padding = self._word(size // 2)
         return msgpack.encode(AuthorIntroduction(name=name, program=padding))
 
     def name_statement(self, size: int) -> bytes:
-        """Return the name of a new person, or a new name for an earlier one."""
+        """Return a statement that names a new person or renames an earlier one."""
         if self.rng.random() < 0.8:
             self._accounts.append(AccountId(self._word()))
         account = self._accounts[-1]
@@ -396,7 +407,12 @@ class Attacker:
         return MessagePayload(account=self._account(), body=body, tags=tags)
 
     def _body(self, kind: MessageKind, text: str) -> SendableBody:
-        """Return a body. Hiding or banning honest people would prove nothing."""
+        """
+        Return a message body of the given kind.
+
+        Moderation actions target only invented people and messages, because hiding or
+        banning honest people would not test any resource limit.
+        """
         target = self._reference()
         stranger = self._invented_person()
         mentions = {
@@ -422,7 +438,7 @@ class Attacker:
         return body
 
     def _text(self, size: int) -> str:
-        """Return costly text, some of which is also as hard as possible to parse."""
+        """Return text that is expensive to process, sometimes with dense Markdown."""
         text = costly_text(self.rng, size)
         if self.rng.random() < 0.2:
             text = "> *a* `b` @m1 [c](http://d.example) \x02e\n" * (size // 40) + text
@@ -441,17 +457,23 @@ class Attacker:
         return tuple(changes)
 
     def _reference(self) -> Reference:
-        """Return a reference to an honest, own or nonexistent message."""
+        """
+        Return a reference to an honest user's message, our own or a nonexistent one.
+        """
         honest = self.rng.choice(self.target.messages)
         own = Reference(self._own_id())
         return self.rng.choice([honest, own, Reference(self._invented_id())])
 
     def _account(self) -> AccountId:
-        """Return an account that has been named, or a new one."""
+        """
+        Return either the attacker's most recently named account or a new account ID.
+        """
         return self.rng.choice([self._accounts[-1], AccountId(self._word())])
 
     def _create_private_room(self, topics: int) -> PrivateRoom:
-        """Create a room and invite the target to it, with some costly welcomes."""
+        """
+        Create a private room, and invite the target with large encrypted room details.
+        """
         creation = create_room(self.signing_key, self.rng.randbytes(16))
         room_id = creation.signed.team_id
         parts = [RoomWelcome(name=f"&{self._word()}")]

@@ -129,7 +129,7 @@ def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
 
 
 def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
-    """List all of the honest feeds, and as many invented feeds with gaps as fit."""
+    """List the honest feeds, then fill the frame with invented feeds that have gaps."""
     honest_feeds = sorted({message.id.feed for message in attacker.target.messages})
     listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
     with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))

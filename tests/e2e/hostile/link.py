@@ -91,8 +91,8 @@ class RawLink:
         """
         Wait until the node has handled every frame that has been sent so far.
 
-        This sends a clock request. A node answers only one of those per second, so it
-        must be the first on this link.
+        This sends a clock request and waits for the response. A node answers only one
+        clock request per second, so no other may have been sent on this link.
         """
         self.send(frames.encode_frame(frames.Clock(request_id=1, wall_ms=0)))
         while not self._has_clock_response:

@@ -37,7 +37,9 @@ class RemovedDevice(FakeMember):
     def force_link(
         self, node: NodeProcess, identity: Ed25519PrivateKey
     ) -> list[frames.Frame]:
-        """Act as if admitted, ask for everything, and return the node's frames."""
+        """
+        Open a link as if still in the team, request data, and return the node's frames.
+        """
         demands: list[frames.Frame] = [
             frames.Verdict(is_admitted=True),
             frames.RosterDigest(digest=bytes(32)),

@@ -61,7 +61,7 @@ class HostileSigner:
         return RosterStatement.sign(self._team.team, self._key, body)
 
     def link_to(self, node: NodeProcess) -> RawLink:
-        """Open a link, and wait until the node has put it into service."""
+        """Open a link, and wait until the node accepts it and sends the cluster key."""
         received: list[frames.Frame] = []
         link = RawLink(
             node.socket_address,

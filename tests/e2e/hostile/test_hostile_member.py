@@ -83,7 +83,9 @@ def test_node_withstands_a_prolonged_flood_of_every_kind(
 def test_node_withstands_50_identities_that_all_flood_one_kind(
     lab: Lab, kind: str
 ) -> None:
-    """A flood of one kind fills one table, with nothing else to delete in its place."""
+    """
+    Such a flood fills a single table, so the node cannot free space in other tables.
+    """
 
     def flood(attacker: Attacker) -> Iterator[Batch]:
         for shape in Shape:
@@ -174,7 +176,7 @@ def run_attack(
 
 
 def check_limit_was_reached(node: NodeProcess) -> None:
-    """The attack proves nothing if the node has simply dropped its batches."""
+    """Check that the attack filled the node's storage instead of just being dropped."""
     assert "has reached max_bytes, so" in str(node.status()["warnings"])
 
 

@@ -1,4 +1,4 @@
-"""Tests that a deleted message leaves the files of real nodes."""
+"""Tests that a deleted message is erased from the files on every real node's disk."""
 
 import sqlite3
 from collections.abc import Iterable
@@ -83,7 +83,9 @@ def send_passwords(lab: Lab, anna: NodeProcess, bert: NodeProcess) -> list[str]:
 
 
 def wait_until_erased(lab: Lab, nodes: list[NodeProcess], traces: list[bytes]) -> None:
-    """Wait until running nodes have all three deletions, and no file has a trace."""
+    """
+    Wait until the nodes have all three deletions and no trace of the messages on disk.
+    """
 
     def is_erased(node: NodeProcess) -> bool:
         entries = [entry for batch in stored_batches(node) for entry in batch.entries()]

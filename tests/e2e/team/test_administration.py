@@ -47,7 +47,9 @@ def write_recovery_key(team: TeamBuilder, path: Path) -> str:
     return str(path)
 
 
-def test_roles_decide_who_can_remove_and_the_owner_can_hand_over(lab: Lab) -> None:
+def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
+    lab: Lab,
+) -> None:
     team = TeamBuilder.of("anna", "bert", "cara")
     team.link("desktop", to="cara")
     anna, bert, cara, desktop = lab.start_team(team)
@@ -124,7 +126,7 @@ def test_recovery_key_takes_the_team_back_from_a_thief(lab: Lab) -> None:
     assert "we are back" not in laptop.texts()
 
 
-def test_removal_by_someone_who_was_removed_meanwhile_is_reported_and_repeated(
+def test_removal_by_a_concurrently_removed_admin_is_undone_and_can_be_repeated(
     lab: Lab,
 ) -> None:
     team = TeamBuilder.of("anna", "bert", "cara", "dave", admins=["bert"])

@@ -1,4 +1,4 @@
-"""Tests that a daemon comes back after a crash, whatever that has left behind."""
+"""Tests that a daemon can restart after a crash, despite stale or corrupt files."""
 
 import json
 import os
@@ -115,7 +115,7 @@ def test_reload_finds_a_relative_configuration_file_despite_rundir(lab: Lab) -> 
     assert "configuration reloaded" in log.read_text()
 
 
-def test_client_waits_for_a_starting_node_and_then_says_that_it_is_starting(
+def test_client_waits_for_a_starting_node_or_reports_that_it_is_still_starting(
     lab: Lab,
 ) -> None:
     keyring = lab.home / "keyring.fifo"

@@ -357,7 +357,7 @@ UNUSUAL_ARGUMENTS = (
 
 
 def test_commands_with_unusual_arguments_never_raise_an_exception(lab: Lab) -> None:
-    """An exception would close the connection and close a traceback in the log."""
+    """An exception would close the connection and leave a traceback in the log."""
     node = lab.start("one", *WITH_GUESTS, *lab.config_option("chat.say_rate = 0"))
     request_drafts = (
         "CAP REQ :draft/multiline draft/read-marker draft/message-redaction"

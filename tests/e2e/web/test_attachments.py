@@ -121,7 +121,7 @@ def saved_file(ui: Browser, name: str) -> bytes:
     return content
 
 
-def test_account_sends_views_and_downloads_files_and_failures_lose_nothing(
+def test_account_sends_views_and_downloads_files_and_recovers_from_failures(
     lab: Lab,
 ) -> None:
     anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
@@ -169,7 +169,7 @@ def reply_with_pasted_photo(ui: Browser, ben: NodeProcess) -> None:
 
 
 def view_and_delete_photo(ui: Browser, ben: NodeProcess) -> None:
-    """Compare the photo with an original, using the viewer by keyboard."""
+    """Send an unmodified photo, view and download both photos, and test deletion."""
     choose(ui, "original.jpg", photo(orientation=1))
     tab_to(ui, "Send original of original.jpg", backward=True)
     keys(ui, Keys.SPACE)

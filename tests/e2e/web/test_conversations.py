@@ -158,7 +158,7 @@ def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) 
     ui.wait_for(lambda: not ui.texts(".reaction"), "the reaction is withdrawn")
 
 
-def test_people_rooms_and_commands_are_completed(scene: Scene) -> None:
+def test_composer_autocompletes_people_rooms_and_commands(scene: Scene) -> None:
     ui, anna, ben, room = scene
     ben.say("hi", "release")
     ui.node.lab.wait_for(lambda: anna.texts("release"), "Anna knows the room")
@@ -181,7 +181,9 @@ def test_people_rooms_and_commands_are_completed(scene: Scene) -> None:
     )
 
 
-def test_typing_is_shown_to_the_conversation_and_never_stored(scene: Scene) -> None:
+def test_typing_indicator_is_shown_in_the_conversation_and_never_stored(
+    scene: Scene,
+) -> None:
     ui, anna, ben, room = scene
     with ben.connect() as client, ben.connect() as watcher:
         client.request("join", room=room)
@@ -339,7 +341,7 @@ def test_rooms_are_created_by_dialog_and_joined_from_room_list(scene: Scene) -> 
     assert "#nowhere" not in [row["room"] for row in anna.stream("rooms")]
 
 
-def test_notifications_are_offered_after_a_mention_and_follow_each_rooms_level(
+def test_notifications_are_offered_after_a_mention_and_obey_per_room_settings(
     scene: Scene,
 ) -> None:
     ui, anna, ben, room = scene
@@ -354,7 +356,11 @@ def test_notifications_are_offered_after_a_mention_and_follow_each_rooms_level(
         open_conversation(ui, "lobby")
 
     def notified_after(*texts: str) -> list[str]:
-        """Send messages and then a direct one, which always causes a notification."""
+        """
+        Send the texts to the room, and return the notifications that the browser shows.
+
+        A final direct message, which always causes a notification, marks the end.
+        """
         for text in texts:
             ben.say(text, room)
         ben.say("done", "@anna")
@@ -413,7 +419,7 @@ def test_enter_that_ends_an_ime_composition_does_not_submit(
     assert "#b" not in [row["room"] for row in anna.stream("rooms")]
 
 
-def test_phone_layout_marks_a_room_read_only_while_it_is_on_screen(
+def test_phone_layout_does_not_mark_messages_as_read_while_their_room_is_hidden(
     scene: Scene,
 ) -> None:
     ui, anna, ben, room = scene

@@ -132,7 +132,7 @@ def check_dialog(ui: Browser, title: str, labels: list[str]) -> None:
     assert ui.driver.switch_to.active_element == opener, title
 
 
-def test_dialogs_work_without_the_node_and_recover_from_a_failed_prefetch(
+def test_dialogs_open_while_the_node_is_down_and_recover_from_a_failed_prefetch(
     ui: Browser,
 ) -> None:
     devtools = ui.driver.execute_cdp_cmd

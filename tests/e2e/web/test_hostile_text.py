@@ -53,7 +53,9 @@ def assert_inert(ui: Browser) -> None:
     assert not ui.console_errors()
 
 
-def test_hostile_text_runs_nothing_and_imitates_nobody(lab: Lab) -> None:
+def test_hostile_text_cannot_run_scripts_or_impersonate_another_person(
+    lab: Lab,
+) -> None:
     anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
     evil = lab.start("<b>evil", "--nick", "<img>", seeds=[anna])
     with open_browsers(anna) as (ui,), evil.connect() as client:

@@ -100,7 +100,11 @@ def test_delivery_and_backfill_are_reported_until_they_are_complete(lab: Lab) ->
 
 
 def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
-    """Each start begins a new feed, and a receipt covers only its own feed."""
+    """
+    Check the delivery status of messages sent before and after the node restarts.
+
+    Each start begins a new feed, and a receipt covers only one feed.
+    """
     anna = ui.node
     bert.say("hello")
     ui.wait_for_text("hello", ".message-text")
@@ -120,7 +124,7 @@ def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
 
 
 def backfill_from_a_slow_neighbor(ui: Browser) -> None:
-    """The neighbor has 2,000 entries, and sends one batch for each check."""
+    """Check the progress display while a neighbor slowly sends 2,000 entries."""
     node = ui.node
     batches = make_batches(1, 1000, entries=2)
     received: list[Frame] = []

@@ -63,7 +63,7 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
 ) -> None:
     """
     Bert is an admin who has invited Cara and Mallory. When the owner removes Bert, she
-    keeps only Cara's invitation.
+    chooses to let Cara stay in the team, but not Mallory.
     """
     team = TeamBuilder.of("anna", "bert", "dan", admins=["bert"])
     team.invite("cara", by="bert")
@@ -146,7 +146,7 @@ def test_devices_and_ownership_are_managed_from_a_persons_profile(
 
 
 def confirm_any_review(ui: Browser, label: str) -> None:
-    """Wait until a roster change is done, keeping any earlier changes that it lists."""
+    """Wait for a roster change to finish, confirming its review step if one appears."""
 
     def is_done() -> bool:
         return not ui.texts(".roster-change")
@@ -348,7 +348,7 @@ def test_hostile_names_and_messages_stay_text_and_cannot_pose_as_a_colleague(
     assert_harmless(ui)
 
 
-def test_shared_key_cluster_has_no_welcome_page_or_invites_and_can_be_large(
+def test_shared_key_cluster_has_no_welcome_page_or_invites_and_shows_100_members(
     lab: Lab, ui: Browser
 ) -> None:
     anna = lab.start("anna", "--open", *WEB_UI_OPTIONS)

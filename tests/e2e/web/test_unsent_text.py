@@ -88,7 +88,7 @@ def take_back_refused_text(ui: Browser) -> None:
         activate(ui, "Edit", ".send-failure")
 
 
-def test_keys_after_a_switch_go_to_the_new_conversation_even_if_the_node_is_paused(
+def test_typing_after_changing_conversation_goes_there_even_if_the_node_is_paused(
     ui: Browser, room: str
 ) -> None:
     ui.wait_for_text("anna", ".profile-card")
@@ -105,7 +105,7 @@ def test_keys_after_a_switch_go_to_the_new_conversation_even_if_the_node_is_paus
 
 
 @pytest.mark.parametrize("command", ["/query ben", "/query nobody"])
-def test_text_typed_before_a_command_has_finished_is_held_back(
+def test_messages_typed_while_a_slash_command_is_running_are_marked_as_not_sent(
     ui: Browser, room: str, command: str
 ) -> None:
     ui.node.freeze()
@@ -145,7 +145,7 @@ def test_refused_text_survives_a_reload_and_can_be_retried(
     assert draft(ui) == "next"
 
 
-def test_text_for_a_private_room_stays_there_after_leaving_it(
+def test_draft_for_a_private_room_is_not_sent_elsewhere_after_leaving_the_room(
     ui: Browser, room: str
 ) -> None:
     ui.node.request("create_room", room="club", private=True)
@@ -162,7 +162,7 @@ def test_text_for_a_private_room_stays_there_after_leaving_it(
     assert ui.node.texts(room) == ui.node.texts() == []
 
 
-def test_drafts_and_edits_survive_every_way_of_leaving_them(
+def test_drafts_and_unfinished_edits_survive_navigation_reloads_and_other_tabs(
     ui: Browser, room: str
 ) -> None:
     ui.say("helo")

@@ -29,7 +29,7 @@ with limit_process(seconds=1, memory_bytes=1 << 30):
 """
 
 
-def test_windows_host_discovers_its_cluster_embeds_members_and_guards_its_data(
+def test_discovery_the_library_and_data_directory_permissions_work_on_windows(
     wired: NamespaceLab, windows: WindowsHost
 ) -> None:
     windows.gossipchat("keygen", "--write")
@@ -77,13 +77,17 @@ def check_unsupported_features(windows: WindowsHost) -> None:
 
 
 def check_time_limit(windows: WindowsHost) -> None:
-    """The image worker relies on this to end a decoder that is stuck."""
+    """Check the time limit that ends the image worker if its decoder is stuck."""
     result = windows.python("-c", OVERRUN_TIME_LIMIT)
     assert result.returncode == int(result.stdout)
 
 
 def check_shared_directory_is_refused(windows: WindowsHost) -> None:
-    """For this mode, Wine reports an ACL that lets everyone read."""
+    """
+    Check that commands refuse a data directory that other users can read.
+
+    Wine reports mode 755 as an ACL that lets everyone read.
+    """
     windows.data_dir.chmod(0o755)
     for command in ("node", "status"):
         result = windows.python(*GOSSIPCHAT, command)

@@ -1,4 +1,4 @@
-"""A Windows node in a team of Linux nodes, from the invite to its faults."""
+"""Test a Windows node in a team of Linux nodes: joining, chatting and faults."""
 
 import os
 import signal
@@ -51,7 +51,7 @@ def test_windows_node_joins_chats_shares_files_and_survives_faults(
 
 
 def join_by_invite(windows: WindowsHost, anna: NodeProcess) -> WindowsNode:
-    """The command starts a background node, which restarts itself to join."""
+    """Run ``gossipchat accept``, which starts a background node and joins the team."""
     wendy = WindowsNode(windows, *NODE_OPTIONS)
     code = anna.request("invite")["code"]
     command = ("accept", "--nick=wendy", "--no-open", *NODE_OPTIONS)
@@ -99,7 +99,12 @@ def transfer_files_with_commands(wendy: WindowsNode, anna: NodeProcess) -> None:
 
 
 def recover_from_kill(ui: Browser, wendy: WindowsNode, anna: NodeProcess) -> None:
-    """Killing the process that was started first also ends the restarted node."""
+    """
+    Kill the Windows node, start it again, and check that no message was lost.
+
+    The node has two processes, because it restarted itself to join the team. Killing
+    the older process must end both.
+    """
     windows = wendy.host
     windows.gossipchat("say", "lobby", "-", stdin=f"piped {TEXT}\r\n".encode())
     node_pids = [pid for pid, line in windows.processes().items() if " node " in line]

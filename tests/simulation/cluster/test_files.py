@@ -158,7 +158,7 @@ def test_files_from_both_sides_of_a_partition_are_available_after_it_heals(
     assert all(fetches(node, file) for node in cluster.running_nodes for file in files)
 
 
-def test_members_that_refuse_or_evict_a_file_are_replaced() -> None:
+def test_replicas_that_refuse_or_evict_a_file_are_replaced_by_other_members() -> None:
     cluster = start_cluster(seed=0, size=6)
     sender = cluster.nodes["n0"]
     for name in ("n1", "n2"):
@@ -175,7 +175,9 @@ def test_members_that_refuse_or_evict_a_file_are_replaced() -> None:
 
 
 @pytest.mark.parametrize("willing", [0, 1])
-def test_sender_learns_that_no_other_member_can_keep_a_file(willing: int) -> None:
+def test_sender_is_notified_when_too_few_members_can_store_a_replica(
+    willing: int,
+) -> None:
     cluster = start_cluster(seed=0, size=4)
     sender, *others = cluster.running_nodes
     for node in others[willing:]:
@@ -582,7 +584,7 @@ def test_relay_limits_what_it_buffers_and_refuses_a_forged_origin() -> None:
     assert MAX_BACKLOG_BYTES / 2 < peak <= MAX_BACKLOG_BYTES
 
 
-def test_member_cannot_make_everyone_keep_a_file() -> None:
+def test_member_cannot_make_every_node_store_a_replica_of_its_file() -> None:
     cluster = start_cluster(seed=0, size=13)
     attacker, *others = cluster.running_nodes
     file = upload_safely(attacker, size=10)

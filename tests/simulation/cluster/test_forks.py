@@ -137,7 +137,10 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
 def test_messages_that_are_signed_in_different_batches_are_delivered_once(
     seed: int,
 ) -> None:
-    """Each node gets different batches, both before and after it has restarted."""
+    """
+    The same messages are signed in several overlapping batches. Each node receives
+    different batches, and one node restarts partway through.
+    """
     cluster = start_cluster(seed, size=3)
     cluster.run(2)
     texts = numbered("pay invoice", 8)

@@ -32,7 +32,9 @@ def has_delivered(node: SimulatedNode, text: str) -> bool:
 
 
 @seeds(2)
-def test_reply_is_delivered_after_its_parent_unless_a_gap_is_flagged(seed: int) -> None:
+def test_reply_is_delivered_after_its_parent_unless_flagged_as_following_a_gap(
+    seed: int,
+) -> None:
     """Random nodes extend a chain of replies while high jitter reorders delivery."""
     cluster = start_cluster(seed, size=7, timeout=60, conditions=REORDERING)
     rng = cluster.scheduler.rng

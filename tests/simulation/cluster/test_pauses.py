@@ -82,7 +82,9 @@ def test_crash_of_a_paused_member_is_detected_without_waiting(seed: int) -> None
 
 
 @seeds(1)
-def test_accept_queue_need_not_have_room_for_every_member(seed: int) -> None:
+def test_paused_member_stays_alive_with_more_peers_than_its_accept_queue_holds(
+    seed: int,
+) -> None:
     """The pause outlasts memberlist's suspicion timeout, which is 6.7 seconds."""
     cluster = pause_one_of(48, seed, backlog=32)
 
@@ -93,7 +95,7 @@ def test_accept_queue_need_not_have_room_for_every_member(seed: int) -> None:
 
 
 @seeds(1)
-def test_paused_member_with_a_full_accept_queue_looks_vanished(seed: int) -> None:
+def test_paused_member_with_a_full_accept_queue_is_declared_dead(seed: int) -> None:
     cluster = pause_one_of(8, seed, backlog=0)
 
     cluster.run(5)

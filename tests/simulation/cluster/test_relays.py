@@ -45,7 +45,9 @@ def start_team(
 def delivers_within(
     cluster: SimulatedCluster, seconds: float, sender: str, *recipients: str
 ) -> bool:
-    """Send a message, and wait for the recipients or else all running nodes."""
+    """
+    Send a message, and return whether the recipients (default: all) get it in time.
+    """
     text = f"{sender} at {cluster.scheduler.now}"
     nodes = [cluster.nodes[name] for name in recipients] or cluster.running_nodes
     cluster.say(sender, text)
@@ -62,10 +64,12 @@ def is_relayed(cluster: SimulatedCluster, name: str) -> bool:
 
 @seeds(1)
 @pytest.mark.parametrize("allows_udp", [True, False])
-def test_homes_with_the_same_address_have_no_suspicions_and_complete_receipts(
+def test_members_with_the_same_private_address_are_not_suspected_and_get_receipts(
     seed: int, allows_udp: bool
 ) -> None:
-    """The two minutes are four times as long as the routers retain an idle mapping."""
+    """
+    The cluster is idle for two minutes, four times as long as a NAT mapping lasts.
+    """
     cluster = start_team(seed, relay_count=1, allows_udp=allows_udp)
     assert cluster.nodes["ann"].address == cluster.nodes["bob"].address
     settled_at = cluster.scheduler.now
@@ -121,7 +125,7 @@ def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> Non
 @seeds(1)
 @pytest.mark.parametrize("relay", ["relay0", "relay1"])
 @pytest.mark.parametrize("fault", ["crash", "lose_power", "pause"])
-def test_failure_of_one_relay_causes_no_verdict_and_delays_messages_under_a_second(
+def test_relay_failure_causes_no_false_positive_and_under_a_second_of_delay(
     seed: int, relay: str, fault: str
 ) -> None:
     cluster = start_team(seed)
@@ -137,7 +141,7 @@ def test_failure_of_one_relay_causes_no_verdict_and_delays_messages_under_a_seco
 
 
 @seeds(1)
-def test_partition_between_the_relays_causes_no_verdict_on_relayed_members(
+def test_partition_between_the_relays_gets_no_relayed_member_declared_dead(
     seed: int,
 ) -> None:
     cluster = start_team(seed)
@@ -172,7 +176,7 @@ def test_failed_relayed_member_is_declared_dead(
 
 @seeds(1)
 @pytest.mark.parametrize("paused", ["bob", "relay0"])
-def test_pause_of_8_seconds_in_a_relayed_member_or_the_only_relay_causes_no_verdict(
+def test_8_second_pause_of_a_relayed_member_or_only_relay_causes_no_false_positive(
     seed: int, paused: str
 ) -> None:
     cluster = start_team(seed, relay_count=1)
@@ -248,10 +252,10 @@ def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
 
 
 @seeds(1)
-def test_only_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
+def test_sole_relay_stays_public_when_a_relayed_laptop_moves_to_its_subnet(
     seed: int,
 ) -> None:
-    """The relay must not take the laptop for a neighbor behind the same router."""
+    """The relay must not conclude that it shares a NAT router with the laptop."""
     cluster = start_team(seed, relay_count=1)
 
     cluster.move("bob", None)
@@ -263,7 +267,7 @@ def test_only_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
 
 
 @seeds(2)
-def test_office_becomes_relayed_when_one_of_its_members_joins_a_public_node(
+def test_office_lan_starts_using_relays_when_one_member_joins_a_public_node(
     seed: int,
 ) -> None:
     """Until then, the members of the office see no sign that they need relays."""

@@ -116,7 +116,9 @@ def send_event(cluster: SimulatedCluster, sender: str, name: str) -> None:
 def test_restarted_node_gets_no_event_or_query_that_it_missed_or_had_handled(
     seed: int, size: int, path: str
 ) -> None:
-    """With two nodes, the sender is alone, so it has nobody to gossip to."""
+    """
+    In the two-node case, the sender has nobody to gossip to while the other is down.
+    """
     cluster = start_cluster(seed, size=size)
     send_event(cluster, "n0", "before")
     cluster.run(TWO_PUSH_PULLS)
@@ -139,7 +141,7 @@ def test_restarted_node_gets_no_event_or_query_that_it_missed_or_had_handled(
 
 
 @seeds(3)
-def test_nodes_that_start_together_and_meet_each_other_first_get_no_missed_event(
+def test_nodes_that_join_each_other_before_the_cluster_get_no_past_events(
     seed: int,
 ) -> None:
     cluster = start_cluster(seed, size=4)

@@ -27,7 +27,9 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     ]
 
 
-def test_seed_exceeds_its_link_limit_for_many_joins_and_then_returns_to_it() -> None:
+def test_seed_temporarily_exceeds_its_inbound_link_limit_when_many_devices_join() -> (
+    None
+):
     team = settled_team(20)
     seed = team.cluster.nodes["n0"].running_peer.replication
     limit = team.cluster.replication_config.inbound_for(20)

@@ -129,7 +129,7 @@ def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
 
 
 @seeds(3)
-def test_device_that_knows_of_its_removal_returns_if_it_is_overruled(
+def test_removed_device_rejoins_if_its_remover_was_concurrently_removed(
     seed: int,
 ) -> None:
     team = start_team(seed, size=5, admins=("n2",))
@@ -169,7 +169,9 @@ def test_device_that_was_offline_through_three_removals_is_back_within_5_seconds
 
 
 @seeds(2)
-def test_new_device_behind_nat_gets_the_roster_and_follows_a_removal(seed: int) -> None:
+def test_new_device_behind_nat_gets_the_roster_and_learns_of_a_later_removal(
+    seed: int,
+) -> None:
     team = start_team(seed, size=4)
     team.set_role("n1", TeamRank.ADMIN)
     assert_settles(team, within=2)
@@ -208,10 +210,13 @@ def test_member_who_gives_each_node_a_different_key_does_not_split_the_team(
 
 
 @seeds(1)
-def test_stream_of_lower_hashed_cluster_keys_gets_no_member_declared_dead(
+def test_attacker_who_keeps_replacing_the_cluster_key_gets_no_member_declared_dead(
     seed: int,
 ) -> None:
-    """The attack outlasts the lifetime of the key that the nodes had before it."""
+    """
+    Nodes prefer the cluster key with the lowest hash, so the attacker sends keys with
+    ever lower hashes. The attack lasts longer than nodes retain the original key.
+    """
     team = start_team(seed, size=4)
     cluster = team.cluster
     attacker = cluster.nodes["n3"]

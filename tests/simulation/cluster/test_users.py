@@ -123,7 +123,10 @@ def test_presence_is_replicated_while_all_disks_are_full() -> None:
 
 
 def test_rename_on_a_full_disk_is_published_once_there_is_room() -> None:
-    """A later message reuses the failed entry's ID, which must not hide the loss."""
+    """
+    The rename cannot be written, and a later message reuses its entry ID. The node must
+    still notice that the rename is missing from its log.
+    """
     cluster, local, remote = start_two_nodes()
     cluster.run(5)
     local.disk.is_full = True
@@ -141,7 +144,7 @@ def test_rename_on_a_full_disk_is_published_once_there_is_room() -> None:
     ]
 
 
-def test_handle_claimed_on_both_sides_of_a_partition_is_shared_the_same_way() -> None:
+def test_nick_taken_on_both_sides_of_a_partition_gets_consistent_suffixes() -> None:
     cluster = SimulatedCluster(1)
     cluster.start_all(4)
     cluster.run(10)
@@ -164,7 +167,7 @@ def test_handle_claimed_on_both_sides_of_a_partition_is_shared_the_same_way() ->
         assert people(node).resolve("zoey").id == claimants[1].owner
 
 
-def test_names_outlive_retention_and_reach_a_newcomer() -> None:
+def test_nicks_are_not_lost_to_retention_and_reach_a_new_node() -> None:
     cluster, local, remote = start_two_nodes()
     rename(local, "zoe")
     cluster.run(5)
@@ -182,7 +185,7 @@ def test_names_outlive_retention_and_reach_a_newcomer() -> None:
     assert cluster.run_until(lambda: bool(people(newcomer).find("zoe")), timeout=10)
 
 
-def test_idle_node_does_not_repeat_its_name_even_after_a_restart() -> None:
+def test_idle_node_does_not_republish_its_owners_name_even_after_a_restart() -> None:
     cluster, local, _ = start_two_nodes()
     cluster.run(5)
     entries = local.disk.entries()
@@ -195,7 +198,7 @@ def test_idle_node_does_not_repeat_its_name_even_after_a_restart() -> None:
 
 
 @pytest.mark.parametrize("clock_offset_hours", [-2, 0, 2])
-def test_backdated_impostor_gets_no_private_text_until_its_key_is_accepted(
+def test_impostor_with_a_backdated_clock_gets_no_direct_message_until_accepted(
     clock_offset_hours: int,
 ) -> None:
     cluster, anna, bert = start_two_nodes()

@@ -425,7 +425,7 @@ class NeverForwardsPackets(Routing):
 
 
 class VouchesForVanishedMembers(Routing):
-    """Answer a TCP ping for a relayed member as if the member itself had acked."""
+    """Answer a TCP ping on behalf of a relayed member, even if that member is gone."""
 
     def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
         match event:

@@ -62,7 +62,7 @@ def assert_caught(
     [(0.0, "into a pause"), (60.0, "has not declared")],
     ids=["too-early", "too-late"],
 )
-def test_checker_reports_a_mistimed_verdict_on_a_paused_member(
+def test_checker_reports_a_paused_member_declared_dead_too_early_or_too_late(
     pause_limit: float, complaint: str
 ) -> None:
     config = MembershipConfig(pause_limit=pause_limit)
