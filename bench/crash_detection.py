@@ -18,8 +18,9 @@ loss, and every protocol gets the same random seeds.
 
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf or kinship in the same run. Without namespaces, the
-members run on loopback, where they can only be killed or frozen. With --satellite one,
-the member behind the slow link is never the victim, and its own detections are ignored.
+members run on loopback, where they can only be killed or frozen. A single member can be
+put behind a slow link with --satellite one. That member is never made to fail, and the
+failures that it detects are ignored.
 
 Examples:
     python bench/crash_detection.py --sizes 16,128 --seeds 10

@@ -195,7 +195,7 @@ class ChatProbe:
         self._suspicions_before = count_reports(nodes, "suspect")
 
     def run_until(self, is_done: Callable[[], bool]) -> None:
-        """Keep sending until a condition is true."""
+        """Keep sending chat messages until a condition is true."""
         deadline = time.monotonic() + TRANSFER_TIMEOUT
         with self._nodes[0].connect() as client:
             while not is_done():
@@ -206,7 +206,9 @@ class ChatProbe:
                 pause(MESSAGE_INTERVAL)
 
     def figures(self) -> Figures:
-        """Wait for the messages, and summarize their delays."""
+        """
+        Wait for the chat messages to arrive, and summarize latency and suspicions.
+        """
         suspicions = count_reports(self._nodes, "suspect") - self._suspicions_before
         delays = [delay for node in self._nodes[1:] for delay in self._delays(node)]
         return {
@@ -251,7 +253,7 @@ def _random_file(lab: NatLab, size: int) -> Path:
 
 
 def _upload(sender: NodeProcess, path: Path, nodes: Sequence[NodeProcess]) -> str:
-    """Send a file, and wait until every node has its message."""
+    """Upload a file, and wait until every node has the message it is attached to."""
     with sender.connect() as client:
         message_id = upload_file(client.typed, "lobby", path).id
     sender.lab.wait_for_each(nodes, lambda node: message_id in node.ids(), "the file")

@@ -97,7 +97,7 @@ def measure(size: int, idle_time: float) -> list[TaskCost]:
 
 
 class _Session:
-    """The tasks of one node, which has the given crowd process as its cluster."""
+    """The benchmark's tasks for one node, whose peers a ``Crowd`` impersonates."""
 
     def __init__(
         self, node: ChatNode, process: "subprocess.Popen[str]", size: int
@@ -137,7 +137,9 @@ class _Session:
     def _measure_command(
         self, task: str, command: str, condition: Callable[[], bool] = lambda: True
     ) -> TaskCost:
-        """Have the crowd run a command, and measure until the node has handled it."""
+        """
+        Send a command to the ``Crowd`` process, and measure the node's work on it.
+        """
         print(command, file=self._commands, flush=True)
         has_replied = False
 

@@ -159,7 +159,11 @@ def _time_message(pair: ProcessCluster, number: int) -> tuple[float, float]:
 
 
 def _wait_for_arrival(node: Member, minimum: int) -> int:
-    """Wait until a node's latest arrival number reaches a minimum, and return it."""
+    """
+    Wait until a node has stored at least ``minimum`` messages.
+
+    Return the latest arrival number. A node numbers messages as they arrive.
+    """
     deadline = time.monotonic() + TIMEOUT
     while time.monotonic() < deadline:
         with suppress(OSError):  # The node may still be starting.

@@ -107,7 +107,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def measure_normal_use(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
-    """Let every member in turn send a message and a query."""
+    """Measure a message and a query from each member in turn, with no faults."""
     names = {node.name for node in team.nodes}
     latencies: list[float] = []
     missing_receipts = 0
@@ -205,7 +205,7 @@ def measure_outage(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
 
 
 def measure_forgotten_mappings(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
-    """Flush Cleo's router, and send the next message from inside or from outside."""
+    """Clear a router's NAT mappings, and time the next message in each direction."""
     log_lengths = _log_lengths(team.nodes)
     for sender, direction in ((team.cleo, "outgoing"), (team.anna, "incoming")):
         delays = []
@@ -230,7 +230,7 @@ def measure_move(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
 
 
 def measure_sleep(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
-    """Suspend Cleo's laptop until her router has forgotten it, and wake it again."""
+    """Suspend Cleo's laptop until its NAT mappings are gone, and then wake it."""
     log_lengths = _log_lengths(team.nodes)
     outgoing = []
     backlog = []
@@ -313,7 +313,7 @@ def _run_scenario(name: str, args: Namespace, started: Barrier) -> list[Figure]:
 def _chat(
     senders: Sequence[NodeProcess], seconds: float, interval: float = MESSAGE_INTERVAL
 ) -> dict[str, float]:
-    """Let the nodes send messages, and return when each was sent, by its ID."""
+    """Make the nodes send messages, and return the send times by message ID."""
     sent = {}
     deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:

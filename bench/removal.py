@@ -94,7 +94,7 @@ def format_table(results: Mapping[str, Sequence[float]], members: int) -> str:
 def measure_connected(
     lab: NamespaceLab, team: TeamBuilder, nodes: list[NodeProcess]
 ) -> Figures:
-    """Remove the last member of a healthy team."""
+    """Remove one member of a fully connected team, and time the lockout."""
     *remaining, victim = nodes
     old_key = key_of(victim)
     deaths = count_reports(remaining, "dead")
@@ -116,7 +116,7 @@ def measure_connected(
 def measure_partition(
     lab: NamespaceLab, team: TeamBuilder, nodes: list[NodeProcess]
 ) -> Figures:
-    """Let the owner and an admin each remove a member on the other side."""
+    """Partition a team, and make each side remove a member on the other side."""
     sides = [nodes[0::2], nodes[1::2]]
     victims = [sides[1][-1], sides[0][-1]]
     remaining = [node for node in nodes if node not in victims]

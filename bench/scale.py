@@ -161,7 +161,9 @@ SCENARIOS = {"idle": _simulate_idle, "start": _simulate_start}
 
 class _DeathLog:
     """
-    Run a simulated cluster, and retain only the deaths among its notifications.
+    Run a simulated cluster, and record which members were declared dead.
+
+    All other notifications are discarded.
 
     Attributes:
         observers: For each member, the members that have reported it as dead.

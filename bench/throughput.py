@@ -243,7 +243,7 @@ def _draw_latency_bars(name: str, rows: Sequence[Row]) -> None:
 
 
 def _ramps_by_system(rows: Sequence[Row]) -> dict[str, list[Row]]:
-    """Return the rows of the ``all`` workload, grouped by system."""
+    """Return the rows of the increasing-rate workload (``all``), grouped by system."""
     ramp_rows = [row for row in rows if row["workload"] == "all"]
     return group_by(ramp_rows, lambda row: row["system"])
 

@@ -82,7 +82,7 @@ class SwimProtocol:
 
 @dataclass(frozen=True)
 class MemberlistProtocol:
-    """Serf on memberlist 0.2 to 0.6, with a switch for each part of Lifeguard."""
+    """Serf on memberlist 0.2 to 0.6. Each part of Lifeguard can be turned off."""
 
     name: str = "memberlist"
     suspicion_mult: int = 4
@@ -166,7 +166,7 @@ class Claim(NamedTuple):
 
 
 class Packet(NamedTuple):
-    """A message and the claims that are piggybacked on it."""
+    """A message and its piggybacked claims (alive, suspect or dead messages)."""
 
     kind: str
     seq: int
@@ -188,7 +188,11 @@ class Probe:
 
 
 class _QueuedClaim(NamedTuple):
-    """A claim to gossip, ordered by fewest transmissions, then size, then recency."""
+    """
+    An alive, suspect or dead message in the gossip queue.
+
+    The queue is ordered by fewest transmissions, then size, then recency.
+    """
 
     transmissions: int
     negated_size: int
@@ -245,7 +249,7 @@ class MemberModel(Process):
         return Claim(status, subject, incarnation, author=self.name)
 
     def _accept(self, claim: Claim) -> None:
-        """Apply a claim to the member list and gossip it."""
+        """Apply an alive, suspect or dead message to the member list, and gossip it."""
         if claim.status is not self.status_of(claim.subject):
             self._harness.record(
                 self.name, claim.subject, claim.status, claim.incarnation
@@ -648,7 +652,7 @@ class SerfModel(MemberModel):
             self._add_accuser(claim, suspicion)
 
     def _add_accuser(self, claim: Claim, previous: _Suspicion) -> None:
-        """Record a claim's author as an accuser, and reschedule the timeout."""
+        """Record who sent a suspect message, and reschedule the suspicion timeout."""
         subject = claim.subject
         suspicion = previous._replace(accusers=(*previous.accusers, claim.author))
         self._suspicions[subject] = suspicion

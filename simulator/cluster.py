@@ -397,10 +397,11 @@ class SimulatedCluster:
 
     def move(self, name: str, site: Site | None) -> None:
         """
-        Move a host to another site, or with None to its public address.
+        Move a host to a private network, or to its public address if given None.
 
-        Its connections go silent. The node is notified only if its address changes, and
-        two sites may well give it the same one.
+        The host's connections stop carrying data, but are not closed. The node is
+        notified only if its address changes. The address can stay the same, because
+        different sites use the same private addresses.
         """
         self.record_action("move", name, site.name if site else "public")
         node = self.nodes[name]
@@ -520,7 +521,12 @@ class SimulatedCluster:
     def node_at(
         self, address: Address, site: Site | None = None
     ) -> SimulatedNode | None:
-        """Return the node that an address refers to at a site, running or not."""
+        """
+        Return the node that has an address, even if the node is not running.
+
+        The address is looked up on the private network ``site`` first, and then among
+        the public addresses.
+        """
         nodes = self._nodes_by_address
         return nodes.get((site, address)) or nodes.get((None, address))
 
@@ -738,7 +744,11 @@ class SimulatedNode(Process):
     def send(
         self, conversation: Conversation, body: SendableBody, request_id: Hashable
     ) -> None:
-        """Send a message as the owner, with the outcome recorded as for ``say``."""
+        """
+        Send a message as the node's owner.
+
+        The outcome is recorded in ``sent_ids`` or ``refusals``, under the request ID.
+        """
         request = chat.SendRequest(
             request_id=request_id,
             sender=self.owner,
@@ -955,7 +965,9 @@ class SimulatedNode(Process):
         self.handle(Stalled(gap))
 
     def check_address(self) -> None:
-        """Report the host's address. The state machines ignore it if it is not new."""
+        """
+        Tell the state machines the host's address, which they ignore if unchanged.
+        """
         self.handle(membership.AddressChanged(self.address))
 
     def _report_invalid_input(self, sender: Address, exc: DecodeError) -> None:

@@ -80,8 +80,8 @@ class SimulatedDisk:
         counters: The persisted membership counters, such as the incarnation.
         people: The persisted records of people.
         corrupt_batches: Stored batches that cannot be read until they are rewritten.
-        erased_batches: The former encodings of the batches that have been erased. The
-            node takes them after each commit.
+        erased_batches: The original bytes of each batch from which a deleted message
+            was erased. The node reads and clears this list after each commit.
     """
 
     def __init__(self) -> None:
@@ -157,7 +157,9 @@ class SimulatedDisk:
         )
 
     def rename(self, request: Rename) -> None:
-        """Move batches to another branch, now or as soon as the disk is writable."""
+        """
+        Move batches to another branch of a forked feed, once the disk is writable.
+        """
         if self.write_error:
             self._deferred_renames.append(request)
         else:
@@ -226,7 +228,11 @@ class SimulatedDisk:
         )
 
     def remember(self, write: Fact) -> None:
-        """Persist a fact. These small writes succeed even on a full disk."""
+        """
+        Persist a change to the stored members, counters or people.
+
+        These small writes succeed even on a full disk.
+        """
         if self.is_failing:
             return
         match write:
@@ -250,7 +256,11 @@ class SimulatedDisk:
         return existing is None or Segment.of(existing) != Segment.of(batch)
 
     def _apply_deletions(self, arriving: Sequence[StoredBatch]) -> list[StoredBatch]:
-        """Erase what new batches delete, and return them as they are to be stored."""
+        """
+        Apply the deletions in newly arrived batches to the stored messages.
+
+        Return the new batches, with the contents of any deleted messages erased too.
+        """
         for stored in arriving:
             for target, key in deletions_in(stored):
                 self._add_deletion(target.author, key)
@@ -264,7 +274,10 @@ class SimulatedDisk:
 
     def _keys_for(self, batch: Batch) -> dict[bytes, bytes]:
         """
-        Return the known secret keys that delete entries of a batch, keyed by hash.
+        Return the known deletion keys for a batch's entries, indexed by their hashes.
+
+        An entry that can be deleted contains the hash of a secret key. A deletion
+        reveals that key, which authorizes nodes to erase the entry's contents.
         """
         if not self._deletion_keys:
             return {}
@@ -314,7 +327,11 @@ class SimulatedDisk:
         self.messages += messages_of(stored, self._next_arrival_number, arrived_ms)
 
     def _feed_for(self, batch: Batch) -> Feed:
-        """Return the feed in which to store a batch, extending its root if needed."""
+        """
+        Return the feed in which to store a batch, creating the feed if needed.
+
+        The feed's ``root`` is replaced with the batch's root if that is lower.
+        """
         root = Segment.of(batch).root
         feed = self._feeds.get(batch.feed)
         if feed is None or not (feed.segments or feed.floor):
@@ -352,7 +369,11 @@ class SimulatedDisk:
                     table[new_id.entry(old_id.seq)] = table.pop(old_id)
 
     def _move_batch(self, batch: Batch, request: Rename) -> None:
-        """Move the entries of a batch that a rename covers, and keep the others."""
+        """
+        Move a batch's entries in the requested range to the request's new feed.
+
+        Entries outside that range stay in the old feed.
+        """
         first = max(batch.first, request.part.first)
         last = min(batch.last, request.part.last)
         old_batches = self._batches[request.old]
@@ -428,7 +449,7 @@ class SimulatedDisk:
 
     @property
     def rules(self) -> list[ChatMessage]:
-        """The messages that change the rules of a room."""
+        """The messages that change a room's rules, such as its modes and bans."""
         return [
             message for message in self.messages if isinstance(message.body, RuleChange)
         ]
@@ -516,7 +537,7 @@ class WriteBackDisk(SimulatedDisk):
         return result
 
     def rename(self, request: Rename) -> None:
-        """Move batches to another branch and journal the change."""
+        """Move batches to another branch of a forked feed, and journal the change."""
         super().rename(request)
         self._journal.append(lambda disk: disk.rename(request))
 
@@ -533,7 +554,7 @@ class WriteBackDisk(SimulatedDisk):
         return super().apply_kept(request)
 
     def remember(self, write: Fact) -> None:
-        """Persist a fact and journal the change."""
+        """Persist and journal a change to the stored members, counters or people."""
         super().remember(write)
         if not self.is_failing:
             self._journal.append(lambda disk: disk.remember(write))

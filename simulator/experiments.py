@@ -330,7 +330,9 @@ class Harness:
         return name in self.faulty or self.hosts[name].was_stopped_since(window_start)
 
     def _delays_until(self, status: Status, subject: str, since: float) -> list[float]:
-        """Return how long each observer took to first report a member with a status."""
+        """
+        Return how long each observer took to first give a member the given status.
+        """
         delays: dict[str, float] = {}
         for observation in self.observations_of(status, since):
             if observation.subject == subject:

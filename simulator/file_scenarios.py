@@ -25,9 +25,10 @@ class FileScenario(NatScenario):
     """
     A ``NatScenario`` that also checks the guarantees about files.
 
-    A member is reported as a replica only if it has the file. After the repairs, every
-    surviving uploader sees its files as *safe* (sufficiently replicated), and every
-    node can fetch each file that was ever shown as safe or whose uploader has survived.
+    A member is reported as a replica only if it has the file. Once all faults are
+    repaired, every surviving uploader sees its files as *safe* (sufficiently
+    replicated), and every node can fetch each file that was ever shown as safe or whose
+    uploader has survived.
 
     Attributes:
         uploads: The plaintext of each file.

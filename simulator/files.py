@@ -40,7 +40,7 @@ class SimulatedFiles:
     Attributes:
         contents: The stored form of each complete or partial file.
         complete: For each complete file, True if it is retained and False if cached.
-        replicas: The last reported replicas of each kept file.
+        replicas: For each retained file, the members last reported to have a copy.
         refusal: If set, the reason with which every download is refused.
         latency: The seconds that each operation on the disk takes.
         is_honest: If false, the node serves blocks without verifying them.
@@ -167,7 +167,7 @@ class SimulatedFiles:
 
     @property
     def key(self) -> AuthorKey:
-        """The node's identity."""
+        """The node's public identity key."""
         return self._node.key
 
     @property

@@ -94,8 +94,8 @@ class InvariantChecker:
         violations: The violations found so far.
         lost_entries: Acknowledged entries whose every copy the scenario has destroyed.
         replies: The replies whose order is checked at the end.
-        secrets: Texts that were sent only once, each with the message that has it or
-            that was edited to have it.
+        secrets: Maps each unique text to the message that contains it, originally or
+            after an edit. The text must be gone from disk once that message is deleted.
         links_may_drop_until: For each hostname, the time until which its links may end
             without a ``Close`` frame because of a crash or partition.
         delivered: For each hostname, the messages delivered since the node got its
@@ -166,7 +166,7 @@ class InvariantChecker:
             )
 
     def notified(self, node: SimulatedNode, event: object) -> None:
-        """Check receipts, the reasons for closing links, and verdicts on pauses."""
+        """Check a notification of a receipt, a lost link or a member declared dead."""
         match event:
             case ReceiptChanged(entry_id, receipt):
                 self._check_receipt(node, entry_id, receipt)
@@ -177,7 +177,7 @@ class InvariantChecker:
                 self._check_death_behind_relay(node, member.name)
 
     def _check_death_behind_relay(self, observer: SimulatedNode, name: str) -> None:
-        """Check that the failure of one relay did not cause a verdict on others."""
+        """Check that one relay's failure did not get a healthy member declared dead."""
         namesakes = self._nodes_named(name)
         if len(namesakes) != 1 or (observer.site or namesakes[0].site) is None:
             return
@@ -203,7 +203,7 @@ class InvariantChecker:
         )
 
     def _check_death_during_pause(self, observer: SimulatedNode, name: str) -> None:
-        """Check that a short pause, with no other fault, did not cause a verdict."""
+        """Check that a member was not declared dead only because of a short pause."""
         namesakes = self._nodes_named(name)
         if len(namesakes) != 1:
             return
@@ -292,7 +292,9 @@ class InvariantChecker:
             self._check_long_pauses(node)
 
     def _check_long_pauses(self, node: SimulatedNode) -> None:
-        """Check that a node does not wait forever for a paused member."""
+        """
+        Check that a node declares a member dead after a long pause of that member.
+        """
         long_ago = self._cluster.scheduler.now - DETECTION_DEADLINE
         is_watching = node.is_running and not node.host.was_stopped_since(long_ago)
         live = (Status.ALIVE, Status.SUSPECT)
@@ -487,7 +489,7 @@ def _diverged_logs(
 def _unerased_secrets(
     cluster: SimulatedCluster, checker: InvariantChecker
 ) -> Iterator[str]:
-    """Check that a secret is erased on every node that has its deletion."""
+    """Report each node that stores both a deletion and the deleted message's text."""
     for node in cluster.running_nodes:
         deleted = {
             message.body.target

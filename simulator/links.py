@@ -67,7 +67,7 @@ class LinkOwner(Protocol):
 
     @property
     def key(self) -> AuthorKey:
-        """The node's identity."""
+        """The node's public identity key."""
 
     @property
     def hostname(self) -> str:
@@ -185,7 +185,11 @@ class SimulatedLinks:
             self._write(end, self._encode(end, frames))
 
     def send_if_room(self, number: int, frame: Frame) -> None:
-        """Send a frame without a ``Drained`` event, unless the link is far behind."""
+        """
+        Send a frame, or drop it if too much data is already queued on the link.
+
+        Unlike ``send``, this does not request a ``Drained`` event.
+        """
         end = self._ends.get(number)
         if end is None:
             return
@@ -232,7 +236,7 @@ class SimulatedLinks:
                 self._transmit(end, 0.0, reset_remote)
 
     def power_restored(self, owner: LinkOwner) -> None:
-        """Let a host that has started again reset the connections from before."""
+        """Mark a host as powered on, so that it resets links from before the outage."""
         for end in self._ends.values():
             if end.remote.owner is owner:
                 end.remote.is_powered_off = False

@@ -47,7 +47,7 @@ class NatScenario(FaultScenario):
         super().__init__(seed, size=size, script=script or NAT_SCRIPT, **settings)
 
     def start_nodes(self, size: int) -> None:
-        """Start the public nodes, and then the others in alternate homes."""
+        """Start the public nodes, then the rest, alternating between the two homes."""
         cluster = self.cluster
         relays = [f"relay{number}" for number in range(self.rng.choice([2, 2, 3]))]
         for name in relays:
@@ -68,7 +68,7 @@ class NatScenario(FaultScenario):
         cluster.run(STARTUP_TIME)
 
     def check_recovery(self) -> list[Violation]:
-        """Check the recovery, and then that packets get from every node to the rest."""
+        """Run the usual recovery checks, then check that all nodes reach each other."""
         return super().check_recovery() or self._check_receipts()
 
     def _check_receipts(self) -> list[Violation]:
@@ -96,7 +96,7 @@ class NatScenario(FaultScenario):
 
     def start(self, node: SimulatedNode) -> None:
         """
-        Restart a node, with seeds for any relays that its disk has lost.
+        Restart a node, using as seeds any relays missing from its stored members.
 
         Nobody can contact a laptop that is behind NAT or has moved, so it has to dial.
         """
@@ -119,7 +119,7 @@ def forget_mappings(scenario: FaultScenario) -> None:
 
 
 def fail_uplink(scenario: FaultScenario) -> None:
-    """Disconnect a home until the next heal. Its LAN keeps working."""
+    """Disconnect a home until the next ``heal`` action. Its LAN keeps working."""
     scenario.allow_link_drops(list(scenario.cluster.nodes), until_healed=True)
     scenario.cluster.set_uplink(_random_site(scenario), is_online=False)
 
@@ -144,7 +144,11 @@ def sleep(scenario: FaultScenario) -> None:
 
 
 def move(scenario: FaultScenario) -> None:
-    """Move a laptop to another home or to a public address, asleep half of the time."""
+    """
+    Move a laptop to another home or to a public address.
+
+    In half of the moves, the laptop is put to sleep first.
+    """
     laptop = _random_laptop(scenario)
     if laptop is None:
         return
@@ -178,7 +182,7 @@ def _sleep(scenario: FaultScenario, laptop: SimulatedNode) -> None:
 
 
 def fail_first_relay(scenario: FaultScenario) -> None:
-    """Kill, turn off or pause one relay, and always the same one."""
+    """Kill, turn off or pause ``relay0``. The other relays are never affected."""
     cluster = scenario.cluster
     relay = cluster.nodes["relay0"]
     if not relay.is_running or relay.host.paused:

@@ -141,7 +141,11 @@ class Network:
             self._sites[hostname] = site
 
     def router_between(self, source: str, target: str) -> Site | None:
-        """Return the source's site if traffic to the target has to leave it."""
+        """
+        Return the source's private network, or None if the target is on it too.
+
+        The result is also None if the source has a public address.
+        """
         site = self._sites.get(source)
         return None if site is self._sites.get(target) else site
 
@@ -152,7 +156,12 @@ class Network:
         return Connection(client, server, router, opened_at=now, used_at=now)
 
     def has_path(self, connection: Connection) -> bool:
-        """Return whether both ends are where they were, and can reach each other."""
+        """
+        Return whether a connection can still carry data.
+
+        Its hosts must be able to reach each other, and neither may have moved to
+        another network since the connection was opened.
+        """
         for hostname in (connection.client, connection.server):
             if self._moved_at.get(hostname, -inf) > connection.opened_at:
                 return False
@@ -194,7 +203,7 @@ class Network:
         self._host_delay[hostname] = seconds
 
     def set_asleep(self, hostname: str, *, is_asleep: bool) -> None:
-        """Turn a host's network interface off for a sleep, or on again."""
+        """Turn a host's network interface off when it sleeps, or on when it wakes."""
         if is_asleep:
             self._asleep.add(hostname)
         else:

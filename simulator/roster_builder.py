@@ -136,9 +136,7 @@ class RosterBuilder:
         view: TeamRoster | None = None,
         tips: TipsByDevice | None = None,
     ) -> RosterStatement:
-        """
-        Remove a device with a statement signed by its person's primary device, ``by``.
-        """
+        """Remove a person's device, with their primary device ``by`` as the signer."""
         view = view or self.roster
         devices = view.people[self.person(by)].devices
         remaining = [proof for proof in devices if proof.device != self.device(name)]
@@ -163,9 +161,7 @@ class RosterBuilder:
     def remove_device(
         self, name: str, *, by: str, tips: TipsByDevice | None = None
     ) -> RosterStatement:
-        """
-        Remove one device with a statement signed by ``by``, who outranks its person.
-        """
+        """Remove someone else's device. The signer, ``by``, must have a higher role."""
         listed = self.roster.people[self.person(name)]
         remaining = [proof for proof in listed.devices if proof != self.proofs[name]]
         return self._grant(by, name, listed.role, remaining, view=None, tips=tips)

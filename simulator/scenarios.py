@@ -499,7 +499,11 @@ def pause(scenario: FaultScenario) -> None:
 
 
 def pause_around_the_limit(scenario: FaultScenario) -> None:
-    """Pause a process for 3 or 8 seconds, which is tolerated, or for much longer."""
+    """
+    Pause a node's process for 3, 8 or 30 seconds.
+
+    Only the longest pause should cause the node to be declared dead.
+    """
     node = scenario.random_node()
     if not node.host.paused:
         scenario.pause(node, scenario.rng.choice([3.0, 8.0, 30.0]))

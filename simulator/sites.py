@@ -47,7 +47,9 @@ class Site:
     )
 
     def lease(self, hostname: str) -> Address:
-        """Return a host's private address, which is the same whenever it returns."""
+        """
+        Return a host's private address. A host that rejoins gets the same address.
+        """
         if hostname not in self._leases:
             number = FIRST_HOST_NUMBER + len(self._leases)
             self._leases[hostname] = Address(f"{self.subnet}.{number}", PORT)
@@ -60,7 +62,11 @@ class Site:
         self._public_addresses.clear()
 
     def public_address_of(self, private: Address) -> Address:
-        """Return a host's address as seen from outside. Its port is kept if free."""
+        """
+        Translate a private address to the router's public address.
+
+        The port stays the same unless the router already uses it for another address.
+        """
         if private not in self._public_addresses:
             taken = {address.port for address in self._public_addresses.values()}
             port = next(port for port in count(private.port) if port not in taken)

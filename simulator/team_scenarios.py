@@ -48,8 +48,8 @@ class TeamChecker(InvariantChecker):
         """
         Return the entries on a node's disk that every node must eventually have.
 
-        A removed device's entries are included only up to the point that its removal
-        declares valid.
+        A removal records the last valid entry in each feed of the removed device. That
+        device's later entries are left out.
         """
         roster = node.team.roster
         last_kept: Counter[FeedId] = Counter()
@@ -121,7 +121,11 @@ class TeamScenario(FaultScenario):
         self.cluster.start(node.hostname, seeds)
 
     def check_recovery(self) -> list[Violation]:
-        """Check that roster and key converge, then run the usual recovery checks."""
+        """
+        Check that all devices agree on the roster and the cluster key.
+
+        Then run the usual recovery checks.
+        """
         cluster = self.cluster
         started_at = self._now
         while self._now < started_at + RECOVERY_TIMEOUT and not self._has_settled():
@@ -170,7 +174,9 @@ class TeamScenario(FaultScenario):
 
     def random_subordinate(self, signer: SimulatedNode) -> SimulatedNode | None:
         """
-        Choose a device whose person ranks below the signer on the signer's roster.
+        Choose a device of someone with a lower role than the signer's.
+
+        Roles are taken from the signer's copy of the roster.
         """
         roster = signer.team.roster
         rank = roster.people[signer.team.person].role
@@ -183,7 +189,7 @@ class TeamScenario(FaultScenario):
         return self.rng.choice(candidates) if candidates else None
 
     def new_hostname(self) -> str | None:
-        """Return a name for a new device, or None if there are enough hosts."""
+        """Return a name for a new device, or None if the limit on hosts is reached."""
         if len(self.cluster.nodes) >= MAX_HOSTS:
             return None
         return f"n{len(self.team.builder.identities)}"

@@ -129,7 +129,7 @@ class ProcessCluster:
 
     @property
     def regular_members(self) -> list[Member]:
-        """All members, except for one that is alone behind a slow link."""
+        """The members, excluding the slow one if only one member has a slow link."""
         return [
             member
             for index, member in enumerate(self.members)
@@ -206,9 +206,7 @@ class ProcessCluster:
         return [change for change in self.changes if change.time >= start]
 
     def count_death_reports(self, since: float, among: Collection[str]) -> int:
-        """
-        Count the death reports in which both observer and subject are named members.
-        """
+        """Count how often one of the given members declared another of them dead."""
         return sum(
             change.status == "dead"
             and change.subject in among
@@ -263,7 +261,9 @@ class ProcessCluster:
         self.startup_time = time.monotonic() - started_at
 
     def _has_joined(self, member: Member) -> bool:
-        """Connect to a starting member, and return whether it has found another one."""
+        """
+        Connect to a starting member, and return whether it knows any other member.
+        """
         if member.name not in self._connections and not self._try_to_connect(member):
             return False
         return self.size == 1 or self.count_with_status(member, "alive") > 0

@@ -52,7 +52,7 @@ READ_SIZE = 1 << 16
 
 
 def leaver_count(member_count: int) -> int:
-    """Return how many of a crowd's members the ``leave`` command affects."""
+    """Return how many impersonated members leave on the ``leave`` command."""
     return member_count // 10
 
 
@@ -92,12 +92,16 @@ class Crowd:
         }
 
     def start(self) -> None:
-        """Serve the node from background threads."""
+        """Start the background threads that exchange traffic with the real node."""
         _start_thread(self._ack_pings)
         _start_thread(self._accept_connections)
 
     def _encode_push_pull(self) -> bytes:
-        """Encode the member list. Without a label, requests and responses are alike."""
+        """
+        Encode the member list as a push/pull.
+
+        The cluster has no label, so the same bytes work as a request or a response.
+        """
         ltimes = {member.name: 1 for member in self._members}
         state = SerfState(ltime=2, status_ltimes=ltimes, event_ltime=1, query_ltime=1)
         nodes = tuple(self._members)
@@ -120,7 +124,12 @@ class Crowd:
         self._push_pull = self._encode_push_pull()
 
     def _send_claims(self, claims: Iterable[memberlist.Message]) -> None:
-        """Send each packet with a ping and wait for the ack, so that none is lost."""
+        """
+        Send membership messages to the node over UDP, one packet at a time.
+
+        Each packet includes a ping. Waiting for its ack keeps the node's receive buffer
+        from overflowing.
+        """
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             for chunk in batched(claims, CLAIMS_PER_PACKET):
                 sock.sendto(
@@ -129,7 +138,7 @@ class Crowd:
                 sock.recv(READ_SIZE)
 
     def _probe_node(self) -> None:
-        """Ping the node once per second, as the members of any cluster together do."""
+        """Ping the node once per second, the average rate in a cluster of any size."""
         for seq_no in count(1):
             ping = Ping(seq_no=seq_no, node=NO_NAME, source_node=self._members[-1].name)
             self._udp.sendto(self._pack(ping), self._node)
@@ -169,7 +178,9 @@ class Crowd:
                 return
 
     def _serve_link(self, connection: socket.socket) -> None:
-        """Open a link as the member that was dialed, and discard all its frames."""
+        """
+        Accept a link as the member that the node dialed, and discard incoming frames.
+        """
         index = int(IPv4Address(connection.getsockname()[0])) - int(FIRST_HOST)
         key = self._keys[index]
         tls = SSL.Connection(links.make_tls_context(key), connection)
@@ -192,7 +203,7 @@ class Crowd:
 
 
 def main() -> None:
-    """Serve the node, and run commands until the input ends."""
+    """Impersonate the members, and run commands from standard input until it ends."""
     member_count, host, port, data_dir = sys.argv[1:]
     crowd = Crowd(int(member_count), Address(host, int(port)), Path(data_dir))
     crowd.start()

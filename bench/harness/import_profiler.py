@@ -53,9 +53,7 @@ class ImportProfiler:
         bootstrap["_find_and_load"] = profiled
 
     def charge(self) -> None:
-        """
-        Attribute the resources used since the previous call to the current package.
-        """
+        """Charge the current package for the resources used since the last call."""
         pages = int(os.pread(self._statm, 99, 0).split()[1])
         megabytes = pages * os.sysconf("SC_PAGESIZE") / 1e6
         milliseconds = time.process_time() * 1e3

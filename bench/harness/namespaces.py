@@ -53,7 +53,8 @@ class NamespaceHost(Host):
     """
     A network namespace with one interface that is connected to the bridge.
 
-    A host behind NAT is connected through a router, which has its ``ip_address``.
+    A host behind NAT is connected through a router, and its ``ip_address`` is the
+    router's address.
     """
 
     def __init__(
@@ -111,7 +112,9 @@ class NamespaceHost(Host):
         return sock
 
     def add_neighbors(self, hosts: Iterable["NamespaceHost"]) -> None:
-        """Add permanent ARP entries, which the limit on the table does not apply to."""
+        """
+        Add permanent ARP entries, which are exempt from the ARP table's size limit.
+        """
         commands = "".join(
             f"neighbor replace {host.ip_address} lladdr {host._mac_address}"
             f" dev {HOST_INTERFACE} nud permanent\n"

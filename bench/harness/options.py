@@ -220,7 +220,7 @@ def add_json(parser: ArgumentParser) -> None:
 
 
 def add_sweep(parser: ArgumentParser, default_seeds: int | None = 5) -> None:
-    """Add the options that select random seeds and distribute the runs."""
+    """Add the options that select random seeds and run simulations in parallel."""
     parser.add_argument(
         "--seeds",
         type=integer(),

@@ -39,12 +39,19 @@ class PacketFilter:
         self._drop(f"{selector} {_at_random(fraction)}")
 
     def make_lossy(self, fraction: float, field: str, address: str) -> None:
-        """Permanently drop some packets with an address as ``saddr`` or ``daddr``."""
+        """
+        Drop a fraction of the packets from or to an address, even after ``clear``.
+
+        ``field`` is ``saddr`` to match the source or ``daddr`` to match the
+        destination.
+        """
         condition = f"ip {field} {address} {_at_random(fraction)}"
         nft(self._namespace, f"add rule {PERMANENT_CHAIN} {condition} drop")
 
     def clear(self) -> None:
-        """End any partition or packet loss, except for that of ``make_lossy``."""
+        """
+        End all partitions and packet loss, except the loss added by ``make_lossy``.
+        """
         nft(self._namespace, f"flush chain {CHAIN}")
 
     def _drop(self, condition: str) -> None:

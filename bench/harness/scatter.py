@@ -95,9 +95,7 @@ def _annotate_with_numbers(axes: Any, points: Mapping[str, Point]) -> None:
 
 
 def _height(point: Point) -> float:
-    """
-    Return a point's position on the y axis, in decades above ``LINEAR_THRESHOLD``.
-    """
+    """Return a point's y position, in powers of ten above ``LINEAR_THRESHOLD``."""
     if point.y < LINEAR_THRESHOLD:
         return point.y / LINEAR_THRESHOLD - 1
     return log10(point.y / LINEAR_THRESHOLD)

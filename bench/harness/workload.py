@@ -196,7 +196,7 @@ class _Workload:
         self._cluster.send_message(sender, number, text)
 
     def _drain(self, entries_before: int | None) -> None:
-        """Wait until the messages have been delivered and stored, or are lost."""
+        """Wait until all messages are delivered and stored, or the rest appear lost."""
         result = self._result
         finished_at = self._last_activity = time.monotonic()
         result.listeners = sum(member.is_listener for member in self._cluster.members)

@@ -3,7 +3,8 @@ Compare real clusters of several sizes: joining, idle cost, latency and failures
 
 Starting hundreds of processes takes longer than any measurement, so each cluster starts
 once and then goes through all ``PHASES``. Each fault is therefore measured only once.
-``crash_detection`` and ``partition_recovery`` repeat theirs, in smaller clusters.
+For repeated measurements in smaller clusters, see ``crash_detection`` and
+``partition_recovery``.
 """
 
 import os
@@ -132,7 +133,7 @@ def run(args: Namespace) -> None:
 
 class Trial:
     """
-    One cluster's way through the phases of the benchmark.
+    A run of the benchmark's phases on one cluster.
 
     Args:
         system: The program that the members run.
@@ -313,7 +314,7 @@ class Trial:
         return [member.host.usage() for member in self._cluster.members]
 
     def _usage_during(self, seconds: float) -> list[Usage]:
-        """Return what each member uses in the next seconds."""
+        """Wait for the given time, and return the resources that each member used."""
         # Reading hundreds of members takes a while, but equally long both times.
         deadline = time.monotonic() + seconds
         before = self._usage()
