@@ -158,7 +158,9 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             self._count("routing.forwarded"),
         )
         yield _single(
-            "heals_total", "Heals started after a partition.", self._count("heals")
+            "heals_total",
+            "Members asked to refute their death after a partition.",
+            self._count("heals"),
         )
 
     def _team_metrics(self, team: TeamStatus) -> Iterator[Metric]:
