@@ -1,9 +1,11 @@
-"""Wait for a ``concurrent.futures.Future`` in synchronous, asyncio or Twisted code."""
+"""Hand results from the member's thread to synchronous or asyncio code."""
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Generator
-from concurrent.futures import Future, InvalidStateError
+from concurrent.futures import CancelledError
 from contextlib import suppress
+from threading import Lock
 from typing import Any, Generic, Protocol, TypeVar
 
 T = TypeVar("T")
@@ -46,6 +48,72 @@ class Finished(Generic[T]):
         return self._value
 
 
+class LockFreeFuture(Generic[T]):
+    """
+    A result that one thread hands to another, like ``concurrent.futures.Future``.
+
+    The standard future has a lock, which the member's thread would wait for forever in
+    two cases: a signal handler calls ``leave`` while the interrupted code holds the
+    lock, or a ``KeyboardInterrupt`` arrives just after the lock has been acquired. This
+    class uses only atomic operations on a list and a deque.
+
+    The first call of ``set_result``, ``set_exception`` or ``cancel`` decides the
+    result. Later calls have no effect.
+    """
+
+    def __init__(self) -> None:
+        self._results: list[Finished[T] | BaseException] = []
+        self._callbacks: deque[Callable[[], object]] = deque()
+
+    def done(self) -> bool:
+        """Return whether the future has a value or an error, or is canceled."""
+        return bool(self._results)
+
+    def cancelled(self) -> bool:
+        """Return whether the future is canceled."""
+        return self.done() and isinstance(self._results[0], CancelledError)
+
+    def exception(self) -> BaseException | None:
+        """Return the error of a future that is done, or None if it has a value."""
+        first = self._results[0]
+        return first if isinstance(first, BaseException) else None
+
+    def result(self) -> T:
+        """Return the value of a future that is done, or raise its error."""
+        first = self._results[0]
+        if isinstance(first, BaseException):
+            raise first
+        return first.result()
+
+    def set_result(self, value: T) -> None:
+        """Finish the future with a value."""
+        self._results.append(Finished(value))
+        self._run_callbacks()
+
+    def set_exception(self, error: BaseException) -> None:
+        """Finish the future with an error."""
+        self._results.append(error)
+        self._run_callbacks()
+
+    def cancel(self) -> None:
+        """Cancel the future, unless it is done."""
+        if not self.done():
+            self.set_exception(CancelledError())
+
+    def when_done(self, callback: Callable[[], object]) -> None:
+        """Call a function once the future is done, in any thread that uses it."""
+        self._callbacks.append(callback)
+        self._run_callbacks()
+
+    def _run_callbacks(self) -> None:
+        while self._results:
+            try:
+                callback = self._callbacks.popleft()
+            except IndexError:
+                return
+            callback()
+
+
 def running_loop() -> asyncio.AbstractEventLoop | None:
     """Return the asyncio event loop that is running in this thread, if there is one."""
     try:
@@ -54,7 +122,7 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
         return None
 
 
-def outcome_of(future: Future[T]) -> Outcome[T]:
+def outcome_of(future: LockFreeFuture[T]) -> Outcome[T]:
     """Wait for a future, unless that would block an asyncio event loop."""
     loop = running_loop()
     if loop is None:
@@ -62,18 +130,23 @@ def outcome_of(future: Future[T]) -> Outcome[T]:
     return to_asyncio(future, loop)
 
 
-def wait_for_result(future: Future[T]) -> T:
+def wait_for_result(future: LockFreeFuture[T]) -> T:
     """Block until a future has a result. An interruption cancels the future."""
+    # Unlike setting an ``Event``, releasing a lock never waits for this thread.
+    wakeup = Lock()
+    wakeup.acquire()
     try:
+        future.when_done(wakeup.release)
         while not future.done():
-            with suppress(TimeoutError):
-                future.exception(INTERRUPT_CHECK_INTERVAL)
+            wakeup.acquire(timeout=INTERRUPT_CHECK_INTERVAL)
     finally:
         future.cancel()
     return future.result()
 
 
-def to_asyncio(future: Future[T], loop: asyncio.AbstractEventLoop) -> asyncio.Future[T]:
+def to_asyncio(
+    future: LockFreeFuture[T], loop: asyncio.AbstractEventLoop
+) -> asyncio.Future[T]:
     """
     Wrap a future like ``asyncio.wrap_future``, but allow it to outlive the loop.
 
@@ -92,16 +165,10 @@ def to_asyncio(future: Future[T], loop: asyncio.AbstractEventLoop) -> asyncio.Fu
         else:
             wrapper.set_result(future.result())
 
-    def notify_loop(_: object) -> None:
+    def notify_loop() -> None:
         with suppress(RuntimeError):  # The loop has been closed.
             loop.call_soon_threadsafe(copy_result)
 
     wrapper.add_done_callback(lambda _: future.cancel())
-    future.add_done_callback(notify_loop)
+    future.when_done(notify_loop)
     return wrapper
-
-
-def settle(setter: Callable[[T], None], value: T) -> None:
-    """Call a future's ``set_result`` or ``set_exception``, unless it is canceled."""
-    with suppress(InvalidStateError):
-        setter(value)

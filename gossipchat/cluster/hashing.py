@@ -29,7 +29,7 @@ def owner_of(key: str | bytes, names: Iterable[Name]) -> Name:
     """
     if not isinstance(key, str | bytes):
         raise UsageError(f"the key is {short_repr(key)}, but must be str or bytes")
-    if isinstance(names, str):
+    if isinstance(names, str) or not isinstance(names, Iterable):
         raise UsageError(f"names is {short_repr(names)}, but must be a list of names")
     suffix = b"\0" + (_encode(key) if isinstance(key, str) else key)
     owner = max(
@@ -43,5 +43,10 @@ def owner_of(key: str | bytes, names: Iterable[Name]) -> Name:
 
 
 def _encode(text: str) -> bytes:
+    if not isinstance(text, str):
+        raise UsageError(f"a name is {short_repr(text)}, but must be str")
     # The name of a Serf agent can be any bytes, and is decoded with the same handler.
-    return text.encode(errors="surrogateescape")
+    try:
+        return text.encode(errors="surrogateescape")
+    except UnicodeEncodeError:
+        raise UsageError(f"{short_repr(text)} is not valid Unicode") from None

@@ -25,7 +25,7 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.cluster.futures import settle
+from gossipchat.cluster.futures import LockFreeFuture
 from gossipchat.errors import ForkedError, RefusedError
 from gossipchat.node.driver import use_monotonic_clock
 
@@ -71,7 +71,7 @@ class MemberThread:
         self._lock = RLock()
         self._is_running = False
         self._is_finishing = False
-        self._pending: set[Future[Any]] = set()
+        self._pending: set[LockFreeFuture[Any]] = set()
 
     def start(self) -> None:
         """Start the thread, unless it has already been started or finished."""
@@ -107,7 +107,7 @@ class MemberThread:
                 " example in gunicorn's post_worker_init hook"
             )
 
-    def submit(self, function: Callable[..., Any], *args: Any) -> Future[Any]:
+    def submit(self, function: Callable[..., Any], *args: Any) -> LockFreeFuture[Any]:
         """
         Call a function on the thread, or right here if the thread is not running.
 
@@ -116,10 +116,13 @@ class MemberThread:
             future has that Deferred's result, and canceling the future cancels it.
         """
         self.check_process()
-        future: Future[Any] = Future()
+        future: LockFreeFuture[Any] = LockFreeFuture()
         call = partial(self._call, future, partial(function, *args))
         with self._lock:
-            if self._is_running and current_thread() is not self._thread:
+            # A finishing thread waits for this lock, so it could not serve a signal
+            # handler that has interrupted another ``submit``.
+            is_serving = self._is_running and not self._is_finishing
+            if is_serving and current_thread() is not self._thread:
                 self.reactor.callFromThread(call)
             else:
                 call()
@@ -189,28 +192,29 @@ class MemberThread:
             self.reactor.runUntilCurrent()
             # These were waiting for a timer or a DNS lookup.
             for future in list(self._pending):
-                settle(future.set_exception, RefusedError("this member has stopped"))
+                future.set_exception(RefusedError("this member has stopped"))
         self.reactor.close()
         with _registry.lock:
             _registry.threads.discard(self)
 
-    def _call(self, future: Future[Any], function: Callable[[], Any]) -> None:
+    def _call(self, future: LockFreeFuture[Any], function: Callable[[], Any]) -> None:
         result: Deferred[Any] = maybeDeferred(function)
 
         def copy_result(value: object) -> None:
             self._pending.discard(future)
             if isinstance(value, Failure):
-                settle(future.set_exception, value.value)
+                assert value.value is not None
+                future.set_exception(value.value)
             else:
-                settle(future.set_result, value)
+                future.set_result(value)
 
-        def forward_cancellation(_: object) -> None:
+        def forward_cancellation() -> None:
             if future.cancelled() and self.reactor is not None:
                 self.reactor.callFromThread(result.cancel)
 
         self._pending.add(future)
         result.addBoth(copy_result)
-        future.add_done_callback(forward_cancellation)
+        future.when_done(forward_cancellation)
 
 
 class PrivateReactor(BaseReactor):
@@ -223,9 +227,9 @@ class PrivateReactor(BaseReactor):
 
     def __init__(self) -> None:
         self._known_sockets: WeakSet[Any] = WeakSet()
-        self._waker_lock = RLock()
-        self._is_closed = False
+        self._shared_waker: _SharedWaker | None = None
         super().__init__()  # type: ignore[no-untyped-call, unused-ignore]
+        self._shared_waker = _SharedWaker(self.waker)
         use_monotonic_clock(self)
 
     def run_turn(self) -> None:
@@ -241,10 +245,8 @@ class PrivateReactor(BaseReactor):
     def close(self) -> None:
         """Release the reactor's descriptors and worker threads."""
         self.fireSystemEvent("shutdown")
-        with self._waker_lock:
-            self._is_closed = True
-            self._known_sockets.clear()
-            self.waker.connectionLost(None)
+        self._known_sockets.clear()
+        self._shared_waker = None
 
     def descriptors(self) -> list[int]:
         """Return the descriptors of all open sockets, including the paused ones."""
@@ -265,9 +267,28 @@ class PrivateReactor(BaseReactor):
 
     def wakeUp(self) -> None:  # noqa: N802
         """Wake the reactor, unless it is closed. A DNS lookup can outlive it."""
-        with self._waker_lock:
-            if not self._is_closed:
-                super().wakeUp()
+        waker = self._shared_waker
+        if waker is not None:
+            waker.wake_up()
+
+
+class _SharedWaker:
+    """
+    Close a reactor's waker once no thread refers to this object.
+
+    A thread must not write to the waker's descriptor after it has been closed and
+    reused. A lock would also prevent that, but it would deadlock if a signal handler
+    waited for the member while the interrupted code held the lock.
+    """
+
+    def __init__(self, waker: Any) -> None:
+        self._waker = waker
+
+    def __del__(self) -> None:
+        self._waker.connectionLost(None)
+
+    def wake_up(self) -> None:
+        self._waker.wakeUp()
 
 
 class _Registry:

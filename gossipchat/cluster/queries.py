@@ -122,6 +122,10 @@ class HandlerRunner:
                 response = asyncio.run(_resolve(response))
         except Exception as exc:
             future.set_exception(exc)
+        except BaseException as exc:
+            # For example, ``sys.exit``. A query that never finished would count toward
+            # ``MAX_CONCURRENT_QUERIES`` forever.
+            future.set_exception(RuntimeError(f"the handler raised {exc!r}"))
         else:
             future.set_result(response)
 

@@ -7,15 +7,20 @@ The member never waits for the program. Items are buffered instead, up to a limi
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
-from concurrent.futures import Future
 from contextlib import suppress
 from threading import RLock, Thread
 from typing import Generic, Self, TypeVar
+from weakref import finalize
 
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
-from gossipchat.cluster.futures import running_loop, settle, to_asyncio, wait_for_result
+from gossipchat.cluster.futures import (
+    LockFreeFuture,
+    running_loop,
+    to_asyncio,
+    wait_for_result,
+)
 from gossipchat.errors import SlowConsumerError, UsageError
 from gossipchat.memory import MIB
 from gossipchat.node.async_utils import Unsubscribe, Watchers
@@ -32,28 +37,33 @@ ITEM_BYTES = 1024
 
 
 class Backlog(Generic[T]):
-    """A queue with a limit on the total size of its items. It is not thread-safe."""
+    """
+    A queue with a limit on the total size of its items.
+
+    One thread can call ``add`` while another calls ``take``, without a lock.
+    """
 
     def __init__(self) -> None:
         self._items: deque[T] = deque()
-        self._size = 0
+        self._added_bytes = 0
+        self._taken_bytes = 0
 
     def __len__(self) -> int:
         return len(self._items)
 
     def add(self, item: T) -> bool:
         """Append an item, or return False if it does not fit."""
-        size = self._size + _size_of(item)
-        if size > MAX_UNREAD_BYTES:
+        added_bytes = self._added_bytes + _size_of(item)
+        if added_bytes - self._taken_bytes > MAX_UNREAD_BYTES:
             return False
         self._items.append(item)
-        self._size = size
+        self._added_bytes = added_bytes
         return True
 
     def take(self) -> T:
         """Remove and return the oldest item."""
         item = self._items.popleft()
-        self._size -= _size_of(item)
+        self._taken_bytes += _size_of(item)
         return item
 
 
@@ -74,51 +84,38 @@ class StopNotice:
         self._watchers.notify(None)
 
 
-class _Iterator(Generic[T]):
-    """The buffer and the async iterator that both kinds of subscription share."""
+class _Buffer(Generic[T]):
+    """
+    The unread items of one iterator.
+
+    The member's thread takes no lock here, for the reasons given in ``LockFreeFuture``.
+    """
 
     def __init__(
         self,
         subscribe: Callable[[Callable[[T], None]], Unsubscribe],
         stop_notice: StopNotice,
     ) -> None:
-        # The lock is reentrant because a signal handler may call ``stop``.
-        self._lock = RLock()
+        self._reader_lock = RLock()
         self._backlog: Backlog[T] = Backlog()
-        self._waiter: Future[None] | None = None
+        self._waiter: LockFreeFuture[None] | None = None
         self._has_overflowed = False
         self._is_stopped = False
         self._cleanups: list[Unsubscribe] = []
-        with self._lock:
-            self._cleanups += [subscribe(self._append), stop_notice.watch(self.stop)]
-        if stop_notice.is_given:
+        self._cleanups += [subscribe(self._append), stop_notice.watch(self.stop)]
+        if stop_notice.is_given or self._is_stopped:
             self.stop()
 
-    def __aiter__(self) -> Self:
-        return self
-
-    async def __anext__(self) -> T:
-        while (waiter := self._waiter_if_empty()) is not None:
-            try:
-                await self._wait(waiter)
-            finally:
-                waiter.cancel()
-        return self._take(StopAsyncIteration)
-
     def stop(self) -> None:
-        """Stop receiving items. Items that are already buffered can still be read."""
-        with self._lock:
-            self._is_stopped = True
-            for cleanup in self._cleanups:
-                cleanup()
-        self._wake_consumer()
+        """Unsubscribe, and wake the reader."""
+        self._is_stopped = True
+        for cleanup in self._cleanups:
+            cleanup()
+        self._wake_reader()
 
-    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
-        raise NotImplementedError
-
-    def _waiter_if_empty(self) -> Future[None] | None:
-        """Return a future to wait for, or None if ``_take`` can be called now."""
-        with self._lock:
+    def waiter_if_empty(self) -> LockFreeFuture[None] | None:
+        """Return a future to wait for, or None if ``take`` can be called now."""
+        with self._reader_lock:
             if self._waiter is not None and not self._waiter.done():
                 raise UsageError(
                     "another task or thread is already reading this subscription:"
@@ -126,11 +123,16 @@ class _Iterator(Generic[T]):
                 )
             if self._backlog or self._is_stopped:
                 return None
-            self._waiter = Future()
-            return self._waiter
+            waiter: LockFreeFuture[None] = LockFreeFuture()
+            self._waiter = waiter
+        # An item that has arrived since the first check found no waiter to wake.
+        if self._backlog or self._is_stopped:
+            waiter.set_result(None)
+        return waiter
 
-    def _take(self, end: type[Exception]) -> T:
-        with self._lock:
+    def take(self, end: type[Exception]) -> T:
+        """Return the oldest item, or raise ``end`` if the iteration is over."""
+        with self._reader_lock:
             if self._backlog:
                 return self._backlog.take()
         if self._has_overflowed:
@@ -141,19 +143,53 @@ class _Iterator(Generic[T]):
         raise end
 
     def _append(self, item: T) -> None:
-        with self._lock:
-            if self._is_stopped:
-                return
-            self._has_overflowed = not self._backlog.add(item)
-        if self._has_overflowed:
-            self.stop()
+        if self._is_stopped:
+            return
+        if self._backlog.add(item):
+            self._wake_reader()
         else:
-            self._wake_consumer()
+            self._has_overflowed = True
+            self.stop()
 
-    def _wake_consumer(self) -> None:
+    def _wake_reader(self) -> None:
         waiter = self._waiter
-        if waiter is not None:
-            settle(waiter.set_result, None)
+        if waiter is not None and not waiter.done():
+            waiter.set_result(None)
+
+
+class _Iterator(Generic[T]):
+    """The async iterator that both kinds of subscription share."""
+
+    def __init__(
+        self,
+        subscribe: Callable[[Callable[[T], None]], Unsubscribe],
+        stop_notice: StopNotice,
+    ) -> None:
+        self._buffer = _Buffer(subscribe, stop_notice)
+        # Otherwise every loop that ends with ``break`` would leave a buffer to fill up.
+        # A waiting task stays alive, because the buffer's waiter refers to it.
+        finalize(self, self._buffer.stop).atexit = False
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> T:
+        while (waiter := self._waiter_if_empty()) is not None:
+            try:
+                await self._wait(waiter)
+            finally:
+                waiter.cancel()
+        return self._buffer.take(StopAsyncIteration)
+
+    def stop(self) -> None:
+        """Stop receiving items. Items that are already buffered can still be read."""
+        self._buffer.stop()
+
+    def _wait(self, waiter: LockFreeFuture[None]) -> Awaitable[None]:
+        raise NotImplementedError
+
+    def _waiter_if_empty(self) -> LockFreeFuture[None] | None:
+        return self._buffer.waiter_if_empty()
 
 
 class Subscription(_Iterator[T]):
@@ -180,13 +216,13 @@ class Subscription(_Iterator[T]):
     def __next__(self) -> T:
         while (waiter := self._waiter_if_empty()) is not None:
             wait_for_result(waiter)
-        return self._take(StopIteration)
+        return self._buffer.take(StopIteration)
 
-    def _waiter_if_empty(self) -> Future[None] | None:
+    def _waiter_if_empty(self) -> LockFreeFuture[None] | None:
         self._check_process()
         return super()._waiter_if_empty()
 
-    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
+    def _wait(self, waiter: LockFreeFuture[None]) -> Awaitable[None]:
         loop = running_loop()
         if loop is None:
             raise UsageError(
@@ -199,10 +235,10 @@ class Subscription(_Iterator[T]):
 class TwistedSubscription(_Iterator[T]):
     """A ``Subscription`` that a Twisted coroutine reads with ``async for``."""
 
-    def _wait(self, waiter: Future[None]) -> Awaitable[None]:
+    def _wait(self, waiter: LockFreeFuture[None]) -> Awaitable[None]:
         woken: Deferred[None] = Deferred()
         # Items are appended in the reactor thread, so the callback runs there too.
-        waiter.add_done_callback(lambda _: woken.callback(None))
+        waiter.when_done(lambda: woken.callback(None))
         return woken
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Mapping, Sequence
-from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -13,6 +12,7 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.cluster.futures import (
     Finished,
+    LockFreeFuture,
     Outcome,
     outcome_of,
     running_loop,
@@ -462,7 +462,7 @@ class Cluster:
 
     # --- Crossing threads -------------------------------------------------------------
 
-    def _start(self) -> Future[None]:
+    def _start(self) -> LockFreeFuture[None]:
         self._thread.start()
         return self._thread.submit(self._member.start, self._thread.reactor)
 

@@ -394,6 +394,11 @@ class TwistedCluster:
             return self.owner(key, tags) == self.name
         except RefusedError:
             return False
+        except UsageError:
+            # In a ``Cluster``, the member's thread may have stopped it meanwhile.
+            if self._is_stopping:
+                return False
+            raise
 
     @property
     def lock_descriptor(self) -> int | None:

@@ -129,6 +129,37 @@ if os.fork() == 0:
 sys.stdin.read()
 """
 
+PROGRAM_THAT_IS_INTERRUPTED = """
+import faulthandler, itertools, sys
+from gossipchat import Cluster
+
+def interrupt(step):
+    # Like a signal handler, a profile function runs in the middle of other code.
+    steps = itertools.count()
+
+    def handler(frame, event, arg):
+        if next(steps) == step:
+            interrupted.append(step)
+            cluster.stop()
+            cluster.gone()
+
+    sys.setprofile(handler)
+
+faulthandler.dump_traceback_later(100, exit=True)
+interrupted = []
+for step in itertools.count():
+    with Cluster() as cluster:
+        events = cluster.events()
+        cluster.event("deploy")
+        interrupt(step)
+        cluster.joined()
+        next(events, None)
+        sys.setprofile(None)
+    if step not in interrupted:
+        break
+print(len(interrupted))
+"""
+
 
 def next_change(changes: "Queue[Change]", name: str) -> ChangeKind:
     """Wait for the next change to the member with the given name."""
@@ -296,6 +327,13 @@ class BlockingTests(ThreadedTestCase):
         self.assertEqual((result.returncode, result.stderr), (0, ""))
         self.assertIs(next_change(changes, "bob"), ChangeKind.JOINED)
         self.assertIs(next_change(changes, "bob"), ChangeKind.LEFT)
+
+    def test_signal_handler_can_stop_the_member_at_any_point_of_a_call(self) -> None:
+        """The member's thread must never need a lock that the caller is holding."""
+        result = run_python("-c", PROGRAM_THAT_IS_INTERRUPTED)
+
+        self.assertEqual((result.returncode, result.stderr), (0, ""))
+        self.assertGreater(int(result.stdout), 20)
 
     @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
     def test_forked_child_cannot_use_or_stop_the_parents_member_or_hold_its_port(

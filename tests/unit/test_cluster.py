@@ -1,6 +1,8 @@
 """Tests for the parts of the library API that need no network."""
 
 import asyncio
+import gc
+import sys
 from collections import Counter
 from typing import Any
 
@@ -8,7 +10,11 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.cluster import Cluster, IncomingQuery, owner_of
-from gossipchat.cluster.queries import MAX_CONCURRENT_QUERIES, QueryDispatcher
+from gossipchat.cluster.queries import (
+    MAX_CONCURRENT_QUERIES,
+    HandlerRunner,
+    QueryDispatcher,
+)
 from gossipchat.cluster.subscriptions import (
     ITEM_BYTES,
     MAX_UNREAD_BYTES,
@@ -76,7 +82,14 @@ def test_keys_are_spread_evenly_and_only_a_removed_members_keys_move() -> None:
 
 @pytest.mark.parametrize(
     ("key", "names", "message"),
-    [(7, WORKERS, "str or bytes"), ("job", [], "no names"), ("job", "web", "a list")],
+    [
+        (7, WORKERS, "str or bytes"),
+        ("\ud800", WORKERS, "not valid Unicode"),
+        ("job", [], "no names"),
+        ("job", "web", "a list"),
+        ("job", None, "a list"),
+        ("job", [7], "must be str"),
+    ],
 )
 def test_owner_of_rejects_invalid_arguments(key: Any, names: Any, message: str) -> None:
     with pytest.raises(UsageError, match=message):
@@ -118,6 +131,25 @@ def test_subscription_yields_items_in_order_until_it_is_stopped() -> None:
     assert consumer.received == [0, 1, -2, 2]
     assert result == [None]
     assert len(consumer.source) == 0
+
+
+def test_discarded_subscription_ends_unless_a_reader_is_waiting() -> None:
+    source = Watchers[int]()
+    received: list[int] = []
+
+    @deferred
+    async def read_one() -> None:
+        async for number in TwistedSubscription(source.add, StopNotice()):
+            received.append(number)
+            break
+
+    read_one()
+    gc.collect()
+    source.notify(1)
+    gc.collect()
+
+    assert received == [1]
+    assert len(source) == 0
 
 
 def test_slow_consumer_gets_the_buffered_items_and_then_an_error() -> None:
@@ -206,6 +238,14 @@ def test_failing_query_handler_is_logged_every_time(
 
     with logging_failures(error_type, error_type):
         assert send_pings(dispatcher, count=2) == []
+
+
+def test_query_finishes_if_its_handler_exits_the_thread() -> None:
+    runner = HandlerRunner(lambda query: sys.exit(), loop=None)
+
+    response = runner.submit(IncomingQuery("ping", b"", NodeName("bob")))
+
+    assert "SystemExit" in str(response.exception(timeout=60))
 
 
 def test_number_of_concurrently_running_query_handlers_is_limited() -> None:
