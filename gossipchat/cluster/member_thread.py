@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from threading import Event, RLock, Thread, current_thread
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 from weakref import WeakSet
 
 from twisted.internet.defer import Deferred, maybeDeferred
@@ -203,8 +203,7 @@ class MemberThread:
         def copy_result(value: object) -> None:
             self._pending.discard(future)
             if isinstance(value, Failure):
-                assert value.value is not None
-                future.set_exception(value.value)
+                future.set_exception(cast(BaseException, value.value))
             else:
                 future.set_result(value)
 
