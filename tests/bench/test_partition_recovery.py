@@ -22,7 +22,7 @@ def test_simulated_cluster_recovers_from_a_partition_without_false_positives() -
     assert "2+2 for 10 s: gossipchat" in format_table([(job, times)])
 
 
-def test_simulated_membership_layer_reports_no_message_recovery_time() -> None:
+def test_message_recovery_is_not_measured_if_only_membership_is_simulated() -> None:
     times = simulate(half_split(MEMBERSHIP_ONLY))
 
     assert times.caught_up is None

@@ -300,7 +300,7 @@ def test_members_move_to_a_third_relay_when_both_of_theirs_vanish(seed: int) -> 
 
 
 @seeds(2)
-def test_homes_that_reach_different_relays_exchange_messages_and_stay_alive(
+def test_nodes_behind_nat_that_reach_different_relays_chat_and_stay_alive(
     seed: int,
 ) -> None:
     cluster = start_team(seed)
