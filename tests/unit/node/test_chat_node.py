@@ -213,12 +213,14 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
 
 
 def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None:
-    node.peer.membership.statuses = lambda: {"zoe": Status.DEAD, "amy": Status.DEAD}
+    counts = dict.fromkeys(Status, 0) | {Status.DEAD: 2}
+    node.peer.membership.count_by_status = lambda: counts
+    node.peer.membership.dead_names = lambda: ["amy", "zoe"]
     node.peer.replication.blocked_authors = [node.key]
 
     (status,) = outcome(node.status())
 
-    assert status.members == dict.fromkeys(Status, 0) | {Status.DEAD: 2}
+    assert status.members == counts
     assert status.unreachable == ("amy", "zoe")
     assert "too many copies of this node" in status.warnings[0].text
 
@@ -246,7 +248,7 @@ def test_status_watcher_gets_the_current_status_and_then_only_changes(
 
     unsubscribe_first = node.watch_status(first.append)
     node.clock.pump([0, STATUS_POLL_INTERVAL, STATUS_POLL_INTERVAL])
-    node.peer.membership.statuses = lambda: {"bob": Status.DEAD}
+    node.peer.membership.dead_names = lambda: ["bob"]
     node.emit("any event")
     node.clock.advance(STATUS_REFRESH_DELAY)
     assert [status.unreachable for status in first] == [(), ("bob",)]
