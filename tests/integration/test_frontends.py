@@ -25,6 +25,7 @@ from gossipchat.frontends.metrics import (
 from gossipchat.frontends.tls import load_tls_options
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.net.addresses import source_address_for
+from gossipchat.platforms import raise_descriptor_limit
 from tests.fakes import FakeNode
 from tests.unit.frontends.web.clients import WebSocketClient, fetch
 
@@ -61,6 +62,9 @@ class FrontendTestCase(TestCase):
     """A fake node with a data directory, and helpers to connect to its frontends."""
 
     def setUp(self) -> None:
+        # A standalone node does this at startup. The floods need more than the 256
+        # descriptors that macOS starts a process with.
+        raise_descriptor_limit()
         directory = TemporaryDirectory()
         self.addCleanup(directory.cleanup)
         self.data_dir = Path(directory.name)
