@@ -17,7 +17,7 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import KeptRanges
+from gossipchat.log.chains import ValidRanges
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import InviteFrame, MembershipFrame, TeamFrame
@@ -270,7 +270,7 @@ class Rename(Struct, frozen=True):
     """The hash of the first of those entries, if it is known."""
 
 
-class KeptEntriesChanged(Struct, frozen=True):
+class ValidEntriesChanged(Struct, frozen=True):
     """
     The entries of a team's device that count may have changed.
 
@@ -279,7 +279,7 @@ class KeptEntriesChanged(Struct, frozen=True):
     """
 
     device: AuthorKey
-    kept: KeptRanges | None
+    valid: ValidRanges | None
     """The entries that count, or None if all of them do."""
 
 

@@ -126,7 +126,7 @@ ROUTES: dict[type, str] = {
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
-    effects.KeptEntriesChanged: CHAT,
+    effects.ValidEntriesChanged: CHAT,
     # Datagrams from other nodes.
     datagrams.DigestDatagram: REPLICATION,
     datagrams.DialBack: REPLICATION,

@@ -650,7 +650,7 @@ class SimulatedNode(Process):
             chat.Persist: self._persist,
             PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
-            chat.ApplyKept: self._apply_kept,
+            chat.ApplyRemoval: self._apply_removal,
             chat.Deliver: self._deliver,
             team_events.VerifyStatements: self._verify_statements,
             team_events.PersistTeam: self._persist_team,
@@ -1073,8 +1073,8 @@ class SimulatedNode(Process):
     def _reveal(self, effect: chat.Reveal) -> None:
         self._queue_write(lambda: self.handle(self.disk.reveal(effect)))
 
-    def _apply_kept(self, effect: chat.ApplyKept) -> None:
-        self._queue_write(lambda: self.handle(self.disk.apply_kept(effect)))
+    def _apply_removal(self, effect: chat.ApplyRemoval) -> None:
+        self._queue_write(lambda: self.handle(self.disk.apply_removal(effect)))
 
     def _queue_write(self, write: Callable[[], object]) -> None:
         """Run a write after the disk's latency, and after all earlier writes."""

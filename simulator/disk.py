@@ -25,24 +25,24 @@ from gossipchat.chat.deletions import (
 )
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
-    ApplyKept,
-    KeptApplied,
+    ApplyRemoval,
     OrderKey,
     Persist,
     Persisted,
+    RemovalApplied,
     Reveal,
     Revealed,
     StoredBatch,
 )
 from gossipchat.chat.heads import position_of
-from gossipchat.chat.hidden import kept_names
+from gossipchat.chat.hidden import valid_names
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.message import ChatMessage
 from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import is_kept
+from gossipchat.log.chains import is_still_valid
 from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
@@ -184,23 +184,25 @@ class SimulatedDisk:
         self.messages += revealed
         return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
 
-    def apply_kept(self, request: ApplyKept) -> KeptApplied:
+    def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
         """
         Hide or restore the messages of a device that was removed from the team.
 
-        Only the entries that the request lists as still valid (*kept*) remain visible.
+        Only the entries that the request lists as still valid remain visible.
         Unlike the real store, this does all the work in one step.
         """
         if self.write_error:
-            return KeptApplied(failed=True)
+            return RemovalApplied(failed=True)
         device = request.device
-        if request.kept is None:
+        if request.valid is None:
             self.restricted_devices.pop(device, None)
         else:
             self.restricted_devices[device] = None
 
         def hides(entry_id: EntryId) -> bool:
-            return entry_id.author == device and not is_kept(request.kept, entry_id)
+            return entry_id.author == device and not is_still_valid(
+                request.valid, entry_id
+            )
 
         hidden = [message for message in self.messages if hides(message.id)]
         self.messages = [message for message in self.messages if not hides(message.id)]
@@ -215,7 +217,7 @@ class SimulatedDisk:
                 )
                 table[entry_id] = message
         rules = [each for each in self.rules if each.conversation.id in request.rooms]
-        return KeptApplied(
+        return RemovalApplied(
             hidden=tuple(message.as_void() for message in hidden),
             next_due_ms=self.next_due_ms,
             rules=tuple(rules),
@@ -223,7 +225,7 @@ class SimulatedDisk:
                 name
                 for batch in self.batches()
                 if batch.feed.author in request.name_sources
-                for name in kept_names(batch, request.name_sources[batch.feed.author])
+                for name in valid_names(batch, request.name_sources[batch.feed.author])
             ),
         )
 
@@ -547,11 +549,11 @@ class WriteBackDisk(SimulatedDisk):
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)
 
-    def apply_kept(self, request: ApplyKept) -> KeptApplied:
+    def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
         """Hide or restore a removed device's messages, and journal the change."""
         if not self.write_error:
-            self._journal.append(lambda disk: disk.apply_kept(request))
-        return super().apply_kept(request)
+            self._journal.append(lambda disk: disk.apply_removal(request))
+        return super().apply_removal(request)
 
     def remember(self, write: Fact) -> None:
         """Persist and journal a change to the stored members, counters or people."""

@@ -52,15 +52,15 @@ class TeamChecker(InvariantChecker):
         device's later entries are left out.
         """
         roster = node.team.roster
-        last_kept: Counter[FeedId] = Counter()
+        last_valid: Counter[FeedId] = Counter()
         for (_, device), former in roster.former_devices.items():
             for tip in former.tips:
                 feed = FeedId(device, tip.epoch)
-                last_kept[feed] = max(last_kept[feed], tip.seq)
+                last_valid[feed] = max(last_valid[feed], tip.seq)
         return [
             (hlc, entry, digest)
             for hlc, entry, digest in node.disk.entries()
-            if entry.author in roster.devices or entry.seq <= last_kept[entry.feed]
+            if entry.author in roster.devices or entry.seq <= last_valid[entry.feed]
         ]
 
     def notified(self, node: SimulatedNode, event: object) -> None:

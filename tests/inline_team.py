@@ -253,7 +253,7 @@ class InlineTeam:
     def tips_on(self, name: str) -> dict[AuthorKey, Any]:
         """Return the last entry that a device has in each feed, grouped by author."""
         replication = self[name].peer.replication
-        return {key: replication.kept_tips(key) for key in self[name].roster.devices}
+        return {key: replication.cutoff_tips(key) for key in self[name].roster.devices}
 
     def announce(self, *names: str) -> None:
         """Give the builder's current roster to some devices."""

@@ -73,7 +73,7 @@ class DeletionSecrets(Protocol):
         """
 
 
-class Locksmith:
+class DeletionHeaders:
     """
     Add the header fields with which local messages are erased when they are deleted.
 
@@ -189,12 +189,12 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
     if targets <= {author}:
         return None
     person = people.person_on(author)
-    siblings = (
+    other_devices = (
         device
         for device in targets
         if people.sender_of(device, OWNER, person) and not people.is_disputed(device)
     )
-    return frozenset([author, *siblings])
+    return frozenset([author, *other_devices])
 
 
 def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:

@@ -95,7 +95,7 @@ class RoomKey(Struct, frozen=True):
     room: RoomId
     by: Bytes32
     """The ID of the statement that granted room membership to the key's creator or, in
-    a welcome, to the invitee."""
+    a snapshot, to the invitee."""
     envelope: Envelope
     hlc: Unsigned = 0
     """The hybrid timestamp at which a key was created."""

@@ -49,7 +49,7 @@ class EntryKind(StrEnum):
     """A ``RoomChange``: a statement about the members of a private room."""
     ROOM_KEY = "room-key"
     """A key with which one member encrypts messages for a private room."""
-    ROOM_WELCOME = "room-welcome"
+    ROOM_SNAPSHOT = "room-welcome"
     """The state of a private room, encrypted for a person who is being invited."""
     HANDOVER = "handover"
     """Keys and preferences, encrypted for the devices of the author's own person."""

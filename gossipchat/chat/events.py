@@ -24,7 +24,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import KeptRanges
+from gossipchat.log.chains import ValidRanges
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
@@ -151,7 +151,7 @@ class StoredRoom(NamedTuple):
 
     id: bytes
     inviter: AuthorKey
-    """The node that published the room's first record or welcome seen by this node."""
+    """The node that published the room's first record or snapshot seen by this node."""
     is_joined: bool
     """Whether this node has published a record in the room."""
 
@@ -342,11 +342,11 @@ class RereadDone(Struct, frozen=True):
     failed: bool = False
 
 
-class KeptApplied(Struct, frozen=True, kw_only=True):
+class RemovalApplied(Struct, frozen=True, kw_only=True):
     """
     The store's result for one step of hiding or restoring a removed device's messages.
 
-    This is the response to ``ApplyKept``.
+    This is the response to ``ApplyRemoval``.
     """
 
     hidden: tuple[ChatMessage, ...] = ()
@@ -417,7 +417,7 @@ _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | Roster
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
-_AboutRemovals = effects.KeptEntriesChanged | KeptApplied
+_AboutRemovals = effects.ValidEntriesChanged | RemovalApplied
 Event = (
     _FromUsers
     | _FromDevices
@@ -468,26 +468,27 @@ class Reread(Struct, frozen=True):
     """The store fills in ``last`` and ``chains`` during the first step."""
 
 
-class ApplyKept(Struct, frozen=True, kw_only=True):
+class ApplyRemoval(Struct, frozen=True, kw_only=True):
     """
     Ask the store to update which of a device's messages are hidden.
 
     Removing a device from the team hides its messages, except for the entries that the
     removal lists as still valid. Each request processes a limited number of messages.
 
-    The store responds with ``KeptApplied``.
+    The store responds with ``RemovalApplied``.
     """
 
     device: AuthorKey
-    kept: KeptRanges | None
+    valid: ValidRanges | None
     """The device's entries that remain valid, or None if all of them do."""
     position: int = 0
     """Where to resume: 0 at first, then the ``resume_from`` of the previous
     response."""
     rooms: frozenset[str] = frozenset()
     """The names of the rooms whose rule changes the last step reads."""
-    name_sources: Mapping[AuthorKey, KeptRanges | None] = field(default_factory=dict)
-    """The devices whose name statements the last step reads, and their kept entries."""
+    name_sources: Mapping[AuthorKey, ValidRanges | None] = field(default_factory=dict)
+    """The devices whose name statements the last step reads, and their valid
+    entries."""
 
 
 class LoadRoom(Struct, frozen=True):
@@ -583,7 +584,7 @@ _ToNode = effects.StartTimer | effects.Notify
 _ToStore = (
     Persist
     | Reveal
-    | ApplyKept
+    | ApplyRemoval
     | Reread
     | RereadsFinished
     | RememberRoom

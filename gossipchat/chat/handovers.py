@@ -2,7 +2,7 @@
 Share keys and preferences among the devices of this node's owner.
 
 There is one rule. A device sends a key or preference (an *item*, see ``shared_items``)
-if one of the owner's other current devices, its *siblings*, is not known to have it.
+if one of the owner's other current devices is not known to have it.
 The item travels in a log entry called a *handover*, which is encrypted for all of the
 owner's current devices. Every node stores and forwards that entry, so two devices need
 never be online together.
@@ -13,8 +13,8 @@ transaction that writes the entry, so nothing is lost or repeated after a restar
 one entry is written at a time, which paces a large transfer.
 
 The keys of direct messages do not fit in memory. The store therefore searches for the
-keys that a sibling lacks (``FindUnsharedKeys``), and decrypts messages with the keys
-that siblings have sent (``OpenMessages``).
+keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
+keys that those devices have sent (``OpenMessages``).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -124,7 +124,7 @@ class Handovers:
         self._cipher = cipher
         self._append = append
         self.local_key = state.local_key
-        self.siblings = self._find_siblings()
+        self.other_devices = self._find_other_devices()
         """The owner's other current devices. A removed device has none."""
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
             kind: {} for kind in MAX_ITEMS
@@ -137,7 +137,7 @@ class Handovers:
         self._offers: dict[bytes, _Offer] = {}
         self._sending: list[SharedItem] = []
         """The items in the entry that is being written."""
-        self._sending_to = self.siblings
+        self._sending_to = self.other_devices
         self._shared_generation = 0
         self._scan_position: int | None = None
         """The arrival number of the last direct message checked for unshared keys, or
@@ -252,16 +252,16 @@ class Handovers:
         Call this again whenever the owner's set of devices changes.
         """
         self._share_own_secrets()
-        if self.siblings:
+        if self.other_devices:
             for table in self._held.values():
                 for held in table.values():
-                    if not self.siblings <= held.holders:
+                    if not self.other_devices <= held.holders:
                         self._queue(held.item)
         return self.advance()
 
     def _share_own_secrets(self) -> None:
         self._shared_generation = self._generation()
-        if self.siblings:
+        if self.other_devices:
             for secret in self._own_secrets(self._shared_generation):
                 self._queue(deletion_secret_item(self.local_key, secret))
 
@@ -269,9 +269,9 @@ class Handovers:
         """
         Restart the sharing of keys and preferences if the owner's devices changed.
         """
-        siblings = self._find_siblings()
-        if siblings != self.siblings:
-            self.siblings = siblings
+        other_devices = self._find_other_devices()
+        if other_devices != self.other_devices:
+            self.other_devices = other_devices
             self._scan_position = None
             self._needs_scan = True
         elif self._generation() == self._shared_generation:
@@ -285,7 +285,7 @@ class Handovers:
         The caller has checked that the owner may read the envelope. It must offer the
         envelope again after a restart, and when the owner has gained a device.
         """
-        lacking = self.siblings.difference(envelope.keys)
+        lacking = self.other_devices.difference(envelope.keys)
         if not lacking or len(self._offers) >= MAX_OFFERS:
             return
         held = self._held[ItemKind.ROOM_KEY].get(envelope.sum + room)
@@ -321,13 +321,13 @@ class Handovers:
         """
         self.has_new_offers = False
         result = self._open_messages()
-        if not self.siblings or self._sending:
+        if not self.other_devices or self._sending:
             return result
         if self._unsent or self._offers:
             return result + self._state.call_later(SEND_DELAY, self._send)
         return result + self._scan()
 
-    def _find_siblings(self) -> frozenset[AuthorKey]:
+    def _find_other_devices(self) -> frozenset[AuthorKey]:
         devices = frozenset(self._people.devices_of(self._people.owner))
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
@@ -370,13 +370,13 @@ class Handovers:
         held = self._held.get(item.kind, {}).get(item.name)
         if held is None or item.supersedes(held.item):
             return True
-        return item == held.item and not self.siblings <= held.holders
+        return item == held.item and not self.other_devices <= held.holders
 
     def _send(self) -> list[Effect]:
         """
         Write a log entry that sends queued keys and preferences to the other devices.
         """
-        if not self.siblings or self._sending:
+        if not self.other_devices or self._sending:
             return []
         if self._offers:
             self._open_offers()
@@ -385,13 +385,13 @@ class Handovers:
         free_bytes = MAX_ITEM_BYTES_PER_ENTRY
         for item in list(islice(self._unsent.values(), MAX_ITEMS_PER_ENTRY)):
             if not self._is_needed(item):
-                del self._unsent[item.kind, item.name]  # A sibling was faster.
+                del self._unsent[item.kind, item.name]  # Another device sent it.
             elif free_bytes > 0:
                 free_bytes -= len(item.name) + len(item.value)
                 self._sending.append(item)
         if not self._sending:
             return self.advance()
-        self._sending_to = self.siblings
+        self._sending_to = self.other_devices
         return self._append([write_handover(self._people, self._cipher, self._sending)])
 
     def _open_offers(self) -> None:
@@ -434,7 +434,7 @@ class Handovers:
         if write.is_local and _has_handover(write.batches):
             self._finish_sending()
         elif not write.is_local:
-            # The sender may not have known of our newest sibling.
+            # The sender may not have known of our newest device.
             for item in new:
                 self._queue(item)
 
@@ -464,7 +464,7 @@ class Handovers:
 
     def _finish_sending(self) -> None:
         # If a device was linked during the write, the items have to be sent again.
-        if self.siblings <= self._sending_to:
+        if self.other_devices <= self._sending_to:
             for item in self._sending:
                 if self._unsent.get((item.kind, item.name)) == item:
                     del self._unsent[item.kind, item.name]
@@ -500,7 +500,7 @@ class Handovers:
         Nothing is scheduled if ``messages`` contains no direct message.
         """
         conversations = (message.conversation for message in messages)
-        if self.siblings and DirectConversation in map(type, conversations):
+        if self.other_devices and DirectConversation in map(type, conversations):
             return self._state.call_later(SCAN_DELAY, self._request_scan)
         return []
 
@@ -513,7 +513,7 @@ class Handovers:
         self._is_scanning = False
         if found.failed:
             return self._state.call_later(RETRY_DELAY, self._request_scan)
-        if found.devices != self.siblings:
+        if found.devices != self.other_devices:
             return self.advance()
         self._scan_position = found.resume_after
         for item in found.items:
@@ -521,8 +521,8 @@ class Handovers:
         # After sending keys, one more step lets the store record the position.
         self._needs_scan |= bool(found.items) or not found.is_finished
         if not self._needs_scan and self.is_complete:
-            for sibling in sorted(self.siblings):
-                self._queue(SharedItem(ItemKind.COMPLETION, sibling))
+            for device in sorted(self.other_devices):
+                self._queue(SharedItem(ItemKind.COMPLETION, device))
         return self.advance()
 
     def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
@@ -549,7 +549,7 @@ class Handovers:
         self._needs_scan = False
         request = events.FindUnsharedKeys(
             person=self._people.owner,
-            devices=self.siblings,
+            devices=self.other_devices,
             after=self._scan_position,
             key_of=partial(_key_of, self._cipher),
         )

@@ -1,8 +1,8 @@
 """
 Decide which log entries to ignore because their device has left a team.
 
-A device's removal lists the entries that remain valid, which are called *kept*. The
-device's other entries are *hidden*, because a thief may have written them.
+A device's removal lists the entries that remain valid. The device's other entries are
+*hidden*, because a thief may have written them.
 """
 
 from collections.abc import Iterator
@@ -10,11 +10,11 @@ from hashlib import sha256
 
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import RoomRecord, StoredName
+from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.kept_tips import DeviceLimits
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import KeptRanges, is_kept
+from gossipchat.log.chains import ValidRanges, is_still_valid
 from gossipchat.log.ranges import span
 from gossipchat.types import AuthorKey, EntryId
 
@@ -38,10 +38,10 @@ class HiddenEntries:
     def __init__(self, roster: TeamRoster | None, local_key: AuthorKey) -> None:
         self._local_key = local_key
         self._limits: DeviceLimits | None = None
-        self._from_roster: dict[AuthorKey, KeptRanges] = {}
+        self._from_roster: dict[AuthorKey, ValidRanges] = {}
         """A cache of each device's valid ranges, computed from the sequence numbers in
         its removal without checking hashes."""
-        self._reported: dict[AuthorKey, KeptRanges | None] = {}
+        self._reported: dict[AuthorKey, ValidRanges | None] = {}
         self._branch_records: dict[AuthorKey, frozenset[bytes]] = {}
         """For each device, the digests of its private room records that remain valid
         but are stored in a branch of a forked feed."""
@@ -55,7 +55,9 @@ class HiddenEntries:
         ``entry`` is the ID that the entry is stored under, which after a fork can
         differ from the ID that it was signed with.
         """
-        return self._limits is not None and not is_kept(self.kept(entry.author), entry)
+        return self._limits is not None and not is_still_valid(
+            self.valid_ranges(entry.author), entry
+        )
 
     def hides_record(self, record: RoomRecord) -> bool:
         """
@@ -78,7 +80,7 @@ class HiddenEntries:
         is_former = self._limits is not None and entry.author in self._limits.tips
         return is_former and self.hides(entry)
 
-    def kept(self, device: AuthorKey) -> KeptRanges | None:
+    def valid_ranges(self, device: AuthorKey) -> ValidRanges | None:
         """
         Return the ranges of a device's entries that remain valid after its removal.
 
@@ -110,12 +112,12 @@ class HiddenEntries:
             self.forget_report(device)
         return changed
 
-    def set_kept(self, device: AuthorKey, kept: KeptRanges | None) -> bool:
+    def set_valid_ranges(self, device: AuthorKey, valid: ValidRanges | None) -> bool:
         """
         Record which of a device's entries are valid, and return whether that changed.
         """
-        is_new = device not in self._reported or self._reported[device] != kept
-        self._reported[device] = kept
+        is_new = device not in self._reported or self._reported[device] != valid
+        self._reported[device] = valid
         return is_new
 
     def forget_report(self, device: AuthorKey) -> None:
@@ -145,15 +147,15 @@ class HiddenEntries:
         return digests != previous
 
 
-def kept_names(batch: Batch, kept: KeptRanges | None) -> Iterator[StoredName]:
+def valid_names(batch: Batch, valid: ValidRanges | None) -> Iterator[StoredName]:
     """
     Yield the statements in a batch with which people set their names.
 
-    Entries outside the ranges in ``kept`` are skipped, unless ``kept`` is None.
+    Entries outside the ranges in ``valid`` are skipped, unless ``valid`` is None.
     """
     for seq, entry in enumerate(batch.entries(), batch.first):
         entry_id = batch.feed.entry(seq)
-        if entry.kind != EntryKind.PERSON or not is_kept(kept, entry_id):
+        if entry.kind != EntryKind.PERSON or not is_still_valid(valid, entry_id):
             continue
         statement = NameStatement.decode(entry.body)
         if statement is not None:

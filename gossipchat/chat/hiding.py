@@ -21,18 +21,18 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from gossipchat.chat.events import (
-    ApplyKept,
+    ApplyRemoval,
     Effect,
-    KeptApplied,
     MessagesHidden,
+    RemovalApplied,
     StoredName,
 )
 from gossipchat.chat.state import ChatState
-from gossipchat.effects import KeptEntriesChanged, Notify
+from gossipchat.effects import Notify, ValidEntriesChanged
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersonRecord
-from gossipchat.log.chains import KeptRanges
+from gossipchat.log.chains import ValidRanges
 from gossipchat.types import AuthorKey, RoomName
 
 REPAIRS_PER_TURN = 16
@@ -70,7 +70,7 @@ class Hiding:
         """The devices that may have hidden messages in the store."""
         self._queue: dict[AuthorKey, int] = {}
         """The devices with work left, and the position from which each continues."""
-        self._running: ApplyKept | None = None
+        self._running: ApplyRemoval | None = None
         self._is_outdated = False
         """Whether the device's hidden entries changed after the running step was
         requested."""
@@ -93,8 +93,8 @@ class Hiding:
         """
         effects: list[Effect] = []
         for device in list(self._restricted):
-            if self._hidden.kept(device) is None:
-                effects += self.handle_report(KeptEntriesChanged(device, None))
+            if self._hidden.valid_ranges(device) is None:
+                effects += self.handle_report(ValidEntriesChanged(device, None))
         return effects
 
     def follow(self, roster: TeamRoster) -> None:
@@ -107,12 +107,12 @@ class Hiding:
         changed = self._hidden.follow(roster)
         self._needs_names.update(self._restricted.keys() & changed)
 
-    def handle_report(self, report: KeptEntriesChanged) -> list[Effect]:
+    def handle_report(self, report: ValidEntriesChanged) -> list[Effect]:
         """Handle replication's report of which entries of a device remain valid."""
         device = report.device
-        if not self._hidden.set_kept(device, report.kept):
+        if not self._hidden.set_valid_ranges(device, report.valid):
             return []
-        if report.kept is not None:
+        if report.valid is not None:
             self._restricted[device] = None
         elif device not in self._restricted:
             return self._on_change(device)
@@ -127,7 +127,7 @@ class Hiding:
         A fork changes the IDs of entries, so replication's report of which entries
         remain valid is out of date. The work resumes with the next report.
         """
-        if self._hidden.kept(device) is not None:
+        if self._hidden.valid_ranges(device) is not None:
             self._hidden.forget_report(device)
             self._needs_names.add(device)
 
@@ -145,7 +145,7 @@ class Hiding:
             self._is_outdated = True
         return self._next_step()
 
-    def handle_applied(self, applied: KeptApplied) -> list[Effect]:
+    def handle_applied(self, applied: RemovalApplied) -> list[Effect]:
         """
         Handle the store's response to one step of hiding a removed device's messages.
 
@@ -181,16 +181,16 @@ class Hiding:
             state.heads.forget(device, self._hidden.hides)
             self._rooms |= state.rules.forget(device, self._hidden.hides)
         self._is_outdated = False
-        self._running = ApplyKept(
+        self._running = ApplyRemoval(
             device=device,
-            kept=self._hidden.kept(device),
+            valid=self._hidden.valid_ranges(device),
             position=position,
             rooms=frozenset(self._rooms),
             name_sources=self._name_sources(device),
         )
         return [self._running]
 
-    def _name_sources(self, device: AuthorKey) -> dict[AuthorKey, KeptRanges | None]:
+    def _name_sources(self, device: AuthorKey) -> dict[AuthorKey, ValidRanges | None]:
         """
         Return the devices whose name statements the store must read again.
 
@@ -203,7 +203,7 @@ class Hiding:
             return {}
         user = people.person_on(device)
         sources = (device, *people.devices_of(user), *people.former_devices_of(user))
-        return {source: self._hidden.kept(source) for source in sources}
+        return {source: self._hidden.valid_ranges(source) for source in sources}
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
@@ -219,12 +219,12 @@ class Hiding:
             return True
         return self._state.people.is_disqualified(record.statement, record.device)
 
-    def _finish(self, request: ApplyKept, applied: KeptApplied) -> list[Effect]:
+    def _finish(self, request: ApplyRemoval, applied: RemovalApplied) -> list[Effect]:
         device = request.device
         del self._queue[device]
         self._needs_names.discard(device)
         self._rooms -= request.rooms
-        if request.kept is None:
+        if request.valid is None:
             del self._restricted[device]
 
         people = self._state.people

@@ -34,8 +34,8 @@ removed from the team. A thief may have signed them, so they are not charged to 
 device's owner."""
 
 LEAVE_BYTES = 2 * MIB
-OPENED_WELCOME_BYTES = 2 * MIB
-"""Memory limits, per room, for all leave statements and for all decrypted welcomes."""
+OPENED_SNAPSHOT_BYTES = 2 * MIB
+"""Memory limits, per room, for all leave statements and for all decrypted snapshots."""
 
 ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
@@ -51,14 +51,14 @@ SPAN_BYTES = 200
 HASH_BYTES = 80
 """Approximate memory for each decoded span or hash in a statement."""
 
-HASHES_PER_WELCOME = 800
-"""Maximum number of keys or statement IDs in one ``RoomWelcome``, which must fit in a
+HASHES_PER_SNAPSHOT = 800
+"""Maximum number of keys or statement IDs in one ``RoomSnapshot``, which must fit in a
 log entry."""
 
 _LEAVES = "leaves"
 
 
-class RoomWelcome(Struct, frozen=True, kw_only=True, omit_defaults=True):
+class RoomSnapshot(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The name, topic, rules and earlier keys that an inviter sends to a new member.
 
@@ -96,7 +96,7 @@ class KnownRoom:
         self._people = people
         self._local_key = local_key
         self.name: RoomName | None = None
-        """The room's permanent name on this node, or None before the first welcome."""
+        """The room's permanent name on this node, or None before the first snapshot."""
         self.is_joined = False
         """Whether the owner's devices have published a record in the room."""
         self.is_loading = False
@@ -124,14 +124,14 @@ class KnownRoom:
         self.lapsed: set[bytes] = set()
         """The statements from devices since removed from the team that can still end a
         membership, but have no other effect."""
-        self.kept: set[bytes] = set()
+        self.ratified: set[bytes] = set()
         """The IDs of admins' statements that the room's owner has declared still
         valid."""
         self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
-        """For each welcome that may vouch for statements, the statement IDs that it
+        """For each snapshot that may vouch for statements, the statement IDs that it
         lists."""
         self.trusted_vouchers: set[RoomRecord] = set()
-        """The welcomes in ``vouchers`` that came from an inviter or the owner's
+        """The snapshots in ``vouchers`` that came from an inviter or the owner's
         devices."""
         self.devices: set[AuthorKey] = set()
         """The current and former devices of everyone who was ever invited."""
@@ -146,18 +146,18 @@ class KnownRoom:
         self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
         """The published keys, by grant ID and author."""
         self.key_records: dict[RoomRecord, RoomKey] = {}
-        """Every key and welcome of the room that is in memory."""
+        """Every key and snapshot of the room that is in memory."""
         self.unoffered: dict[RoomRecord, RoomKey] = {}
-        """The keys and welcomes not yet offered to the owner's other devices."""
+        """The keys and snapshots not yet offered to the owner's other devices."""
         self.accepted: set[MembershipId] = set()
         """The memberships whose member has joined the room by publishing a key."""
         self.has_evicted_keys = False
-        self.unopened_welcomes: dict[RoomRecord, RoomKey] = {}
-        self.opened_welcomes: dict[MembershipId, dict[EntryId, RoomWelcome]] = {}
-        """The welcomes that contained a topic or rules, by membership."""
+        self.unopened_snapshots: dict[RoomRecord, RoomKey] = {}
+        self.opened_snapshots: dict[MembershipId, dict[EntryId, RoomSnapshot]] = {}
+        """The snapshots that contained a topic or rules, by membership."""
         self.secrets: dict[bytes, bytes] = {}
-        """Older keys that arrived in welcomes, by their SHA-256."""
-        self.welcome_bytes = 0
+        """Older keys that arrived in snapshots, by their SHA-256."""
+        self.snapshot_bytes = 0
 
         self._statement_bytes = 0
         self._usage = Counter[str]()
@@ -172,7 +172,7 @@ class KnownRoom:
         voucher_bytes = (
             RECORD_OVERHEAD_BYTES * len(self.vouchers) + HASH_BYTES * vouched
         )
-        return ROOM_BYTES + self._statement_bytes + self.welcome_bytes + voucher_bytes
+        return ROOM_BYTES + self._statement_bytes + self.snapshot_bytes + voucher_bytes
 
     def counts(self, id: bytes) -> bool:
         """
@@ -215,7 +215,7 @@ class KnownRoom:
 
         ``share`` is the fraction of the budget that may be used.
         """
-        if statement.id in self.kept:
+        if statement.id in self.ratified:
             return True
         if statement.terms.is_leave and statement.membership in self._left:
             return False
@@ -261,7 +261,7 @@ class KnownRoom:
         self.lapsed = lapsed
         self._usage.clear()
         self._lapsed_usage.clear()
-        self.kept.clear()
+        self.ratified.clear()
         self._left.clear()
         for id, statement in self.statements.items():
             if id not in hidden:
@@ -309,7 +309,7 @@ class KnownRoom:
         if statement.terms.is_leave:
             self._left.add(statement.membership)
         elif statement.grant.rank >= TeamRank.OWNER:
-            self.kept.update(statement.grant.kept)
+            self.ratified.update(statement.grant.ratified)
 
     def _allowance_for(self, statement: RoomStatement) -> tuple[str, int]:
         """
@@ -325,7 +325,7 @@ class KnownRoom:
 
 
 def _size_of(statement: RoomStatement) -> int:
-    hash_count = len(statement.grant.kept) + len(statement.terms.welcomes)
+    hash_count = len(statement.grant.ratified) + len(statement.terms.snapshots)
     size = (
         RECORD_OVERHEAD_BYTES
         + 4 * len(statement.signed.encoded)

@@ -74,7 +74,7 @@ PRIVATE_ROOM_KINDS = (
     EntryKind.ROOM_MESSAGE,
     EntryKind.ROOM_CHANGE,
     EntryKind.ROOM_KEY,
-    EntryKind.ROOM_WELCOME,
+    EntryKind.ROOM_SNAPSHOT,
 )
 
 Handler = Callable[[Any], list[Effect]]
@@ -199,7 +199,7 @@ class Chat:
             events.Persisted: self._handle_persisted,
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
-            events.KeptApplied: self._handle_kept_applied,
+            events.RemovalApplied: self._handle_removal_applied,
             events.RereadDone: self._handle_reread_done,
             events.RoomLoaded: self._handle_room_loaded,
             events.KeysLoaded: self._handle_keys_loaded,
@@ -211,7 +211,7 @@ class Chat:
             effects.BatchesArrived: self._handle_batches,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
-            effects.KeptEntriesChanged: self._hiding.handle_report,
+            effects.ValidEntriesChanged: self._hiding.handle_report,
             DatagramMessage: self._handle_datagram,
         }
 
@@ -447,7 +447,7 @@ class Chat:
         self.private_rooms.handle_signers_changed(device)
         return self._continue_room_changes()
 
-    def _handle_kept_applied(self, applied: events.KeptApplied) -> list[Effect]:
+    def _handle_removal_applied(self, applied: events.RemovalApplied) -> list[Effect]:
         if not applied.failed:
             due_ms = applied.next_due_ms
             self._next_due_ms = inf if due_ms is None else due_ms

@@ -21,7 +21,7 @@ from gossipchat.chat.attachments import Attachment
 from gossipchat.chat.bodies import Written, attachment_of
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
 from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
-from gossipchat.chat.deletions import DeletionSecrets, Locksmith
+from gossipchat.chat.deletions import DeletionHeaders, DeletionSecrets
 from gossipchat.chat.drafts import (
     Drafter,
     KeylessJoin,
@@ -135,7 +135,7 @@ class LocalFeed:
         self._author = state.author
         self._config = state.config
         self._drafter = Drafter(state, rooms.cipher)
-        self._locksmith = Locksmith(
+        self._deletion_headers = DeletionHeaders(
             secrets=secrets, log=state.log, random_bytes=rooms.cipher.random_bytes
         )
         self.signing_limiter = TokenBucket(
@@ -171,7 +171,7 @@ class LocalFeed:
         # The rate is checked first, because preparing a message can take milliseconds.
         limiter = self._check_rate_limit(request)
         if isinstance(request, SendRequest):
-            self._locksmith.check(request)
+            self._deletion_headers.check(request)
         self._push(self._drafter.prepare(request))
         if limiter is not None:
             limiter.spend(self._state.now)
@@ -394,10 +394,14 @@ class LocalFeed:
                 body=item.draft.body,
             )
             if isinstance(item.content, SendRequest):
-                entry = self._locksmith.complete(entry, feed.entry(seq), item.content)
+                entry = self._deletion_headers.complete(
+                    entry, feed.entry(seq), item.content
+                )
                 message = entry
             elif item.draft.kind is EntryKind.FILE and message is not None:
-                entry = self._locksmith.attach(entry, message, feed.entry(seq - 1))
+                entry = self._deletion_headers.attach(
+                    entry, message, feed.entry(seq - 1)
+                )
             yield entry
 
     def _next_timestamp(self, parent: Reference | None) -> int:

@@ -2,15 +2,15 @@
 Track the members and keys of private rooms, and decrypt their messages.
 
 A room is described by three kinds of log entry, together called its *records*: signed
-membership statements, message keys, and *welcomes*, the encrypted entries that give an
-invitee the room's name, topic, rules and earlier keys.
+membership statements, message keys, and *room snapshots*, the encrypted entries that
+give an invitee the room's name, topic, rules and earlier keys.
 
 Membership changes and keys can arrive in any order (``PrivateRooms.add_records``). A
 message is decoded with whatever is known when it arrives. If its key or its author's
 removal arrives later, the store decodes that part of the feed again (``Reread``).
 
 Every node stores the records of every room, but keeps in memory only those that can
-matter to it: the records of rooms that it was welcomed to, signed by someone who once
+matter to it: the records of rooms that it was invited to, signed by someone who once
 had the right to. If a new statement makes stored records relevant, they are read back
 from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a whole,
 because a room that lacked one removal would encrypt for the removed member.
@@ -38,11 +38,11 @@ from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RememberRoom, Reread, RoomRecord
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.known_room import (
-    HASHES_PER_WELCOME,
-    OPENED_WELCOME_BYTES,
+    HASHES_PER_SNAPSHOT,
+    OPENED_SNAPSHOT_BYTES,
     RECORD_OVERHEAD_BYTES,
     KnownRoom,
-    RoomWelcome,
+    RoomSnapshot,
 )
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.retained_messages import spans_in
@@ -64,7 +64,7 @@ from gossipchat.types import (
     new_private_room_name,
 )
 
-RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOME)
+RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
 """The kinds of entry that are stored as ``RoomRecord``."""
 
 MAX_JOINED_BYTES = 24 * MIB
@@ -76,16 +76,16 @@ MAX_ROOM_BYTES = 8 * MIB
 computing the room's members can block the reactor."""
 
 MAX_INVITED_BYTES = 3 * MIB
-"""Memory for the changes and welcomes of all other rooms that invite this node. It is
+"""Memory for the changes and snapshots of all other rooms that invite this node. It is
 separate because anyone can send an invitation."""
 
 MAX_KEY_BYTES = 6 * MIB
 """Memory for the keys of all rooms."""
 
-MAX_WELCOME_BYTES = 4 * MIB
-"""Memory limit for the encrypted welcomes (the entries that give an invitee a room's
+MAX_SNAPSHOT_BYTES = 4 * MIB
+"""Memory limit for the encrypted snapshots (the entries that give an invitee a room's
 name and keys) of all rooms. It is separate from ``MAX_KEY_BYTES`` because an inviter's
-keys would otherwise evict a welcome before it has been decrypted."""
+keys would otherwise evict a snapshot before it has been decrypted."""
 
 MAX_WANTED_KEYS = 1024
 """Maximum number of keys that wait to be read from disk."""
@@ -94,7 +94,7 @@ KEYS_PER_LOAD = 8
 """Number of keys in one read from disk, which are added in one reactor turn."""
 
 CHECKS_PER_TURN = 32
-"""Number of signatures that are verified, or welcomes that are decrypted, for the
+"""Number of signatures that are verified, or snapshots that are decrypted, for the
 records of one event. Any further records are read back from disk in pages."""
 
 CHECKS_PER_ADMIN = 4
@@ -111,11 +111,11 @@ LOAD_PASSES = 4
 after the statement that authorizes its signer, so there is one pass for each rank that
 signs statements, and one for the records of members."""
 
-WELCOME_EXPANSION = 8
-"""Approximate memory for each byte of a decrypted welcome."""
+SNAPSHOT_EXPANSION = 8
+"""Approximate memory for each byte of a decrypted snapshot."""
 
 BYTES_PER_CHECK = 16 * 1024
-"""Number of bytes of a decrypted welcome that take about as long to process as
+"""Number of bytes of a decrypted snapshot that take about as long to process as
 verifying one signature."""
 
 MAX_ROOM_NAMES = 4096
@@ -170,11 +170,11 @@ class PrivateRooms:
         self._key_budget = Budget[AuthorKey, RoomRecord](
             "room_keys", MAX_KEY_BYTES, is_cache=True
         )
-        self._welcome_budget = Budget[AuthorKey, RoomRecord](
-            "room_welcomes", MAX_WELCOME_BYTES
+        self._snapshot_budget = Budget[AuthorKey, RoomRecord](
+            "room_snapshots", MAX_SNAPSHOT_BYTES
         )
         self._key_records: dict[RoomRecord, RoomKey] = {}
-        """The decoded form of each key and welcome that is charged to a budget."""
+        """The decoded form of each key and snapshot that is charged to a budget."""
         self._wanted_keys = BoundedDict[EntryId, None](MAX_WANTED_KEYS)
         """The keys that messages refer to, and that may have been evicted."""
         self._is_loading_keys = False
@@ -210,7 +210,7 @@ class PrivateRooms:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the budgets for private rooms."""
-        budgets = (self._joined, self._invited, self._key_budget, self._welcome_budget)
+        budgets = (self._joined, self._invited, self._key_budget, self._snapshot_budget)
         return [budget.usage() for budget in budgets]
 
     def _restore(self, stored: events.StoredChat) -> None:
@@ -234,8 +234,8 @@ class PrivateRooms:
             else:
                 self._loads.pop(room, None)
             self.refresh(room)
-        # The node may have stopped after receiving a welcome's key from a linked
-        # device, but before decrypting the welcome.
+        # The node may have stopped after receiving a snapshot's key from a linked
+        # device, but before decrypting the snapshot.
         for id in sorted(self._handovers.room_keys().keys() - self._rooms.keys()):
             self._start_loading(id, self._local_key)
 
@@ -245,7 +245,7 @@ class PrivateRooms:
         self, records: Iterable[RoomRecord], *, is_local: bool = False
     ) -> tuple[RoomRecord, ...]:
         """
-        Add new membership changes, keys and welcomes, and return the records to store.
+        Add new membership changes, keys and snapshots, and return the records to store.
 
         Call ``apply_changes`` next.
 
@@ -255,8 +255,8 @@ class PrivateRooms:
         """
         to_store = self.to_store(records)
         for record in to_store:
-            if record.kind == EntryKind.ROOM_WELCOME:
-                self._notice_welcome(record, is_local=is_local)
+            if record.kind == EntryKind.ROOM_SNAPSHOT:
+                self._notice_snapshot(record, is_local=is_local)
         if is_local:
             # A local removal must apply before the next message is encrypted.
             self._checks_left = inf
@@ -273,7 +273,7 @@ class PrivateRooms:
 
     def add_stored(self, records: Iterable[RoomRecord]) -> None:
         """
-        Add membership changes, keys and welcomes to the rooms that are in memory.
+        Add membership changes, keys and snapshots to the rooms that are in memory.
 
         The records must come from ``to_store`` or from disk.
         """
@@ -297,26 +297,26 @@ class PrivateRooms:
             return None
         is_team = self._people.roster is not None
         envelope = room_key.envelope.for_reader(self._local_key, keep=is_team)
-        if record.kind == EntryKind.ROOM_WELCOME and not envelope.keys:
+        if record.kind == EntryKind.ROOM_SNAPSHOT and not envelope.keys:
             return None
         body = msgpack.encode(replace(room_key, envelope=envelope))
         return record._replace(body=body)
 
-    def _notice_welcome(self, record: RoomRecord, *, is_local: bool) -> None:
+    def _notice_snapshot(self, record: RoomRecord, *, is_local: bool) -> None:
         """
         Start tracking an unknown room if a record invites this node to it.
 
-        The record is a *welcome*, the encrypted entry that gives an invitee the room's
-        name and keys. It is ignored if this node cannot decrypt it.
+        The record is a *room snapshot*, the encrypted entry that gives an invitee the
+        room's name and keys. It is ignored if this node cannot decrypt it.
         """
-        welcome = msgpack.decode(record.body, type=RoomKey)
-        if welcome.room in self._rooms or not self.cipher.can_open(welcome.envelope):
+        snapshot = msgpack.decode(record.body, type=RoomKey)
+        if snapshot.room in self._rooms or not self.cipher.can_open(snapshot.envelope):
             return
-        if is_local and welcome.room not in self._names:
+        if is_local and snapshot.room not in self._names:
             # A room that this process has just created has no earlier records.
-            self._track(welcome.room, self._local_key)
+            self._track(snapshot.room, self._local_key)
         else:
-            self._start_loading(welcome.room, record.id.author)
+            self._start_loading(snapshot.room, record.id.author)
 
     def _add_change(self, room: KnownRoom, record: RoomRecord) -> None:
         """
@@ -411,15 +411,15 @@ class PrivateRooms:
         if signer in holder.devices(self._people):
             return True
         is_by_owner = statement.grant.rank >= TeamRank.OWNER
-        if statement.id in room.kept and not is_by_owner:
+        if statement.id in room.ratified and not is_by_owner:
             return True  # Or a removed admin could undo it by unlinking the device.
         if record.id.author == signer:
             return not self._is_hidden(record)
-        # The owner's statements determine who can invite, so any welcome may vouch
-        # for them. Other statements need a welcome from a trusted inviter.
+        # The owner's statements determine who can invite, so any snapshot may vouch
+        # for them. Other statements need a snapshot from a trusted inviter.
         return any(
-            statement.id in room.vouchers[welcome] and not self._is_hidden(welcome)
-            for welcome in (room.vouchers if is_by_owner else room.trusted_vouchers)
+            statement.id in room.vouchers[snapshot] and not self._is_hidden(snapshot)
+            for snapshot in (room.vouchers if is_by_owner else room.trusted_vouchers)
         )
 
     def _has_lapsed(
@@ -446,30 +446,30 @@ class PrivateRooms:
 
     def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
         """
-        Add a key or a welcome to a room, if a membership statement authorizes it.
+        Add a key or a snapshot to a room, if a membership statement authorizes it.
 
-        A *welcome* is the encrypted entry that gives an invitee the room's name and
-        keys.
+        A *room snapshot* is the encrypted entry that gives an invitee the room's name
+        and keys.
         """
         room_key = try_decode(record.body, RoomKey)
         if room_key is None or record in self._key_records:
             return
-        is_welcome = record.kind == EntryKind.ROOM_WELCOME
-        if is_welcome and not self.cipher.can_open(room_key.envelope):
+        is_snapshot = record.kind == EntryKind.ROOM_SNAPSHOT
+        if is_snapshot and not self.cipher.can_open(room_key.envelope):
             return
-        if is_welcome and not self._add_voucher(room, record, room_key):
+        if is_snapshot and not self._add_voucher(room, record, room_key):
             return
         author = record.id.author
         grant = room.statements.get(room_key.by)
         if grant is None:
             room.has_skipped = True
             return
-        if is_welcome:
-            if not self._is_trusted_welcome(grant, record, room_key):
+        if is_snapshot:
+            if not self._is_trusted_snapshot(grant, record, room_key):
                 room.has_skipped = True
                 return
             self._trust_voucher(room, record)
-            room.unopened_welcomes[record] = room_key
+            room.unopened_snapshots[record] = room_key
         elif author in grant.all_devices(self._people):
             room.accepted.add(grant.membership)
             room.keys.setdefault((room_key.by, author), {})[record] = room_key
@@ -491,15 +491,15 @@ class PrivateRooms:
     def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
         if record.kind == EntryKind.ROOM_KEY:
             return self._key_budget
-        return self._welcome_budget
+        return self._snapshot_budget
 
     def _forget_key(self, record: RoomRecord) -> None:
-        """Evict a key or welcome. Messages that it already decrypted stay readable."""
+        """Evict a key or snapshot. Messages that it already decrypted stay readable."""
         room_key = self._key_records.pop(record)
         self._budget_for(record).release(record.id.author, record)
         room = self._rooms[room_key.room]
         del room.key_records[record]
-        room.unopened_welcomes.pop(record, None)
+        room.unopened_snapshots.pop(record, None)
         room.unoffered.pop(record, None)
         if record.kind != EntryKind.ROOM_KEY:
             return
@@ -545,7 +545,7 @@ class PrivateRooms:
             self._start_loading(room_id, self._local_key)
             return
         self._reread_keys(room, lambda room_key: room_key.envelope.sum in hashes)
-        # The new keys may also decrypt welcomes, or key records that were evicted from
+        # The new keys may also decrypt snapshots, or key records that were evicted from
         # memory.
         self._schedule_load(room)
 
@@ -598,7 +598,7 @@ class PrivateRooms:
             return
         if has_changes:
             yield from self._update_members(room)
-        self._open_welcomes(room)
+        self._open_snapshots(room)
         self._offer_keys(room, room.key_records if has_changes else room.unoffered)
         room.unoffered.clear()
         if room.name is not None:
@@ -614,7 +614,7 @@ class PrivateRooms:
         """
         room.has_stale_signers = False
         previous = room.hidden | room.lapsed
-        kept = set(room.kept)
+        ratified = set(room.ratified)
         failed = {
             id
             for id, statement in room.statements.items()
@@ -633,7 +633,7 @@ class PrivateRooms:
         room.hide(failed - lapsed, lapsed)
         self._load_skipped(room)
         yield
-        if room.kept != kept:
+        if room.ratified != ratified:
             yield from self._check_signers(room)
 
     def _update_members(self, room: KnownRoom) -> Iterator[None]:
@@ -659,13 +659,13 @@ class PrivateRooms:
         Only the keys that the owner is entitled to are shared.
         """
         owner = self._people.owner
-        if not self._handovers.siblings or not room.roster.may_read(owner):
+        if not self._handovers.other_devices or not room.roster.may_read(owner):
             return
-        # Older keys, and welcomes for other people, are meant only for other accounts
+        # Older keys, and snapshots for other people, are meant only for other accounts
         # on this node.
         start = room.roster.history_start(owner)
         for record, room_key in records.items():
-            if record.kind == EntryKind.ROOM_WELCOME:
+            if record.kind == EntryKind.ROOM_SNAPSHOT:
                 is_for_owner = room.statements[room_key.by].person == owner
             else:
                 is_for_owner = room_key.hlc >= start
@@ -804,7 +804,8 @@ class PrivateRooms:
         self._is_loading_keys = False
         self.add_stored(loaded.records)
 
-    # --- Welcomes and names -----------------------------------------------------------
+    # --- Snapshots and names
+    # -----------------------------------------------------------
 
     def _add_voucher(
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
@@ -812,33 +813,33 @@ class PrivateRooms:
         """
         Note which membership statements an inviter asserts to be valid.
 
-        The inviter lists them in the *welcome*, the encrypted entry that accompanies an
-        invitation, because their original log entries have expired. Only the first
-        inviter and the owner's other devices may vouch for statements in this way. A
-        later inviter therefore cannot change what this node believes. Until the first
-        inviter is known, one list from each person is saved in case it is needed.
+        The inviter lists them in the *room snapshot*, the encrypted entry that
+        accompanies an invitation, because their original log entries have expired. Only
+        the first inviter and the owner's other devices may vouch for statements in this
+        way. A later inviter therefore cannot change what this node believes. Until the
+        first inviter is known, one list from each person is saved in case it is needed.
 
-        Returns False if this reactor turn has no time left to decrypt the welcome. The
+        Returns False if this reactor turn has no time left to decrypt the snapshot. The
         record is then read from disk again later.
         """
         people = self._people
         if people.roster is None:
             return True
         author = record.id.author
-        is_sibling = people.account_on(people.owner, author) is not None
+        is_own_device = people.account_on(people.owner, author) is not None
         authors = {other.id.author for other in room.vouchers}
-        if author in authors or (room.trusted_vouchers and not is_sibling):
+        if author in authors or (room.trusted_vouchers and not is_own_device):
             return True
-        if not is_sibling and people.person_on(author) in map(
+        if not is_own_device and people.person_on(author) in map(
             people.person_on, authors
         ):
             return True
         if not self._spend_check(room):
             return False
-        welcome, _ = self._decrypt_welcome(room, record, room_key)
-        if welcome is not None and welcome.name:
-            room.vouchers[record] = frozenset(welcome.vouched[:HASHES_PER_WELCOME])
-            if is_sibling:
+        snapshot, _ = self._decrypt_snapshot(room, record, room_key)
+        if snapshot is not None and snapshot.name:
+            room.vouchers[record] = frozenset(snapshot.vouched[:HASHES_PER_SNAPSHOT])
+            if is_own_device:
                 self._trust_voucher(room, record)
             self._load_skipped(room)
         return True
@@ -847,8 +848,8 @@ class PrivateRooms:
         """
         Believe an inviter's list of the expired membership statements that are valid.
 
-        ``record`` is the welcome (the encrypted entry sent with an invitation) that
-        contains the list. The lists from other welcomes are discarded, unless they are
+        ``record`` is the snapshot (the encrypted entry sent with an invitation) that
+        contains the list. The lists from other snapshots are discarded, unless they are
         already trusted.
         """
         if record not in room.vouchers or record in room.trusted_vouchers:
@@ -860,14 +861,14 @@ class PrivateRooms:
             self._dirty_rooms[room] = True
         self._load_skipped(room)
 
-    def _is_trusted_welcome(
+    def _is_trusted_snapshot(
         self, grant: RoomStatement, record: RoomRecord, room_key: RoomKey
     ) -> bool:
         """
-        Return whether a welcome comes from a local person's inviter or own device.
+        Return whether a snapshot comes from a local person's inviter or own device.
 
-        A *welcome* gives an invitee the room's name, rules and keys, so nobody else may
-        supply one.
+        A *room snapshot* gives an invitee the room's name, rules and keys, so nobody
+        else may supply one.
         """
         devices = grant.all_devices(self._people)
         if self._local_key not in devices:
@@ -877,12 +878,12 @@ class PrivateRooms:
             return not self._is_hidden(record)
         if grant.terms.invitation:
             return False  # Even a removed admin can name someone else's invitation.
-        is_listed = sha256(room_key.envelope.box).digest() in grant.terms.welcomes
+        is_listed = sha256(room_key.envelope.box).digest() in grant.terms.snapshots
         return is_listed and author == grant.signed.signer
 
-    def _decrypt_welcome(
+    def _decrypt_snapshot(
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
-    ) -> tuple[RoomWelcome | None, int]:
+    ) -> tuple[RoomSnapshot | None, int]:
         """
         Decrypt the room state that an inviter sent, and estimate its size in memory.
 
@@ -890,36 +891,36 @@ class PrivateRooms:
         """
         author = record.id.author
         _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
-        size = RECORD_OVERHEAD_BYTES + WELCOME_EXPANSION * len(plaintext)
-        if room.welcome_bytes + size > OPENED_WELCOME_BYTES:
+        size = RECORD_OVERHEAD_BYTES + SNAPSHOT_EXPANSION * len(plaintext)
+        if room.snapshot_bytes + size > OPENED_SNAPSHOT_BYTES:
             return None, size
-        return try_decode(plaintext, RoomWelcome), size
+        return try_decode(plaintext, RoomSnapshot), size
 
-    def _open_welcomes(self, room: KnownRoom) -> None:
+    def _open_snapshots(self, room: KnownRoom) -> None:
         """
         Decrypt and apply the name, topic, rules and keys that a room's inviters sent.
 
         Only a few entries are decrypted in each reactor turn.
         """
         secrets: dict[bytes, bytes] = {}
-        while room.unopened_welcomes and self._checks_left > 0:
-            record = next(iter(room.unopened_welcomes))
-            room_key = room.unopened_welcomes.pop(record)
-            welcome, size = self._decrypt_welcome(room, record, room_key)
+        while room.unopened_snapshots and self._checks_left > 0:
+            record = next(iter(room.unopened_snapshots))
+            room_key = room.unopened_snapshots.pop(record)
+            snapshot, size = self._decrypt_snapshot(room, record, room_key)
             self._checks_left -= 1 + size // BYTES_PER_CHECK
-            if welcome is None:
+            if snapshot is None:
                 continue
-            room.welcome_bytes += size
+            room.snapshot_bytes += size
             if room.name is None:
-                self._assign_name(room, welcome.name)
-            if welcome.topic or welcome.rules:
+                self._assign_name(room, snapshot.name)
+            if snapshot.topic or snapshot.rules:
                 membership = room.statements[room_key.by].membership
-                room.opened_welcomes.setdefault(membership, {})[record.id] = welcome
-            secrets |= {sha256(key).digest(): key for key in welcome.keys}
+                room.opened_snapshots.setdefault(membership, {})[record.id] = snapshot
+            secrets |= {sha256(key).digest(): key for key in snapshot.keys}
         room.secrets |= secrets
         if secrets:
             self._reread_keys(room, lambda room_key: room_key.envelope.sum in secrets)
-        if room.unopened_welcomes:
+        if room.unopened_snapshots:
             self._dirty_rooms.setdefault(room, False)
 
     def _assign_name(self, room: KnownRoom, wanted: str) -> None:

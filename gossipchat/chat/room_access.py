@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from itertools import chain, islice
 
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.known_room import KnownRoom, RoomWelcome
+from gossipchat.chat.known_room import KnownRoom, RoomSnapshot
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_roster import MAX_MEMBERS, RoomStatement
 from gossipchat.chat.room_view import PrivateRoomView, RoomMember, RoomState
@@ -19,7 +19,7 @@ MAX_LISTED_VOID_CHANGES = 10
 """Maximum number of invalidated invitations, and of invalidated removals, that are
 listed when a room is described to a client."""
 
-MAX_WELCOME_RULES = 4 * MAX_MEMBERS
+MAX_SNAPSHOT_RULES = 4 * MAX_MEMBERS
 """Maximum number of rules that are sent with an invitation, or accepted from one."""
 
 
@@ -119,10 +119,10 @@ class RoomAccess:
             for person, grant in known.roster.members.items()
             if grant.grant.role is not TeamRank.MEMBER
         ]
-        hlc, welcomes = self._trusted_welcomes(known)
-        changes = chain.from_iterable(welcome.rules for welcome in welcomes)
+        hlc, snapshots = self._trusted_snapshots(known)
+        changes = chain.from_iterable(snapshot.rules for snapshot in snapshots)
         return self._state.rules.for_room(room.name).for_private_room(
-            operators, islice(changes, MAX_WELCOME_RULES), hlc
+            operators, islice(changes, MAX_SNAPSHOT_RULES), hlc
         )
 
     def has_rules(self, room: PrivateRoom) -> bool:
@@ -130,18 +130,18 @@ class RoomAccess:
         if self._state.rules.for_room(room.name).created_ms is not None:
             return True
         return any(
-            welcome.rules
-            for welcomes in self.known(room).opened_welcomes.values()
-            for welcome in welcomes.values()
+            snapshot.rules
+            for snapshots in self.known(room).opened_snapshots.values()
+            for snapshot in snapshots.values()
         )
 
-    def welcome_topic(self, room: PrivateRoom) -> tuple[int, str]:
+    def snapshot_topic(self, room: PrivateRoom) -> tuple[int, str]:
         """Return the hybrid timestamp and text of the topic in our invitation."""
-        hlc, welcomes = self._trusted_welcomes(self.known(room))
-        topic = max((welcome.topic for welcome in welcomes), default="")
+        hlc, snapshots = self._trusted_snapshots(self.known(room))
+        topic = max((snapshot.topic for snapshot in snapshots), default="")
         return (hlc, topic) if topic else (0, "")
 
-    def _trusted_welcomes(self, known: KnownRoom) -> tuple[int, list[RoomWelcome]]:
+    def _trusted_snapshots(self, known: KnownRoom) -> tuple[int, list[RoomSnapshot]]:
         """
         Return the timestamp of our invitation, and the topic and rules sent with it.
 
@@ -158,10 +158,10 @@ class RoomAccess:
         if not invitations:
             return 0, []
         invitation = min(invitations, key=lambda grant: (grant.terms.hlc, grant.id))
-        welcomes = known.opened_welcomes.get(invitation.membership, {})
+        snapshots = known.opened_snapshots.get(invitation.membership, {})
         is_plausible = invitation.terms.hlc <= self._state.clock.value
         hlc = invitation.terms.hlc if is_plausible else 0
-        return hlc, [welcomes[id] for id in sorted(welcomes)]
+        return hlc, [snapshots[id] for id in sorted(snapshots)]
 
     # --- Views ------------------------------------------------------------------------
 

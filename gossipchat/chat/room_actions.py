@@ -29,14 +29,14 @@ from gossipchat.chat.events import (
     SendRequest,
 )
 from gossipchat.chat.known_room import (
-    HASHES_PER_WELCOME,
+    HASHES_PER_SNAPSHOT,
     RECORD_OVERHEAD_BYTES,
     KnownRoom,
-    RoomWelcome,
+    RoomSnapshot,
 )
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.retained_messages import TIP_BYTES, HeldSpan, held_spans
-from gossipchat.chat.room_access import MAX_WELCOME_RULES, RoomAccess
+from gossipchat.chat.room_access import MAX_SNAPSHOT_RULES, RoomAccess
 from gossipchat.chat.room_roster import (
     MAX_MEMBERS,
     MAX_READERS,
@@ -82,17 +82,17 @@ HOSTED_SHARE = 0.5
 than the owner. An account could otherwise use up the quota, and so prevent its own
 removal from a room."""
 
-MAX_KEPT_GRANTS = 400
+MAX_RATIFIED_GRANTS = 400
 MAX_REMOVAL_BYTES = 30_000
 """Maximum size of the entry ranges in a removal, which must fit in one log entry. The
-oldest epochs are omitted first. ``MAX_KEPT_GRANTS`` exists for the same reason."""
+oldest epochs are omitted first. ``MAX_RATIFIED_GRANTS`` exists for the same reason."""
 
-MAX_WELCOMES = 400
+MAX_SNAPSHOTS = 400
 """Maximum number of encrypted entries of room state (name, topic, rules and keys) that
 accompany one invitation. The invitation lists the hash of each."""
 
-WELCOME_TOPIC_BYTES = 16_384
-RULES_PER_WELCOME = 8
+SNAPSHOT_TOPIC_BYTES = 16_384
+RULES_PER_SNAPSHOT = 8
 """Limits on the topic and rules that are sent to an invitee in one log entry."""
 
 
@@ -294,7 +294,7 @@ class RoomActions:
         creator = request.sender
         self.access.require_account(creator)
         self._check_quota(creator, ADDITION_SHARE)
-        welcome = RoomWelcome(name=new_private_room_name(request.name))
+        snapshot = RoomSnapshot(name=new_private_room_name(request.name))
         nonce = self.cipher.random_bytes(16)
         room = replace(
             new_room(self._people, creator, nonce),
@@ -313,8 +313,8 @@ class RoomActions:
             terms=msgpack.encode(terms),
         )
         devices = self._people.devices_of(creator)
-        envelopes = self._encrypt_welcomes(room.id, devices, [welcome])
-        return [_change_entry(grant), *_welcome_entries(room.id, grant.id, envelopes)]
+        envelopes = self._encrypt_snapshots(room.id, devices, [snapshot])
+        return [_change_entry(grant), *_snapshot_entries(room.id, grant.id, envelopes)]
 
     def _invite(
         self, message: SendRequest, invitation: Invitation, topic: str
@@ -335,22 +335,22 @@ class RoomActions:
             start = known.roster.granted_start(known.roster.members[inviter])
 
         copied = self._trimmed_statements(known)
-        welcomes = list(self._welcomes(room, topic, copied))
+        snapshots = list(self._snapshots(room, topic, copied))
         if invitation.shares_history:
-            batches = batched(self._known_secrets(known), HASHES_PER_WELCOME)
-            welcomes += (RoomWelcome(keys=keys) for keys in batches)
+            batches = batched(self._known_secrets(known), HASHES_PER_SNAPSHOT)
+            snapshots += (RoomSnapshot(keys=keys) for keys in batches)
         devices = self._people.devices_of(invitee)
-        envelopes = self._encrypt_welcomes(known.id, devices, welcomes)
+        envelopes = self._encrypt_snapshots(known.id, devices, snapshots)
         terms = RoomTerms(
             host=self._host_of(invitee),
             history_start=start,
-            welcomes=tuple(sha256(envelope.box).digest() for envelope in envelopes),
+            snapshots=tuple(sha256(envelope.box).digest() for envelope in envelopes),
         )
         grant = self._sign(known, inviter, invitee, TeamRank.MEMBER, terms)
         return [
             *self._copies(known, copied),
             _change_entry(grant),
-            *_welcome_entries(known.id, grant.id, envelopes),
+            *_snapshot_entries(known.id, grant.id, envelopes),
             message,
         ]
 
@@ -399,32 +399,32 @@ class RoomActions:
                 return AccountHost(device=device, account=account)
         return None
 
-    def _welcomes(
+    def _snapshots(
         self, room: PrivateRoom, topic: str, copied: Sequence[RoomStatement]
-    ) -> Iterator[RoomWelcome]:
+    ) -> Iterator[RoomSnapshot]:
         """Yield the room's state, in parts that are each small enough for an entry."""
         # Only the statements of a team's devices can ever need vouching for.
-        vouched = () if self._people.roster is None else copied[:HASHES_PER_WELCOME]
-        yield RoomWelcome(
+        vouched = () if self._people.roster is None else copied[:HASHES_PER_SNAPSHOT]
+        yield RoomSnapshot(
             name=room.name.partition("~")[0],
             vouched=tuple(statement.id for statement in vouched),
         )
         if topic:
-            truncated = topic.encode()[:WELCOME_TOPIC_BYTES].decode(errors="ignore")
-            yield RoomWelcome(topic=truncated)
-        rules = self.access.rules(room).as_changes()[:MAX_WELCOME_RULES]
-        for changes in batched(rules, RULES_PER_WELCOME):
-            yield RoomWelcome(rules=changes)
+            truncated = topic.encode()[:SNAPSHOT_TOPIC_BYTES].decode(errors="ignore")
+            yield RoomSnapshot(topic=truncated)
+        rules = self.access.rules(room).as_changes()[:MAX_SNAPSHOT_RULES]
+        for changes in batched(rules, RULES_PER_SNAPSHOT):
+            yield RoomSnapshot(rules=changes)
 
-    def _encrypt_welcomes(
+    def _encrypt_snapshots(
         self,
         room_id: bytes,
         devices: Sequence[AuthorKey],
-        welcomes: Iterable[RoomWelcome],
+        snapshots: Iterable[RoomSnapshot],
     ) -> list[Envelope]:
         return [
-            self.cipher.make_envelope(room_id, devices, msgpack.encode(welcome))[1]
-            for welcome in islice(welcomes, MAX_WELCOMES)
+            self.cipher.make_envelope(room_id, devices, msgpack.encode(snapshot))[1]
+            for snapshot in islice(snapshots, MAX_SNAPSHOTS)
         ]
 
     def _known_secrets(self, known: KnownRoom) -> Iterator[bytes]:
@@ -522,7 +522,7 @@ class RoomActions:
                     yield from self._leave_of_removed_account(known, grant)
                     continue
                 if len(self._people.devices_of(person)) > 1:
-                    yield from self._welcome_for_new_devices(room, grant)
+                    yield from self._snapshot_for_new_devices(room, grant)
                 if grant.grant.role is TeamRank.OWNER:
                     yield from self._removals_of_departed_admins(known, person)
                 yield from self._removals_that_lapsed(known, person)
@@ -585,7 +585,7 @@ class RoomActions:
             if roster.outranks(remover, person) and self._queue_once(membership):
                 yield self._removal(known, remover, person)
 
-    def _welcome_for_new_devices(
+    def _snapshot_for_new_devices(
         self, room: PrivateRoom, grant: RoomStatement
     ) -> Iterator[EntryDraft]:
         """
@@ -597,25 +597,25 @@ class RoomActions:
         """
         known = self.access.known(room)
         devices = self._people.devices_of(grant.person)
-        welcomes = {
+        snapshots = {
             record.id: room_key.envelope
             for record, room_key in known.key_records.items()
-            if record.kind == EntryKind.ROOM_WELCOME
+            if record.kind == EntryKind.ROOM_SNAPSHOT
             and known.statements[room_key.by].person == grant.person
         }
         new = set(devices).difference(
-            [self._local_key], *(envelope.keys for envelope in welcomes.values())
+            [self._local_key], *(envelope.keys for envelope in snapshots.values())
         )
         if not new:
             return
         copied = self._trimmed_statements(known)
-        is_incomplete = copied or not welcomes or any(map(self._is_trimmed, welcomes))
+        is_incomplete = copied or not snapshots or any(map(self._is_trimmed, snapshots))
         if is_incomplete and self._queue_once((known.id, frozenset(new))):
-            _, topic = self.access.welcome_topic(room)
-            parts = self._welcomes(room, topic, copied)
-            envelopes = self._encrypt_welcomes(known.id, devices, parts)
+            _, topic = self.access.snapshot_topic(room)
+            parts = self._snapshots(room, topic, copied)
+            envelopes = self._encrypt_snapshots(known.id, devices, parts)
             yield from self._copies(known, copied)
-            yield from _welcome_entries(known.id, grant.id, envelopes)
+            yield from _snapshot_entries(known.id, grant.id, envelopes)
 
     def _queue_once(self, reason: Hashable) -> bool:
         is_new = reason not in self._queued
@@ -674,7 +674,7 @@ class RoomActions:
             signer=signer,
             person=person,
             role=role,
-            keep=self._grants_to_keep(known, signer, person),
+            keep=self._grants_to_ratify(known, signer, person),
             terms=msgpack.encode(replace(terms, hlc=self._state.clock.value)),
         )
         # A demotion takes authority away, so it is as urgent as a removal.
@@ -683,7 +683,7 @@ class RoomActions:
         self._check_space(known, signer, statement, share)
         return statement
 
-    def _grants_to_keep(
+    def _grants_to_ratify(
         self, known: KnownRoom, signer: PersonId, person: PersonId
     ) -> list[StatementId]:
         roster = known.roster
@@ -691,19 +691,19 @@ class RoomActions:
         review = statements_to_review(roster.roster, person, rank)
         candidates = {statement.id for statement in review}
         if lapsed := roster.lapsed_removal_of(person):
-            candidates.intersection_update(lapsed.grant.kept)
+            candidates.intersection_update(lapsed.grant.ratified)
         # Prefer the grants that are in force and arrived first, which a flood cannot
         # displace.
         in_force = {decision.id for decision in roster.decisions.values()}
         by_arrival = [StatementId(id) for id in known.statements if id in candidates]
         by_arrival.sort(key=lambda id: id not in in_force)
-        return by_arrival[:MAX_KEPT_GRANTS]
+        return by_arrival[:MAX_RATIFIED_GRANTS]
 
     def _removal(
         self, known: KnownRoom, remover: PersonId, person: PersonId
     ) -> EntryDraft:
-        kept = self._grants_to_keep(known, remover, person)
-        free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(kept))
+        ratified = self._grants_to_ratify(known, remover, person)
+        free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(ratified))
         terms = self._ending_terms(known, known.roster.decisions[person], free_bytes)
         if lapsed := known.roster.lapsed_removal_of(person):
             terms = replace(terms, spans=lapsed.terms.spans)
@@ -850,9 +850,9 @@ def _change_entry(statement: RosterStatement, *, is_copy: bool = False) -> Entry
     return EntryDraft(kind=EntryKind.ROOM_CHANGE, body=msgpack.encode(change))
 
 
-def _welcome_entries(
+def _snapshot_entries(
     room_id: bytes, grant_id: bytes, envelopes: Iterable[Envelope]
 ) -> Iterator[EntryDraft]:
     for envelope in envelopes:
-        welcome = RoomKey(room=room_id, by=grant_id, envelope=envelope)
-        yield EntryDraft(kind=EntryKind.ROOM_WELCOME, body=msgpack.encode(welcome))
+        snapshot = RoomKey(room=room_id, by=grant_id, envelope=envelope)
+        yield EntryDraft(kind=EntryKind.ROOM_SNAPSHOT, body=msgpack.encode(snapshot))

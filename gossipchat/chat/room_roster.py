@@ -23,7 +23,7 @@ from collections.abc import Iterator, Mapping
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 from msgspec.structs import replace
 
 from gossipchat.chat.encryption import RoomId
@@ -111,9 +111,9 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     in the invitation itself."""
     history_start: Unsigned = 0
     """The hybrid timestamp of the earliest message that the person may read."""
-    welcomes: tuple[Bytes32, ...] = ()
-    """In an invitation, the SHA-256 of each encrypted welcome, so that no welcome can
-    be added later."""
+    snapshots: tuple[Bytes32, ...] = field(default=(), name="welcomes")
+    """In an invitation, the SHA-256 of each encrypted room snapshot, so that no
+    snapshot can be added later."""
     spans: dict[Bytes32, tuple[HeldSpan, ...]] = {}
     """In a removal or a leave, the messages that remain valid, by device."""
     is_leave: bool = False

@@ -259,7 +259,7 @@ class RoomRules:
     def for_private_room(
         self,
         operators: Iterable[PersonId],
-        welcome_changes: Iterable[ModeChange],
+        snapshot_changes: Iterable[ModeChange],
         hlc: int,
     ) -> RoomRules:
         """
@@ -267,7 +267,7 @@ class RoomRules:
 
         Args:
             operators: The room's operators, from its member list.
-            welcome_changes: The rules that were sent with this node's invitation.
+            snapshot_changes: The rules that were sent with this node's invitation.
             hlc: The hybrid timestamp of that invitation.
         """
         rules = RoomRules()
@@ -281,7 +281,7 @@ class RoomRules:
         implied += [ModeChange(mode="o", is_set=True, person=id) for id in operators]
         for change in implied:
             rules._registers[RuleKey.of(change)] = _initial_register(change, hlc)
-        for change in welcome_changes:
+        for change in snapshot_changes:
             if change.mode in PRIVATE_ROOM_MODES and is_well_formed(change):
                 rules.write(RuleKey.of(change), _initial_register(change, hlc))
         return rules

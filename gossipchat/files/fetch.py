@@ -19,7 +19,7 @@ from gossipchat.effects import Count
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import Effect, WriteBlocks
 from gossipchat.files.format import is_valid_chunk, is_valid_page
-from gossipchat.files.messages import BlockRequest, FileBlock, FileQuery, Holding
+from gossipchat.files.messages import BlockRequest, CopyState, FileBlock, FileQuery
 from gossipchat.files.reference import CHUNK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
@@ -176,9 +176,9 @@ class FileFetch:
         self._asked_at.pop(peer, None)
         self._sources.pop(peer, None)
 
-    def handle_report(self, peer: AuthorKey, holding: Holding) -> None:
+    def handle_report(self, peer: AuthorKey, copy_state: CopyState) -> None:
         """Record whether a member has the file."""
-        if holding not in (Holding.CACHED, Holding.KEPT):
+        if copy_state not in (CopyState.CACHED, CopyState.PINNED):
             self.drop(peer)
         elif self._asked_at.pop(peer, None) is not None:
             self._sources[peer] = _Source()

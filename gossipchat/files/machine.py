@@ -24,10 +24,10 @@ from gossipchat.files.events import Effect
 from gossipchat.files.members import MemberView, ranks_within
 from gossipchat.files.messages import (
     BlockRequest,
+    CopyState,
     FileBlock,
     FileQuery,
     FileReport,
-    Holding,
     PeerMessage,
 )
 from gossipchat.files.pacing import PauseEnded
@@ -65,7 +65,7 @@ class FileTransfers:
     def __init__(self, members: MemberView, secret: bytes) -> None:
         self._members = members
         self._effects: list[Effect] = []
-        self._stored: dict[FileRef, Holding] = {}
+        self._stored: dict[FileRef, CopyState] = {}
         self._damaged: set[FileRef] = set()
         self._channels = TransferChannels(members, self._effects, secret)
         self._server = BlockServer(self._channels, self._stored, self._effects)
@@ -153,7 +153,7 @@ class FileTransfers:
         file = event.file
         match event:
             case events.FileStored():
-                self._store(file, event.replicas, now, is_kept=event.is_kept)
+                self._store(file, event.replicas, now, is_pinned=event.is_pinned)
             case events.FileWanted() | events.FileDamaged() if file in self._damaged:
                 self._repair(file)
             case events.FileWanted() if file not in self._stored:
@@ -182,13 +182,15 @@ class FileTransfers:
                 download = self._downloads.handle_finished(file)
                 if download is not None:
                     self._damaged.discard(file)
-                    self._store(file, (), now, is_kept=download.is_stored_as_replica)
+                    self._store(file, (), now, is_pinned=download.is_stored_as_replica)
                     self._tell_requesters(download, self._stored[file], now)
             case events.DownloadFailed():
                 download = self._downloads.handle_failed(event)
                 if download is not None:
-                    holding = Holding.ABSENT if event.is_unknown else Holding.REFUSED
-                    self._tell_requesters(download, holding, now)
+                    copy_state = (
+                        CopyState.ABSENT if event.is_unknown else CopyState.REFUSED
+                    )
+                    self._tell_requesters(download, copy_state, now)
 
     def _store(
         self,
@@ -196,13 +198,13 @@ class FileTransfers:
         replicas: tuple[AuthorKey, ...],
         now: float,
         *,
-        is_kept: bool,
+        is_pinned: bool,
     ) -> None:
-        if is_kept or file.uploader == self._members.local:
-            self._stored[file] = Holding.KEPT
+        if is_pinned or file.uploader == self._members.local:
+            self._stored[file] = CopyState.PINNED
             self._replicas.add(file, replicas, now)
         else:
-            self._stored.setdefault(file, Holding.CACHED)
+            self._stored.setdefault(file, CopyState.CACHED)
 
     def _handle_damage(self, file: FileRef) -> None:
         if file in self._stored and file not in self._damaged:
@@ -212,14 +214,14 @@ class FileTransfers:
 
     def _repair(self, file: FileRef) -> None:
         is_ours = file.uploader == self._members.local
-        is_replica = self._stored[file] is Holding.KEPT and not is_ours
+        is_replica = self._stored[file] is CopyState.PINNED and not is_ours
         self._downloads.want(file, is_replica=is_replica)
 
     def _tell_requesters(
-        self, download: PendingDownload, holding: Holding, now: float
+        self, download: PendingDownload, copy_state: CopyState, now: float
     ) -> None:
         for peer in download.requesters:
-            self._channels.send(peer, FileReport(download.file, holding), now)
+            self._channels.send(peer, FileReport(download.file, copy_state), now)
 
     # --- Other members ----------------------------------------------------------------
 
@@ -236,10 +238,10 @@ class FileTransfers:
                 self._server.handle_request(peer, message, now)
             case FileQuery():
                 self._handle_query(peer, message, now)
-            case FileReport(file, holding):
+            case FileReport(file, copy_state):
                 self._replicas.handle_report(peer, message, now)
                 if file in fetches:
-                    fetches[file].handle_report(peer, holding)
+                    fetches[file].handle_report(peer, copy_state)
             case None:
                 self._server.forget(peer)
                 for fetch in fetches.values():
@@ -247,15 +249,15 @@ class FileTransfers:
 
     def _handle_query(self, peer: AuthorKey, query: FileQuery, now: float) -> None:
         file = query.file
-        holding = self._stored.get(file, Holding.ABSENT)
+        copy_state = self._stored.get(file, CopyState.ABSENT)
         if file in self._damaged:
-            holding = Holding.CACHED
-        elif query.keep and holding is not Holding.KEPT:
+            copy_state = CopyState.CACHED
+        elif query.keep and copy_state is not CopyState.PINNED:
             is_accepted = self._accept_replica(peer, file)
             # A cached copy stays available to a member that is fetching the file too.
-            if is_accepted and holding is Holding.ABSENT:
-                holding = Holding.FETCHING
-        self._channels.send(peer, FileReport(file, holding), now)
+            if is_accepted and copy_state is CopyState.ABSENT:
+                copy_state = CopyState.FETCHING
+        self._channels.send(peer, FileReport(file, copy_state), now)
 
     def _accept_replica(self, requester: AuthorKey, file: FileRef) -> bool:
         self._keep_queries[requester] += 1

@@ -27,7 +27,7 @@ MAX_BLOCKS_PER_REQUEST = 64
 _BlockNumber = Annotated[int, Meta(ge=0)]
 
 
-class Holding(IntEnum):
+class CopyState(IntEnum):
     """The state of a member's copy of a file, as that member reports it."""
 
     ABSENT = 0
@@ -37,7 +37,7 @@ class Holding(IntEnum):
     """The member has agreed to store a replica, and will report when it is on disk."""
     CACHED = 3
     """The member can serve the file, but does not promise to keep it."""
-    KEPT = 4
+    PINNED = 4
 
 
 class _Message(Struct, frozen=True, array_like=True):
@@ -69,7 +69,7 @@ class FileReport(_FileMessage, frozen=True, tag=1):
     when the sender has finished storing a replica or has evicted one.
     """
 
-    holding: Holding
+    copy_state: CopyState
 
 
 class BlockRequest(_FileMessage, frozen=True, tag=2):

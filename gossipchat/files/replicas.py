@@ -19,7 +19,7 @@ from gossipchat.effects import Notify
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import REPLICA_COUNT, Effect, ReplicasChanged
 from gossipchat.files.members import MemberView, rank_members
-from gossipchat.files.messages import FileQuery, FileReport, Holding
+from gossipchat.files.messages import CopyState, FileQuery, FileReport
 from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
@@ -133,7 +133,7 @@ class ReplicaPlanner:
         if placement is None or not is_evicted:
             return
         for peer in filter(self._members.is_live, (file.uploader, *placement.replicas)):
-            self._channels.send(peer, FileReport(file, Holding.REFUSED), now)
+            self._channels.send(peer, FileReport(file, CopyState.REFUSED), now)
 
     def retry_soon(self, now: float) -> None:
         """
@@ -167,7 +167,7 @@ class ReplicaPlanner:
         was_replica = peer in placement.replicas
         if not was_replica and peer not in placement.candidates:
             return
-        if report.holding is Holding.KEPT:
+        if report.copy_state is CopyState.PINNED:
             placement.candidates.pop(peer, None)
             placement.replicas[peer] = now
             if not was_replica:
@@ -175,9 +175,11 @@ class ReplicaPlanner:
             return
 
         candidacy = placement.candidates.setdefault(peer, _Candidacy(asked_at=now))
-        is_new_refusal = report.holding is Holding.REFUSED and not candidacy.has_refused
+        is_new_refusal = (
+            report.copy_state is CopyState.REFUSED and not candidacy.has_refused
+        )
         candidacy.has_refused |= is_new_refusal
-        candidacy.has_agreed |= report.holding is Holding.FETCHING
+        candidacy.has_agreed |= report.copy_state is CopyState.FETCHING
         if was_replica:
             del placement.replicas[peer]
             self._notify(file)

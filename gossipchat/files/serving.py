@@ -6,7 +6,7 @@ from collections.abc import Container
 from gossipchat.effects import Count
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.events import BlocksRead, Effect, ReadBlocks
-from gossipchat.files.messages import BlockRequest, FileBlock, FileReport, Holding
+from gossipchat.files.messages import BlockRequest, CopyState, FileBlock, FileReport
 from gossipchat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.types import AuthorKey
 
@@ -74,7 +74,7 @@ class BlockServer:
         peer = request.peer
         self._reading -= Counter({peer: len(request.numbers)})
         if request.file not in self._stored:
-            self._channels.send(peer, FileReport(request.file, Holding.ABSENT), now)
+            self._channels.send(peer, FileReport(request.file, CopyState.ABSENT), now)
         elif self._channels.has_path(peer):
             for number, data in zip(request.numbers, result.blocks, strict=True):
                 block = FileBlock(request.file, number, data or b"")
@@ -111,4 +111,4 @@ class BlockServer:
             self._reading[peer] += len(numbers)
             self._effects.append(ReadBlocks(file, tuple(numbers), peer))
         else:
-            self._channels.send(peer, FileReport(file, Holding.ABSENT), now)
+            self._channels.send(peer, FileReport(file, CopyState.ABSENT), now)

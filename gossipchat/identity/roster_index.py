@@ -6,8 +6,8 @@ from gossipchat.identity.handles import suggest_handle
 from gossipchat.identity.person import OWNER, PersonId, Role, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceList,
-    KeptTip,
     RosterGrant,
     TeamRank,
 )
@@ -104,9 +104,9 @@ class RosterIndex:
         )
 
     @cached_property
-    def _unlinked(self) -> dict[tuple[PersonId, AuthorKey], set[KeptTip]]:
+    def _unlinked(self) -> dict[tuple[PersonId, AuthorKey], set[CutoffTip]]:
         """The last valid entries of each unlinked device, by person and device."""
-        unlinked: dict[tuple[PersonId, AuthorKey], set[KeptTip]] = {}
+        unlinked: dict[tuple[PersonId, AuthorKey], set[CutoffTip]] = {}
         # A device list stops applying when its signer gets a new grant, but it is still
         # stored.
         for statement in self.roster.retained.values():

@@ -15,7 +15,7 @@ from gossipchat.log.feed import Feed, Root
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.types import EntryId, FeedId
 
-KeptRanges = Mapping[int, Ranges]
+ValidRanges = Mapping[int, Ranges]
 """The sequence numbers of a removed device's entries that are still valid, by the epoch
 of the feed that stores them."""
 
@@ -81,15 +81,15 @@ def trace_chains(
     return ChainTrace(verified=verified, frontier=tuple(sorted(frontier, reverse=True)))
 
 
-def is_kept(kept: KeptRanges | None, entry: EntryId) -> bool:
+def is_still_valid(valid: ValidRanges | None, entry: EntryId) -> bool:
     """
     Return whether a log entry is still valid after its device's removal, if any.
 
-    ``kept`` holds the device's valid entries, or is None if all of them are valid.
+    ``valid`` holds the device's valid entries, or is None if all of them are valid.
     """
-    if kept is None:
+    if valid is None:
         return True
-    return any(low <= entry.seq <= high for low, high in kept.get(entry.epoch, ()))
+    return any(low <= entry.seq <= high for low, high in valid.get(entry.epoch, ()))
 
 
 def _locate(

@@ -292,8 +292,8 @@ class ConversationList:
         if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
             return True
         if isinstance(conversation, DirectConversation):
-            has_news = unread.newest > (closed_at or 0)
-            return has_news and not self.is_muted(conversation)
+            has_new_messages = unread.newest > (closed_at or 0)
+            return has_new_messages and not self.is_muted(conversation)
         return isinstance(conversation, PrivateRoom) and closed_at is None
 
     def _publish(

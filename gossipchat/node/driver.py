@@ -323,7 +323,7 @@ class Driver:
             # Disk
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
-            chat.ApplyKept: self._apply_kept,
+            chat.ApplyRemoval: self._apply_removal,
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
             chat.LoadKeys: self._load_keys,
@@ -496,9 +496,9 @@ class Driver:
         retry = chat.Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
         self._store.reveal(request, partial(self._feed_result, on_error=retry))
 
-    def _apply_kept(self, request: chat.ApplyKept) -> None:
-        failed = chat.KeptApplied(failed=True)
-        self._store.apply_kept(request, partial(self._feed_result, on_error=failed))
+    def _apply_removal(self, request: chat.ApplyRemoval) -> None:
+        failed = chat.RemovalApplied(failed=True)
+        self._store.apply_removal(request, partial(self._feed_result, on_error=failed))
 
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), remaining=request, failed=True)

@@ -61,12 +61,12 @@ from gossipchat.node.team_files import write_team
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (
+    JoinApproval,
     JoinInquiry,
     JoinOffer,
-    JoinWelcome,
     derive_device_key,
 )
-from gossipchat.team.joiner import apply_to_join, found_team, verify_welcome
+from gossipchat.team.joiner import apply_to_join, found_team, verify_approval
 from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
 
 SHARED_KEY_CLUSTER = (
@@ -214,16 +214,18 @@ class Enrollment:
             # Someone may have joined this node's own team during the wait.
             self._require_free_to_join(code, may_leave=may_leave)
             application = partial(apply_to_join, offer, key, handle)
-            welcome = await client.request(application, JoinWelcome)
+            approval = await client.request(application, JoinApproval)
             try:
-                stored = await transport.in_thread(verify_welcome, offer, welcome, key)
+                stored = await transport.in_thread(
+                    verify_approval, offer, approval, key
+                )
             except DecodeError as exc:
                 raise RefusedError(
                     f"the inviter's node sent an invalid {exc}"
                 ) from None
 
-            contacts = _contacts(client, welcome)
-            handle = suggest_handle(welcome.handle)
+            contacts = _contacts(client, approval)
+            handle = suggest_handle(approval.handle)
             # A linked device gets its person's name from the other devices.
             name = None if offer.person else replace(self._owner_name(), handle=handle)
             with stage_switch(self._data_dir, replaces_identity=True) as staging:
@@ -372,14 +374,14 @@ class Enrollment:
             )
 
 
-def _contacts(client: JoinClient, welcome: JoinWelcome) -> list[Address]:
+def _contacts(client: JoinClient, approval: JoinApproval) -> list[Address]:
     """
     Return the addresses through which to reach the team after the restart.
 
     The address that worked during the join comes first.
     """
     contacts = [client.working_address] if client.working_address else []
-    for text in welcome.addresses:
+    for text in approval.addresses:
         with suppress(UsageError):
             host, port = split_host_port(text)
             ip = canonical_ip(host)

@@ -49,10 +49,10 @@ from gossipchat.team.join_messages import (
     EncryptedJoinRequest,
     InviterMessage,
     JoinApplication,
+    JoinApproval,
     JoinDenial,
     JoinInquiry,
     JoinOffer,
-    JoinWelcome,
 )
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import MAX_INVITE_REPLY_BYTES
@@ -263,16 +263,16 @@ class InviteManager:
             await self._member.driver.request(
                 AddStatementsRequest(request_id=object(), statements=(statement,))
             )
-        return self._welcome(device)
+        return self._approve(device)
 
-    def _welcome(self, device: AuthorKey) -> InviterMessage:
+    def _approve(self, device: AuthorKey) -> InviterMessage:
         team = self._member.team
         person = team.roster.devices.get(device)
         if person is None:
             # The device has been removed since it used the invite.
             return JoinDenial(reason=DenialReason.USED)
         handles = {known.id: known.handle for known in self._known_people()}
-        return JoinWelcome(
+        return JoinApproval(
             statements=team.evidence_for(device),
             handle=handles.get(person, team.roster.people[person].handle),
             addresses=tuple(map(str, self._addresses())),

@@ -122,7 +122,7 @@ class RoomService:
         )
         candidates = [(message.hlc, message.text) for message in latest]
         if isinstance(room, PrivateRoom):
-            candidates.append(self._access.welcome_topic(room))
+            candidates.append(self._access.snapshot_topic(room))
         _, topic = max(candidates, default=(0, ""))
         return topic
 

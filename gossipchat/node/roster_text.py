@@ -134,7 +134,7 @@ class RosterText:
         if statement.body.authority is None:
             return "The recovery key"
         # Identify the signer by device key. The ``authority`` field is unreliable,
-        # because a grant that was kept after its signer's removal can name someone
+        # because a grant that was ratified after its signer's removal can name someone
         # else's authority.
         device = statement.signer
         former = (

@@ -131,7 +131,7 @@ class SharedPreferences:
         The keys come from the owner's other devices, so removing those devices now
         would lose messages.
         """
-        is_waiting = self._handovers.siblings and not self._handovers.is_complete
+        is_waiting = self._handovers.other_devices and not self._handovers.is_complete
         return [_INCOMPLETE_WARNING] if is_waiting else []
 
     def mark_changed(self, target: MuteTarget) -> None:
@@ -152,7 +152,7 @@ class SharedPreferences:
         names = change.names
         if names is None:
             names = tuple(self._handovers.preference_names())
-            if self._handovers.siblings:
+            if self._handovers.other_devices:
                 self._schedule(map(self._subject_of, self._preferences.targets()), 0)
         subjects = (name.decode(errors="replace").partition(" ")[2] for name in names)
         self._schedule(subjects, 0)
@@ -250,7 +250,7 @@ class SharedPreferences:
         self._preferences.set_bookmark(target, bookmark)
 
     def _share(self, name: str, value: bytes) -> None:
-        if self._handovers.siblings and len(name.encode()) <= MAX_NAME_BYTES:
+        if self._handovers.other_devices and len(name.encode()) <= MAX_NAME_BYTES:
             self._outgoing[name.encode()] = value
 
     # --- Read markers -----------------------------------------------------------------
@@ -258,7 +258,7 @@ class SharedPreferences:
     def _apply_read_positions(self, subject: str, conversation: Conversation) -> None:
         people = self._chat.people
         positions = []
-        for device in sorted(self._handovers.siblings):
+        for device in sorted(self._handovers.other_devices):
             if position := self._position_of(device, subject):
                 positions.append(position)
         for device in people.former_devices_of(people.owner):
@@ -275,7 +275,7 @@ class SharedPreferences:
     async def _share_read_position(
         self, subject: str, conversation: Conversation
     ) -> None:
-        if not self._handovers.siblings:
+        if not self._handovers.other_devices:
             return
         device = self._handovers.local_key
         previous = self._position_of(device, subject) or ReadPosition()

@@ -28,8 +28,8 @@ from gossipchat.identity.roster.edits import (
 )
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceList,
-    KeptTip,
     RosterStatement,
     TeamRank,
     public_key_of,
@@ -315,12 +315,12 @@ class TeamAdmin:
         return key
 
     def _editor(self, recovery_key: Ed25519PrivateKey | None) -> RosterEditor:
-        kept_tips = self._member.peer.replication.kept_tips
+        cutoff_tips = self._member.peer.replication.cutoff_tips
         return RosterEditor(
             roster=self.roster,
             person=self._people.owner,
             key=self._member.transport.identity,
-            tips={device: kept_tips(device) for device in self.roster.devices},
+            tips={device: cutoff_tips(device) for device in self.roster.devices},
             recovery_key=recovery_key,
         )
 
@@ -334,8 +334,8 @@ class TeamAdmin:
         if keep is None and (review or deposed):
             return self._describe_review(review, deposed)
 
-        kept = set(keep or ())
-        approved = {item.id for item in review if item.id.hex() in kept}
+        ratified = set(keep or ())
+        approved = {item.id for item in review if item.id.hex() in ratified}
         await self._publish(await in_thread(editor.sign, edit, approved))
         discarded = [item.id.hex() for item in review if item.id not in approved]
         if discarded:
@@ -432,7 +432,7 @@ class TeamAdmin:
         is_admin = signer.role >= TeamRank.ADMIN
         return is_admin and has_room_for_automatic_removal(self.roster, signer)
 
-    def _has_entries(self, person: PersonId, tips: Iterable[KeptTip]) -> bool:
+    def _has_entries(self, person: PersonId, tips: Iterable[CutoffTip]) -> bool:
         """
         Return whether this node has received all that a departing person has written.
 
@@ -440,16 +440,16 @@ class TeamAdmin:
         leave. A removal preserves only the entries that its signer has, so signing it
         earlier would hide the person's latest messages.
         """
-        kept_tips = self._member.peer.replication.kept_tips
+        cutoff_tips = self._member.peer.replication.cutoff_tips
         stored = {
             tip.epoch: tip.seq
             for device in self._people.devices_of(person)
-            for tip in kept_tips(device)
+            for tip in cutoff_tips(device)
         }
         return all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
 
 
-def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[KeptTip, ...]]:
+def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[CutoffTip, ...]]:
     latest = (roster.in_force[person][-1].body for person in roster.people)
     return {
         body.person: body.leaving

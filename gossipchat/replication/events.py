@@ -210,7 +210,7 @@ _ForChat = (
     shared.BatchesArrived
     | shared.RegisterChanged
     | shared.Rename
-    | shared.KeptEntriesChanged
+    | shared.ValidEntriesChanged
 )
 _ForDriver = Load | shared.StartTimer | shared.Notify | shared.Count
 Effect = _ForNetwork | _ForChat | _ForDriver

@@ -26,7 +26,7 @@ from gossipchat.memory import Budget, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
-from gossipchat.replication.kept import KeptLogs
+from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
 
@@ -48,7 +48,7 @@ RANGES_PER_HINT = 16
 """``max_link_ranges`` is divided by this number to limit how many unverified reports of
 branches the node remembers. A small table is enough, because forks are rare."""
 
-KEPT_ENTRIES_PER_REQUEST = 48
+RESTRICTED_ENTRIES_PER_REQUEST = 48
 """Number of a removed device's log entries that are requested at a time. They are
 verified and inserted together, in one reactor turn."""
 
@@ -78,7 +78,7 @@ class Inventory:
             These claims are unverified and only influence what we request.
         limit_reached: Whether the limit on authors has been hit since startup.
         lacks_registers: Whether a register has been rejected or evicted since startup.
-        kept: In a team, the state of removed devices' logs. Otherwise None.
+        restricted: In a team, the state of removed devices' logs. Otherwise None.
     """
 
     def __init__(
@@ -86,12 +86,12 @@ class Inventory:
         local_key: AuthorKey,
         config: ReplicationConfig,
         feeds: Mapping[FeedId, Feed],
-        kept: KeptLogs | None = None,
+        restricted: RestrictedLogs | None = None,
     ) -> None:
         """Build the inventory from the feeds that are on disk."""
         self._local_key = local_key
         self._config = config
-        self.kept = kept
+        self.restricted = restricted
         self.feeds = dict(feeds)
         self.buckets = Buckets()
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
@@ -130,8 +130,8 @@ class Inventory:
         """Return the usage of the inventory's budgets."""
         budgets = (self._feed_budget, self._register_budget)
         usage = [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
-        if self.kept is not None:
-            usage.append(self.kept.unverified.budget.usage())
+        if self.restricted is not None:
+            usage.append(self.restricted.unverified.budget.usage())
         return usage
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
@@ -147,8 +147,8 @@ class Inventory:
 
     def sendable(self, feed_id: FeedId) -> Ranges:
         """Return the entries that a neighbor can request under a feed ID."""
-        if self.kept is not None and self.is_restricted(feed_id.author):
-            return self.kept.offered(feed_id)
+        if self.restricted is not None and self.is_restricted(feed_id.author):
+            return self.restricted.offered(feed_id)
         return self[feed_id].ranges
 
     def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
@@ -166,8 +166,8 @@ class Inventory:
 
     def missing(self, feed_id: FeedId, offered: Ranges) -> Ranges:
         """Return the offered entries that this node lacks and should request."""
-        if self.kept is not None and self.is_restricted(feed_id.author):
-            return self._missing_kept(self.kept, feed_id, offered)
+        if self.restricted is not None and self.is_restricted(feed_id.author):
+            return self._missing_restricted(self.restricted, feed_id, offered)
         feed = self.feeds.get(feed_id)
         missing = offered.minus(feed.ranges) if feed else offered
         if not missing or not self.has_room_for(feed_id):
@@ -260,8 +260,8 @@ class Inventory:
         yield feed
         self.entries -= size_before - feed.ranges.size
         self.cache.remove_range(feed_id, first, last)
-        if self.kept is not None:
-            self.kept.forget_hashes(feed.signed)
+        if self.restricted is not None:
+            self.restricted.forget_hashes(feed.signed)
         self._update_digest(feed)
 
     def _has_room_for_author(self, author: AuthorKey) -> bool:
@@ -270,7 +270,7 @@ class Inventory:
             return True
         author_limit = config.max_authors
         # In a team, only the roster's devices get this far.
-        is_known = self.kept is not None or author in self.members
+        is_known = self.restricted is not None or author in self.members
         if not is_known and author != self._local_key:
             author_limit = min(author_limit, config.max_unknown_authors)
         return len(self.authors) < author_limit
@@ -291,8 +291,8 @@ class Inventory:
         if feed.id.epoch not in REGISTERS and feed.id in self.feeds:
             size = FEED_BYTES + SEGMENT_BYTES * max(0, len(feed.segments) - 1)
             self._feed_budget.charge(feed.id.author, feed.id, size)
-        if self.kept is not None and self.is_restricted(feed.id.author):
-            self.kept.mark_stale(feed.signed)
+        if self.restricted is not None and self.is_restricted(feed.id.author):
+            self.restricted.mark_stale(feed.signed)
         else:
             self._hash_segments(feed)
 
@@ -314,7 +314,7 @@ class Inventory:
 
         A valid signature is not enough to accept such an author's entries.
         """
-        return self.kept is not None and self.kept.limits.restricts(author)
+        return self.restricted is not None and self.restricted.limits.restricts(author)
 
     def limit_for(self, author: AuthorKey, limit: int) -> int:
         """
@@ -330,19 +330,19 @@ class Inventory:
         """
         Recompute a feed's digest after a change in which of its entries are valid.
         """
-        if self.kept is None or not self.is_restricted(feed_id.author):
+        if self.restricted is None or not self.is_restricted(feed_id.author):
             self._hash_segments(self[feed_id])
             return
         # Hidden entries and branch IDs differ between nodes, so neither is included.
-        feed = self.kept.get(feed_id)
+        feed = self.restricted.get(feed_id)
         summary = b""
         if feed is not None and feed.offered:
             summary = b"kept" + b"".join(anchor.hash for anchor in feed.wanted)
         self.buckets.put(feed_id, summary)
 
-    def kept_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
+    def valid_parts(self, signed: FeedId, ranges: Ranges) -> dict[FeedId, Ranges]:
         """Return a removed device's valid entries in the given ranges, by branch."""
-        feed = None if self.kept is None else self.kept.get(signed)
+        feed = None if self.restricted is None else self.restricted.get(signed)
         if feed is None or feed.trace is None:
             return {}
         return {
@@ -350,19 +350,21 @@ class Inventory:
             for feed_id, verified in feed.trace.verified.items()
         }
 
-    def _missing_kept(self, kept: KeptLogs, signed: FeedId, offered: Ranges) -> Ranges:
+    def _missing_restricted(
+        self, restricted: RestrictedLogs, signed: FeedId, offered: Ranges
+    ) -> Ranges:
         """
         Choose which of a removed device's entries to request next from a neighbor.
 
         Hash chains are verified backward, so nothing is requested unless the neighbor
         has the latest entry that is still missing from a chain.
         """
-        feed = kept.get(signed)
-        if feed is None or kept.is_stale(signed) or not self.has_room_for(signed):
+        feed = restricted.get(signed)
+        if feed is None or restricted.is_stale(signed) or not self.has_room_for(signed):
             return NO_RANGES
         for anchor in feed.wanted:
             window = offered.within(
-                anchor.seq - KEPT_ENTRIES_PER_REQUEST + 1, anchor.seq
+                anchor.seq - RESTRICTED_ENTRIES_PER_REQUEST + 1, anchor.seq
             )
             if window.highest != anchor.seq:
                 continue
@@ -506,8 +508,8 @@ class Inventory:
         target.root = min(target.root, change.part.root)
         self.cache.rename(source.id, target.id, change.part)
         self._recent_moves.append(change)
-        if self.kept is not None:
-            self.kept.forget_hashes(source.signed)
+        if self.restricted is not None:
+            self.restricted.forget_hashes(source.signed)
         self._update_digest(source)
         self._update_digest(target)
         self._remove_if_unused(source)

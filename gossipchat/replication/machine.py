@@ -24,10 +24,10 @@ from random import Random
 from gossipchat import effects as shared
 from gossipchat.effects import BatchesArrived, Count, Gap, guarded
 from gossipchat.errors import DecodeError
+from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
-from gossipchat.identity.roster.kept_tips import DeviceLimits
-from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
@@ -37,9 +37,9 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
-from gossipchat.replication.kept import KeptLogs
 from gossipchat.replication.overlay import Overlay, RedialDue
 from gossipchat.replication.removals import FOR_TRACING, Removals
+from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import frames
@@ -109,8 +109,10 @@ class Replication:
             roster: The team's roster, or None outside a team.
         """
         self.local_key = local_key
-        kept = None if roster is None else KeptLogs(DeviceLimits(roster, local_key))
-        self._inventory = Inventory(local_key, config, feeds, kept)
+        restricted = (
+            None if roster is None else RestrictedLogs(DeviceLimits(roster, local_key))
+        )
+        self._inventory = Inventory(local_key, config, feeds, restricted)
         link_state_bytes = max(
             MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
         )
@@ -124,7 +126,9 @@ class Replication:
             link_budget=Budget("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
-        self._removals = None if kept is None else Removals(self.state, kept)
+        self._removals = (
+            None if restricted is None else Removals(self.state, restricted)
+        )
 
     def handle(self, event: Event, now: float) -> list[Effect]:
         """
@@ -219,7 +223,7 @@ class Replication:
         """Return an author's feeds, ending with the one that changed most recently."""
         return self._inventory.feeds_by(author)
 
-    def kept_tips(self, device: AuthorKey) -> list[KeptTip]:
+    def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
         """
         Return the last stored entries of a device's log, for use in its removal.
 
@@ -228,7 +232,7 @@ class Replication:
         There is one for each segment, and the most recently changed feed comes first.
         """
         return [
-            KeptTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)
+            CutoffTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)
             for feed in reversed(self.feeds_by(device))
             for segment in reversed(feed.segments)
         ]

@@ -99,7 +99,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         return False
 
     if inventory.is_restricted(feed_id.author):
-        pass  # The kept tips decide what to fetch, so forks need no examination.
+        pass  # The cutoff tips decide what to fetch, so forks need no examination.
     elif item.signed is not None or inventory.has_forked(feed_id):
         _examine_forked_feed(state, sender, item)
     elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
@@ -258,7 +258,7 @@ def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
             sender.unlearn(feed.id, available)
             parts = {feed.id: available}
             if state.inventory.is_restricted(feed.id.author):
-                parts = state.inventory.kept_parts(feed.id, available)
+                parts = state.inventory.valid_parts(feed.id, available)
             for stored_id, ranges in parts.items():
                 sender.outbox.add(stored_id, ranges, urgent=want.urgent)
         if available != requested and len(sender.lacks) < MAX_FEEDS_PER_FRAME:

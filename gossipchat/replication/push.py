@@ -56,7 +56,7 @@ def forward(
     state.last_batch_at = now
     feed = batch.feed
     inventory = state.inventory
-    # A removed device's entries are advertised only after they are verified as kept.
+    # A removed device's entries are advertised only after they are verified as valid.
     if inventory.is_blocked(feed.author) or inventory.is_restricted(feed.author):
         return []
 

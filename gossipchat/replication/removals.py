@@ -2,34 +2,37 @@
 Replicate the logs of removed devices only up to the entries that their removal names.
 
 A stolen key can sign anything, so a signature no longer shows that an entry is valid.
-Only the hash chain back from a *kept tip*, an entry that the removal names, does. That
-changes replication in three ways:
+Only the hash chain back from a *cutoff tip*, an entry that the removal names, does.
+That changes replication in three ways:
 
 - **Fetching runs backward.** A node accepts a batch only if it contains an entry whose
   hash the node already knows. It then knows the hash of the entry before that batch.
   Nothing that a thief signs is stored by a node that knows of the removal.
-- **Only kept entries are offered**, and only they are covered by digests. Entries that
+- **Only valid entries are offered**, and only they are covered by digests. Entries that
   arrived before the removal stay on disk, in case the removal becomes void.
 - **Feeds are named by the ID that they were signed for.** Nodes that saw a thief's fork
-  store the kept entries in a branch, which other nodes never hear of.
+  store the valid entries in a branch, which other nodes never hear of.
 
-Chat learns from ``KeptEntriesChanged`` which of the stored entries are valid.
+Chat learns from ``ValidEntriesChanged`` which of the stored entries are valid.
 """
 
 from collections.abc import Iterable
 from functools import partial
 
-from gossipchat.effects import Count, KeptEntriesChanged, RegisterChanged
-from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.effects import Count, RegisterChanged, ValidEntriesChanged
+from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch, verify_batch
-from gossipchat.log.chains import Anchor, ChainTrace, KeptRanges, trace_chains
+from gossipchat.log.chains import Anchor, ChainTrace, ValidRanges, trace_chains
 from gossipchat.log.feed import Feed
 from gossipchat.log.ranges import NO_RANGES, span
 from gossipchat.replication import intake, pull
 from gossipchat.replication.comparison import NotCachedError
 from gossipchat.replication.events import Effect, Link, Load, Loaded
-from gossipchat.replication.inventory import KEPT_ENTRIES_PER_REQUEST, EncodedBatch
-from gossipchat.replication.kept import KeptFeed, KeptLogs
+from gossipchat.replication.inventory import (
+    RESTRICTED_ENTRIES_PER_REQUEST,
+    EncodedBatch,
+)
+from gossipchat.replication.restricted import RestrictedFeed, RestrictedLogs
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, FeedId
 
@@ -55,17 +58,17 @@ class Removals:
 
     Args:
         state: The replication state, which is updated in place.
-        kept: The state of the kept feeds, which the inventory shares.
+        restricted: The state of removed devices' feeds, which the inventory shares.
     """
 
-    def __init__(self, state: ReplicationState, kept: KeptLogs) -> None:
+    def __init__(self, state: ReplicationState, restricted: RestrictedLogs) -> None:
         self._state = state
         self._inventory = state.inventory
-        self._kept = kept
+        self._restricted = restricted
         self._work_left = 0
-        stored = filter(kept.limits.restricts, self._inventory.authors)
-        for author in dict.fromkeys([*stored, *sorted(kept.limits.tips)]):
-            kept.reset(author)
+        stored = filter(restricted.limits.restricts, self._inventory.authors)
+        for author in dict.fromkeys([*stored, *sorted(restricted.limits.tips)]):
+            restricted.reset(author)
 
     # --- Changes to the roster --------------------------------------------------------
 
@@ -75,13 +78,13 @@ class Removals:
 
         Replication of each affected device's log starts over.
         """
-        changed = limits.changed_since(self._kept.limits)
-        self._kept.limits = limits
+        changed = limits.changed_since(self._restricted.limits)
+        self._restricted.limits = limits
         effects: list[Effect] = []
         for author in changed:
-            self._kept.reset(author)
+            self._restricted.reset(author)
             for feed in self._inventory.feeds_by(author):
-                self._kept.mark_stale(feed.id)
+                self._restricted.mark_stale(feed.id)
             if limits.restricts(author):
                 dropped = self._inventory.drop_registers(author)
                 effects += [RegisterChanged(feed=feed, batch=None) for feed in dropped]
@@ -128,15 +131,15 @@ class Removals:
         pull.clear_requests(self._state, sender, offered, now)
 
         batch = sent.whole
-        feed = self._kept.get(batch.signed)
+        feed = self._restricted.get(batch.signed)
         wanted = () if feed is None else feed.wanted
         nearby = [
             anchor
             for anchor in wanted
-            if batch.first <= anchor.seq < batch.last + KEPT_ENTRIES_PER_REQUEST
+            if batch.first <= anchor.seq < batch.last + RESTRICTED_ENTRIES_PER_REQUEST
         ]
         if not nearby:
-            return [Count("dropped.not_kept")]
+            return [Count("dropped.after_removal")]
         verify_batch(batch)
         contained = [anchor for anchor in nearby if anchor.seq <= batch.last]
         matches = [each for each in contained if batch.hash_at(each.seq) == each.hash]
@@ -146,7 +149,7 @@ class Removals:
         for anchor in contained:
             sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
         if not matches:
-            self._kept.unverified.add(batch, sender.peer)
+            self._restricted.unverified.add(batch, sender.peer)
             return []
         return self._accept(batch.excerpt(batch.first, matches[0].seq), now)
 
@@ -157,8 +160,8 @@ class Removals:
         if not self._inventory.has_room_for(last.signed):
             return [Count("dropped.feed_limit")]
         chain = [last]
-        while len(chain) < KEPT_ENTRIES_PER_REQUEST:
-            previous = self._kept.unverified.take_before(chain[-1])
+        while len(chain) < RESTRICTED_ENTRIES_PER_REQUEST:
+            previous = self._restricted.unverified.take_before(chain[-1])
             if previous is None:
                 break
             chain.append(previous)
@@ -177,7 +180,7 @@ class Removals:
         """
         self._work_left = MAX_WORK_PER_EVENT
         effects: list[Effect] = []
-        for author, stale in list(self._kept.stale.items()):
+        for author, stale in list(self._restricted.stale.items()):
             for feed_id in list(stale):
                 if self._work_left <= 0:
                     return effects + self._state.start_timer(
@@ -185,8 +188,8 @@ class Removals:
                     )
                 effects += self._update_feed(feed_id)
             if not stale:
-                del self._kept.stale[author]
-                effects.append(KeptEntriesChanged(author, self._kept_ranges(author)))
+                del self._restricted.stale[author]
+                effects.append(ValidEntriesChanged(author, self._valid_ranges(author)))
         return effects
 
     def finish_load(self, loaded: Loaded) -> list[Effect]:
@@ -196,7 +199,7 @@ class Removals:
         If the read found nothing, it is retried a limited number of times.
         """
         position = (loaded.feed, loaded.first)
-        for feed in self._kept.feeds.get(loaded.feed.author, {}).values():
+        for feed in self._restricted.feeds.get(loaded.feed.author, {}).values():
             if feed.loading != position:
                 continue
             feed.loading = None
@@ -217,7 +220,7 @@ class Removals:
 
         If a hash is not in memory, this starts a disk read instead.
         """
-        feed = self._kept.get(feed_id)
+        feed = self._restricted.get(feed_id)
         if feed is not None:
             is_retry_pending = (
                 feed.failed_loads and TimerKey.TRACE in self._state.timers
@@ -232,7 +235,7 @@ class Removals:
                 stored_id, seq = exc.position
                 return [Load(FOR_TRACING, stored_id, first=seq, last=seq, max_bytes=1)]
         self._work_left -= 1
-        del self._kept.stale[feed_id.author][feed_id]
+        del self._restricted.stale[feed_id.author][feed_id]
         self._inventory.refresh_digest(feed_id)
         for neighbor in self._state.neighbors:
             neighbor.advertise(feed_id)
@@ -240,7 +243,7 @@ class Removals:
                 neighbor.offer(feed_id)
         return []
 
-    def _trace(self, signed: FeedId, feed: KeptFeed) -> None:
+    def _trace(self, signed: FeedId, feed: RestrictedFeed) -> None:
         stored = self._inventory.feeds_of(signed)
         trace = trace_chains(feed.tips, stored, partial(self._hash_of, feed))
         feed.trace = trace
@@ -252,7 +255,9 @@ class Removals:
             verified = trace.verified.get(branch.id, NO_RANGES)
             feed.offered = feed.offered.union(branch.ranges.intersection(verified))
 
-    def _hash_of(self, feed: KeptFeed, stored_id: FeedId, seq: int) -> bytes | None:
+    def _hash_of(
+        self, feed: RestrictedFeed, stored_id: FeedId, seq: int
+    ) -> bytes | None:
         known = feed.hashes.get((stored_id, seq))
         if known is not None:
             return known
@@ -266,11 +271,11 @@ class Removals:
             raise NotCachedError(stored_id, seq)
         return feed.hashes[stored_id, seq]
 
-    def _kept_ranges(self, author: AuthorKey) -> KeptRanges | None:
-        if not self._kept.limits.restricts(author):
+    def _valid_ranges(self, author: AuthorKey) -> ValidRanges | None:
+        if not self._restricted.limits.restricts(author):
             return None
         ranges = {}
-        for epoch, feed in self._kept.feeds.get(author, {}).items():
+        for epoch, feed in self._restricted.feeds.get(author, {}).items():
             if feed.trace is None:
                 continue
             signed = FeedId(author, epoch)

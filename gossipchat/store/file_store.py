@@ -75,7 +75,7 @@ class FileRole(StrEnum):
     PARTIAL = "partial"
     CACHED = "cached"
     """A local user has downloaded the file."""
-    KEPT = "kept"
+    PINNED = "kept"
     """This node uploaded the file, or stores a replica of it for the uploader."""
 
 
@@ -298,7 +298,7 @@ class FileStore:
 
         Call ``release`` after trying to send the message that the file is attached to.
         """
-        stored = DiskFile(file=file, role=FileRole.KEPT, lock=b"")
+        stored = DiskFile(file=file, role=FileRole.PINNED, lock=b"")
         with _explaining_errors(self._directory):
             directory = self._subdirectory(file.uploader.hex())
             draft.writer.close()  # Windows cannot rename an open file.
@@ -363,11 +363,11 @@ class FileStore:
         """Sync a download whose blocks have all been written, and close it."""
         writer = self._download(file)
         stored = self._files[file.uploader][file]
-        is_kept = is_replica or stored.role is FileRole.KEPT
+        is_pinned = is_replica or stored.role is FileRole.PINNED
         with _explaining_errors(self._directory):
             sync_file(writer.fd)
             self.close_download(file)
-            role = FileRole.KEPT if is_kept else FileRole.CACHED
+            role = FileRole.PINNED if is_pinned else FileRole.CACHED
             self._rename(stored, replace(stored, role=role))
 
     def close_download(self, file: FileRef) -> None:
@@ -486,7 +486,7 @@ class FileStore:
         """
         other = self.get(stored.file)
         with suppress(OSError, StoreError):
-            if other is not None and stored.role is not FileRole.KEPT:
+            if other is not None and stored.role is not FileRole.PINNED:
                 self._path_of(stored).unlink()
                 return
             self.remove(stored.file)
@@ -582,23 +582,24 @@ class FileStore:
         """
         Yield the files that may be evicted to make room for a new one, in order.
 
-        Cached and partial downloads come first, followed by *kept* files.
+        Cached and partial downloads come first, followed by *pinned* files.
 
-        Kept files are our own uploads and the replicas that we store for other members.
-        In each group, the uploader who uses the most space loses a file first. A new
-        replica never evicts the files of an uploader who uses less space, so a member
-        who floods the cluster with uploads soon evicts only their own files.
+        Pinned files are our own uploads and the replicas that we store for other
+        members. In each group, the uploader who uses the most space loses a file first.
+        A new replica never evicts the files of an uploader who uses less space, so a
+        member who floods the cluster with uploads soon evicts only their own files.
 
         A local user's upload or download can also evict any cached or partial download.
-        Their download can evict any kept file too, but only while kept files fill more
-        than half of the quota. Without that limit, one huge file that everyone opens
-        would displace every copy of every other file.
+        Their download can evict any pinned file too, but only while pinned files fill
+        more than half of the quota. Without that limit, one huge file that everyone
+        opens would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
-        for is_kept in (False, True):
-            unprotected_bytes = self._unprotected_bytes(purpose, is_kept=is_kept)
+        for is_pinned in (False, True):
+            unprotected_bytes = self._unprotected_bytes(purpose, is_pinned=is_pinned)
             queues = {
-                owner: self._evictable(owner, is_kept=is_kept) for owner in self._files
+                owner: self._evictable(owner, is_pinned=is_pinned)
+                for owner in self._files
             }
             while queues:
                 owner = max(queues, key=charges.__getitem__)
@@ -612,31 +613,31 @@ class FileStore:
                     unprotected_bytes -= charge_for(victim.file)
                     yield victim
 
-    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_kept: bool) -> int:
+    def _unprotected_bytes(self, purpose: SpacePurpose, *, is_pinned: bool) -> int:
         """
         Return how many bytes may be evicted regardless of who uploaded them.
 
-        If ``is_kept`` is true, the result applies to our uploads and the replicas that
-        we store for others. Otherwise it applies to cached and partial downloads.
+        If ``is_pinned`` is true, the result applies to our uploads and the replicas
+        that we store for others. Otherwise it applies to cached and partial downloads.
         """
-        if not is_kept:
+        if not is_pinned:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
         if purpose is not SpacePurpose.DOWNLOAD:
             return 0
-        kept_bytes = sum(
+        pinned_bytes = sum(
             charge_for(stored.file)
             for files in self._files.values()
             for stored in files.values()
-            if stored.role is FileRole.KEPT
+            if stored.role is FileRole.PINNED
         )
-        return kept_bytes - self._config.max_bytes // 2
+        return pinned_bytes - self._config.max_bytes // 2
 
-    def _evictable(self, owner: AuthorKey, *, is_kept: bool) -> Iterator[DiskFile]:
-        is_own = is_kept and owner == self._local_key
+    def _evictable(self, owner: AuthorKey, *, is_pinned: bool) -> Iterator[DiskFile]:
+        is_own = is_pinned and owner == self._local_key
         for stored in self._files[owner].values():
             is_only_copy = is_own and not stored.has_copies
             is_busy = stored.file in self._downloads
-            if (stored.role is FileRole.KEPT) == is_kept and not (
+            if (stored.role is FileRole.PINNED) == is_pinned and not (
                 is_only_copy or is_busy
             ):
                 yield stored

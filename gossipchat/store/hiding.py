@@ -1,8 +1,8 @@
 """
 Hide the stored messages of a device that was removed from a team, or restore them.
 
-A removal lists the device's entries that stay valid, which are called *kept*. All of
-its other messages are hidden, and are restored if the roster later makes them valid.
+A removal lists the device's entries that stay valid. All of its other messages are
+hidden, and are restored if the roster later makes them valid.
 
 A hidden message moves from ``entries`` to ``future``, with ``is_hidden`` set. No query
 reads that table, and retention, erasure and forks already take care of its rows.
@@ -21,15 +21,15 @@ from msgspec import msgpack
 
 from gossipchat.chat.decoding import postponed
 from gossipchat.chat.entries import EntryKind
-from gossipchat.chat.events import ApplyKept, StoredName
-from gossipchat.chat.hidden import digest_of, kept_names
+from gossipchat.chat.events import ApplyRemoval, StoredName
+from gossipchat.chat.hidden import digest_of, valid_names
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER
 from gossipchat.identity.statements import MAX_FORMER_DEVICE_NUMBER
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import KeptRanges, is_kept
+from gossipchat.log.chains import ValidRanges, is_still_valid
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.store.database import to_unsigned
@@ -67,7 +67,7 @@ class HidingStep:
         written_bytes: The size of the rows that were written for them.
     """
 
-    def __init__(self, database: sqlite3.Connection, request: ApplyKept) -> None:
+    def __init__(self, database: sqlite3.Connection, request: ApplyRemoval) -> None:
         self._database = database
         self._request = request
         self._rows_left = MAX_ROWS_PER_STEP
@@ -87,15 +87,15 @@ class HidingStep:
             (request.device, request.position),
         ).fetchall()
         for feed_row, epoch in feeds:
-            kept = _ALL_ENTRIES
-            if request.kept is not None:
-                kept = request.kept.get(to_unsigned(epoch), NO_RANGES)
+            valid = _ALL_ENTRIES
+            if request.valid is not None:
+                valid = request.valid.get(to_unsigned(epoch), NO_RANGES)
                 self._mark_feed(feed_row)
-            self._update_feed(feed_row, kept)
+            self._update_feed(feed_row, valid)
             if self._is_finished:
                 return int(feed_row)
             self._rows_left -= 1
-        if request.kept is None:
+        if request.valid is None:
             self._database.execute(
                 "UPDATE feeds SET is_restricted = 0 WHERE author = ? AND is_restricted",
                 (request.device,),
@@ -112,11 +112,11 @@ class HidingStep:
             (feed_row,),
         )
 
-    def _update_feed(self, feed_row: int, kept: Ranges) -> None:
-        for first, last in _ALL_ENTRIES.minus(kept):
+    def _update_feed(self, feed_row: int, valid: Ranges) -> None:
+        for first, last in _ALL_ENTRIES.minus(valid):
             self._move_out(feed_row, first, last)
             self._set_flag(feed_row, first, last, is_hidden=True)
-        for first, last in kept:
+        for first, last in valid:
             self._set_flag(feed_row, first, last, is_hidden=False)
 
     def _move_out(self, feed_row: int, first: int, last: int) -> None:
@@ -178,7 +178,7 @@ def read_restricted_devices(database: sqlite3.Connection) -> tuple[AuthorKey, ..
 
 
 def read_names(
-    database: sqlite3.Connection, sources: Mapping[AuthorKey, KeptRanges | None]
+    database: sqlite3.Connection, sources: Mapping[AuthorKey, ValidRanges | None]
 ) -> tuple[StoredName, ...]:
     """
     Return the latest name that each given device has announced for each person.
@@ -187,12 +187,12 @@ def read_names(
     and only those entries are read. A value of None means that all entries are valid.
     """
     names: list[StoredName] = []
-    for device, kept in sources.items():
+    for device, valid in sources.items():
         latest: dict[object, StoredName] = {}
-        for name in _names_by(database, device, kept):
+        for name in _names_by(database, device, valid):
             statement = name.statement
             key = (statement.account, statement.person)
-            if kept is not None and statement.number > MAX_FORMER_DEVICE_NUMBER:
+            if valid is not None and statement.number > MAX_FORMER_DEVICE_NUMBER:
                 continue
             if key not in latest:
                 if statement.account == OWNER or len(latest) < MAX_NAMES_PER_DEVICE:
@@ -204,31 +204,31 @@ def read_names(
 
 
 def read_branch_records(
-    database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
+    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges | None
 ) -> frozenset[bytes]:
     """
     Return the hashes of the private-room records in a removed device's forks.
 
-    These records are membership changes and key material. Only those within ``kept``,
+    These records are membership changes and key material. Only those within ``valid``,
     the ranges of entries that stay valid after the removal, are included.
     """
-    if kept is None:
+    if valid is None:
         return frozenset()
     digests: set[bytes] = set()
     for batch in _batches_of(database, device, "signed != epoch"):
         for record in records_in(batch):
-            is_wanted = is_kept(kept, batch.feed.entry(record.id.seq))
+            is_wanted = is_still_valid(valid, batch.feed.entry(record.id.seq))
             if is_wanted and len(digests) < MAX_BRANCH_RECORDS:
                 digests.add(digest_of(record))
     return frozenset(digests)
 
 
 def _names_by(
-    database: sqlite3.Connection, device: AuthorKey, kept: KeptRanges | None
+    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges | None
 ) -> Iterator[StoredName]:
     has_name = f"instr(encoded, x'{_NAME_HEADER_END.hex()}')"
     for batch in _batches_of(database, device, has_name):
-        yield from kept_names(batch, kept)
+        yield from valid_names(batch, valid)
 
 
 def _batches_of(

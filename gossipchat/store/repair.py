@@ -328,7 +328,7 @@ def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
             change = try_decode(record.body, RoomChange)
             if change is not None and RoomStatement.parse(change) is not None:
                 yield record
-        elif record.kind in (EntryKind.ROOM_KEY, EntryKind.ROOM_WELCOME):
+        elif record.kind in (EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT):
             yield record
 
 

@@ -33,14 +33,14 @@ budgets hold."""
 MAX_KEYS_PER_ID = 2
 """Maximum number of keys that are read for one ID. Only a fork creates a second."""
 
-# A welcome contains the keys of its readers. A room with a name is included even if
-# retention has deleted its welcomes. Joined rooms come first, and then the inviters
+# A snapshot contains the keys of its readers. A room with a name is included even if
+# retention has deleted its snapshots. Joined rooms come first, and then the inviters
 # take turns, so that one inviter cannot crowd out the others.
 _SELECT_ROOMS = """
     WITH mentions AS (
         SELECT room, author, min(rowid) AS position FROM room_records
         WHERE room IS NOT NULL AND (
-            kind = :welcome AND instr(body, :local)
+            kind = :snapshot AND instr(body, :local)
             OR room IN (SELECT key FROM facts WHERE kind = 'room')
         ) GROUP BY room
     )
@@ -65,7 +65,7 @@ def read_private_rooms(
     A room's records are either all included or all left out.
     """
     parameters = {
-        "welcome": EntryKind.ROOM_WELCOME,
+        "snapshot": EntryKind.ROOM_SNAPSHOT,
         "local": local_author,
         "overhead": RECORD_OVERHEAD_BYTES,
         "limit": MAX_STARTUP_ROOMS,

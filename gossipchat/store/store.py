@@ -355,15 +355,15 @@ class Store:
         """Make the future-dated messages that are now due visible to queries."""
         self._queue_write(lambda: self._tables.reveal(request), done)
 
-    def apply_kept(
-        self, request: events.ApplyKept, done: Callback[events.KeptApplied]
+    def apply_removal(
+        self, request: events.ApplyRemoval, done: Callback[events.RemovalApplied]
     ) -> None:
         """
         Hide or restore the next few messages of a device that was removed from a team.
 
-        The request says which of the device's entries are still valid (*kept*).
+        The request says which of the device's entries are still valid.
         """
-        self._queue_write(lambda: self._tables.apply_kept(request), done)
+        self._queue_write(lambda: self._tables.apply_removal(request), done)
 
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
         """

@@ -643,11 +643,11 @@ class LogTables:
 
     # --- Messages of devices that have left a team's roster ---------------------------
 
-    def apply_kept(self, request: events.ApplyKept) -> events.KeptApplied:
+    def apply_removal(self, request: events.ApplyRemoval) -> events.RemovalApplied:
         """
         Hide or restore the next few messages of a device that was removed from a team.
 
-        The request says which of the device's entries are still valid (*kept*). The
+        The request says which of the device's entries are still valid. The
         last step also returns the room rules and names that chat has to reevaluate.
         """
         step = hiding.HidingStep(self.database, request)
@@ -659,7 +659,7 @@ class LogTables:
             # Save the highest arrival number, because the message that has it may just
             # have been hidden.
             set_mark(self.database, "n", self.next_n - 1)
-        applied = events.KeptApplied(
+        applied = events.RemovalApplied(
             hidden=tuple(step.hidden),
             resume_from=resume_from,
             next_due_ms=next_due_ms(self.database),
@@ -671,12 +671,12 @@ class LogTables:
             rules=self._rules_to_apply_again(request),
             names=hiding.read_names(self.database, request.name_sources),
             branch_records=hiding.read_branch_records(
-                self.database, request.device, request.kept
+                self.database, request.device, request.valid
             ),
         )
 
     def _rules_to_apply_again(
-        self, request: events.ApplyKept
+        self, request: events.ApplyRemoval
     ) -> tuple[ChatMessage, ...]:
         # Hiding does not move the rule changes in ``old_rules``, whose entries
         # retention has deleted. Chat ignores those of a removed device itself, so it

@@ -5,7 +5,8 @@ A join takes two round trips. Each is independent, and can be repeated:
 
 1. ``JoinInquiry`` and ``JoinOffer``. The joiner learns whether the code is valid, and
    which team and person its device has to consent to. Nothing changes.
-2. ``JoinApplication`` and ``JoinWelcome``. The inviter uses up the invite and signs the
+2. ``JoinApplication`` and ``JoinApproval``. The inviter uses up the invite and signs
+the
    device's key.
 
 A request is encrypted under the code's secret, which proves to the inviter that the
@@ -49,7 +50,7 @@ RandomBytes = Callable[[int], bytes]
 INVITE_ID_BYTES = 8
 KEY_BYTES = 32
 
-MAX_WELCOME_STATEMENTS = 64
+MAX_APPROVAL_STATEMENTS = 64
 
 _ID_DOMAIN = b"gossipchat join id 1\0"
 _DEVICE_DOMAIN = b"gossipchat join device 1\0"
@@ -115,12 +116,12 @@ class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
     """The person whom the device would be linked to, or None for a new person."""
 
 
-class JoinWelcome(_Message, frozen=True, kw_only=True, tag=4):
+class JoinApproval(_Message, frozen=True, kw_only=True, tag=4):
     """
     The inviter's confirmation that a joining device was added to the team's roster.
     """
 
-    statements: Annotated[tuple[bytes, ...], Meta(max_length=MAX_WELCOME_STATEMENTS)]
+    statements: Annotated[tuple[bytes, ...], Meta(max_length=MAX_APPROVAL_STATEMENTS)]
     """The roster statements that admit the device."""
     handle: _Name
     """The current handle of the device's person."""
@@ -136,7 +137,7 @@ class JoinDenial(_Message, frozen=True, kw_only=True, tag=5):
 
 
 JoinerMessage = JoinInquiry | JoinApplication
-InviterMessage = JoinOffer | JoinWelcome | JoinDenial
+InviterMessage = JoinOffer | JoinApproval | JoinDenial
 
 _REQUEST_DECODER: msgpack.Decoder[JoinerMessage] = msgpack.Decoder(JoinerMessage)
 _RESPONSE_DECODER: msgpack.Decoder[InviterMessage] = msgpack.Decoder(InviterMessage)

@@ -16,8 +16,8 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.team.join_messages import (
     JoinApplication,
+    JoinApproval,
     JoinOffer,
-    JoinWelcome,
     application_claim,
 )
 from gossipchat.team.stored import StoredTeam
@@ -65,8 +65,8 @@ def apply_to_join(
     )
 
 
-def verify_welcome(
-    offer: JoinOffer, welcome: JoinWelcome, key: Ed25519PrivateKey
+def verify_approval(
+    offer: JoinOffer, approval: JoinApproval, key: Ed25519PrivateKey
 ) -> StoredTeam:
     """
     Check that the inviter's final response really adds this device to the roster.
@@ -77,14 +77,14 @@ def verify_welcome(
         DecodeError: The statements are invalid, or do not admit the device as offered.
     """
     team = Team.from_recovery_key(offer.recovery_public_key)
-    statements = [RosterStatement.parse(team, item) for item in welcome.statements]
+    statements = [RosterStatement.parse(team, item) for item in approval.statements]
     person = _person_for(offer, key)
     if evaluate(team, statements).devices.get(public_key_of(key)) != person:
-        raise DecodeError("welcome", len(statements), "statements that admit us")
+        raise DecodeError("approval", len(statements), "statements that admit us")
     return StoredTeam(
         recovery_public_key=offer.recovery_public_key,
         person=person,
-        statements=welcome.statements,
+        statements=approval.statements,
     )
 
 

@@ -61,7 +61,7 @@ class RosterSnapshot:
                 self._signers.setdefault(body.devices[0].device, {})[body.person] = None
 
         self._owner_grants = _owner_grants(roster)
-        self._keepers = _find_keepers(roster)
+        self._ratifiers = _find_ratifiers(roster)
         self._departures = _find_departures(roster)
 
     def wants(self, encoded: bytes) -> bool:
@@ -118,8 +118,8 @@ class RosterSnapshot:
     def _support_for(self, statement: RosterStatement) -> list[RosterStatement]:
         """Return the other statements that are needed to judge whether one is valid."""
         support = []
-        if statement.id in self._keepers:
-            support.append(self._keepers[statement.id])
+        if statement.id in self._ratifiers:
+            support.append(self._ratifiers[statement.id])
         authority = statement.body.authority
         grant = None if authority is None else self.roster.retained.get(authority)
         if grant is not None:
@@ -140,20 +140,20 @@ def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
     ]
 
 
-def _find_keepers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
+def _find_ratifiers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
     """
     Map each statement that a higher rank has approved to the approving statement.
 
     Such approval lets a statement stay valid after its signer loses their role.
     """
     owner_grants = {statement.id for statement in _owner_grants(roster)}
-    keepers: dict[StatementId, RosterStatement] = {}
+    ratifiers: dict[StatementId, RosterStatement] = {}
     for winner in chain.from_iterable(roster.in_force.values()):
         body = winner.body
         can_keep = winner.id in owner_grants or body.authority in owner_grants
         if can_keep and isinstance(body, RosterGrant):
-            keepers.update(dict.fromkeys(body.kept, winner))
-    return keepers
+            ratifiers.update(dict.fromkeys(body.ratified, winner))
+    return ratifiers
 
 
 def _find_departures(roster: TeamRoster) -> dict[AuthorKey, list[RosterStatement]]:

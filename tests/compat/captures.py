@@ -12,7 +12,7 @@ from gossipchat.chat.attachments import FileRecord
 from gossipchat.chat.decoding import decode_payload
 from gossipchat.chat.encryption import Envelope, RoomKey, key_seq
 from gossipchat.chat.entries import AuthorIntroduction, BroadcastPayload, EntryKind
-from gossipchat.chat.known_room import RoomWelcome
+from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile
 from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.shared_items import ItemKind, decode_items
@@ -171,7 +171,7 @@ _BODY_TYPES: dict[EntryKind, type] = {
     EntryKind.DIRECT_MESSAGE: Envelope,
     EntryKind.BROADCAST: BroadcastPayload,
     EntryKind.ROOM_KEY: RoomKey,
-    EntryKind.ROOM_WELCOME: RoomKey,
+    EntryKind.ROOM_SNAPSHOT: RoomKey,
     EntryKind.HANDOVER: Envelope,
     EntryKind.FILE: FileRecord,
 }
@@ -218,7 +218,7 @@ def _decode_plaintext(data: bytes) -> object:
         return decode_payload(data)
     if "items" in keys:
         return decode_items(data)
-    return msgpack.decode(data, type=RoomWelcome)
+    return msgpack.decode(data, type=RoomSnapshot)
 
 
 # --- Teams ----------------------------------------------------------------------------
@@ -287,7 +287,7 @@ TYPES: dict[str, set[str]] = {
     "hello-mac": {"HelloMac"},
     "transfer": _names(TransferMessage),
     "batch": _members(EntryKind) | _names(bodies.SendableBody) | {"Attachment"},
-    "plaintext": _members(ItemKind) | {"MessagePayload", "RoomWelcome"},
+    "plaintext": _members(ItemKind) | {"MessagePayload", "RoomSnapshot"},
     "statement": _names(get_type_hints(RosterStatement)["body"]),
     "cluster-key": {"ClusterKey"},
     "invite-code": {"JoinCode"},

@@ -15,12 +15,12 @@ from gossipchat.identity.roster.evaluation import (
 from gossipchat.identity.roster.statements import (
     MAX_FEED_TIPS,
     MAX_FORMER_DEVICES,
-    MAX_KEPT,
     MAX_NUMBER,
+    MAX_RATIFIED,
+    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -28,7 +28,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.types import AuthorKey
 
-TipsByDevice = Mapping[AuthorKey, Sequence[KeptTip]]
+TipsByDevice = Mapping[AuthorKey, Sequence[CutoffTip]]
 """For each device being removed, the last log entry that stays valid in each of its
 feeds, most important feed first."""
 
@@ -63,17 +63,18 @@ def statements_to_review(
         affected.update(_owners(roster))
     ending = {roster.people[key].grant for key in affected if key in roster.people}
     # The new grant takes over from the grants that it supersedes, and from those whose
-    # signer it deposes, because neither kind keeps anything afterward.
-    kept_before = {
-        kept
-        for keeper in _keepers(roster)
-        if keeper.rank <= rank and (keeper.person == person or rank is TeamRank.ROOT)
-        for kept in keeper.kept
+    # signer it deposes, because neither kind ratifies anything afterward.
+    ratified_before = {
+        ratified
+        for ratifier in _ratifiers(roster)
+        if ratifier.rank <= rank
+        and (ratifier.person == person or rank is TeamRank.ROOT)
+        for ratified in ratifier.ratified
     }
     return [
         statement
         for statement in roster.counting.values()
-        if statement.body.authority in ending or statement.id in kept_before
+        if statement.body.authority in ending or statement.id in ratified_before
     ]
 
 
@@ -132,7 +133,7 @@ def sign_grant(
         number=number,
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
-        kept=() if is_stepping_down else _choose_kept(approved, person, rank),
+        ratified=() if is_stepping_down else _choose_ratified(approved, person, rank),
         handle=handle if current is None else current.handle,
         team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
         terms=terms,
@@ -171,7 +172,7 @@ def sign_device_list(
     person: PersonId,
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
-    leaving: Sequence[KeptTip] | None = None,
+    leaving: Sequence[CutoffTip] | None = None,
 ) -> RosterStatement:
     """
     Link or remove other devices, as a person's primary device.
@@ -241,7 +242,7 @@ def _owners(roster: TeamRoster) -> list[PersonId]:
     ]
 
 
-def _keepers(roster: TeamRoster) -> list[RosterGrant]:
+def _ratifiers(roster: TeamRoster) -> list[RosterGrant]:
     """
     Return the grants that can keep other statements valid by listing them.
 
@@ -310,20 +311,21 @@ def _without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster
     return evaluate(roster.team, [roster.retained[key] for key in remaining])
 
 
-def _choose_kept(
+def _choose_ratified(
     roster: TeamRoster, person: PersonId, rank: TeamRank
 ) -> tuple[StatementId, ...]:
-    # Device lists are not kept, because the new grant lists the devices itself.
-    kept = {
+    # Device lists are not ratified, because the new grant lists the devices itself.
+    ratified = {
         statement.id
         for statement in statements_to_review(roster, person, rank)
         if isinstance(statement.body, RosterGrant)
     }
-    if len(kept) > MAX_KEPT:
+    if len(ratified) > MAX_RATIFIED:
         raise RefusedError(
-            f"cannot keep {len(kept)} statements; discard all but {MAX_KEPT} of them"
+            f"cannot keep {len(ratified)} statements; "
+            f"discard all but {MAX_RATIFIED} of them"
         )
-    return tuple(sorted(kept))
+    return tuple(sorted(ratified))
 
 
 def _require_effect(outcome: TeamRoster, statement: RosterStatement) -> None:
@@ -363,8 +365,8 @@ def _require_space(roster: TeamRoster, statement: RosterStatement) -> None:
 def _record_of(
     proof: DeviceProof, tips: TipsByDevice, *, is_removed: bool
 ) -> FormerDevice:
-    kept_tips = tuple(tips.get(proof.device, ()))
-    return FormerDevice(proof=proof, is_removed=is_removed, tips=kept_tips)
+    cutoff_tips = tuple(tips.get(proof.device, ()))
+    return FormerDevice(proof=proof, is_removed=is_removed, tips=cutoff_tips)
 
 
 def _departed_devices(

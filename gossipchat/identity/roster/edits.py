@@ -124,12 +124,12 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             return [self._sign_device_list(edit)]
         discard = {statement.id for statement in self.review(edit)}.difference(keep)
         # Discarding a thief's grant can restore other statements. Those that a reviewed
-        # grant keeps were in the review too, and the rest are the successor's own.
+        # grant ratifies were in the review too, and the rest are the successor's own.
         remaining = statements_to_review(self.roster, edit.person, rank, discard)
-        kept = {item.id for item in remaining if not self._is_stepping_down(item)}
+        ratified = {item.id for item in remaining if not self._is_stepping_down(item)}
         if self._is_handover(edit) and self._is_owner:
-            return self._hand_over(edit, kept)
-        return [self._sign_grant(edit, rank, kept)]
+            return self._hand_over(edit, ratified)
+        return [self._sign_grant(edit, rank, ratified)]
 
     def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
         """
@@ -349,15 +349,15 @@ def _restorable(
     A thief can approve a statement in one grant and overrule that grant with another.
     Discarding the second grant would then activate the statement.
     """
-    kept = {
+    ratified = {
         key
         for statement in reviewed
         if isinstance(statement.body, RosterGrant)
         and statement.body.rank is TeamRank.OWNER
-        for key in statement.body.kept
+        for key in statement.body.ratified
     }
     dormant = roster.retained.keys() - roster.counting.keys()
-    return [roster.retained[key] for key in sorted(kept & dormant)]
+    return [roster.retained[key] for key in sorted(ratified & dormant)]
 
 
 def _was_removed(roster: TeamRoster, person: PersonId, device: AuthorKey) -> bool:

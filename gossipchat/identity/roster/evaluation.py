@@ -181,7 +181,7 @@ class _Evaluation:
         self.grants: dict[PersonId, _Grant] = {}
         self.owner_grant: StatementId | None = None
         self.name = ""
-        self.kept: set[StatementId] = set()
+        self.ratified: set[StatementId] = set()
         self.removed_at: dict[AuthorKey, int] = {}
 
     def run(self) -> Iterator[TeamRoster | None]:
@@ -210,7 +210,7 @@ class _Evaluation:
             label=self._label(),
             counting=self.counting,
             in_force={key: tuple(winners) for key, winners in self.in_force.items()},
-            missing=frozenset(self.kept - self.statements.keys()),
+            missing=frozenset(self.ratified - self.statements.keys()),
             void=self._void(retained),
             retained=retained,
         )
@@ -233,15 +233,17 @@ class _Evaluation:
         self.owner_grant = winner.id
         self.name = winner.body.team_name
         self.grants[winner.body.person] = winner
-        self.kept.update(winner.body.kept)
+        self.ratified.update(winner.body.ratified)
 
     def _apply_grants(self, rank: TeamRank) -> None:
-        signed = [self.statements[key] for key in self.kept & self.statements.keys()]
+        signed = [
+            self.statements[key] for key in self.ratified & self.statements.keys()
+        ]
         for holder in self.grants.values():
             if holder.body.role is rank and self._can_sign(holder):
                 signed += self._signed_under(holder)
         signed.sort(key=lambda statement: statement.id)
-        # Keeping adds no power: a kept grant is applied at the rank that signed it.
+        # Ratifying adds no power: the grant is applied at the rank that signed it.
         grants = [grant for grant in _grants_among(signed) if grant.body.rank is rank]
         self._count(grants)
 
@@ -252,11 +254,11 @@ class _Evaluation:
         for person, competitors in candidates.items():
             winner = min(competitors, key=_precedence)
             self.in_force[person].append(self.statements[winner.id])
-            # Members sign no grants, so an admin has nothing to keep. A former owner's
-            # grant keeps nothing either: it could name statements that a thief withheld
-            # during the review, to reveal them after the removal.
+            # Members sign no grants, so an admin has nothing to ratify. A former
+            # owner's grant ratifies nothing either: it could name statements that a
+            # thief withheld during the review, to reveal them after the removal.
             if rank is TeamRank.OWNER and winner.body.authority == self.owner_grant:
-                self.kept.update(winner.body.kept)
+                self.ratified.update(winner.body.ratified)
             if winner.body.role is None:
                 self.grants.pop(person, None)
             else:
@@ -419,7 +421,7 @@ class _Evaluation:
             retained.update((item.id, item) for item in self._signed_under(grant))
         retained.update(
             (key, self.statements[key])
-            for key in sorted(self.kept & self.statements.keys())
+            for key in sorted(self.ratified & self.statements.keys())
         )
         return retained
 

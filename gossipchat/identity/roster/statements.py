@@ -25,7 +25,7 @@ MAX_DEVICES = 16
 MAX_ENDORSEMENTS = 16
 MAX_FORMER_DEVICES = 48
 MAX_FEED_TIPS = 1024
-MAX_KEPT = 2048
+MAX_RATIFIED = 2048
 MAX_NUMBER = 2**53
 MAX_NAME_CHARACTERS = 64
 MAX_EXTENSION_BYTES = 1024
@@ -93,7 +93,7 @@ class Team(Struct, frozen=True, kw_only=True):
             creator: The person who created the room.
             nonce: Distinguishes the rooms of one creator.
             signers: The current and former devices of each person. The caller must
-                leave out the statements that a former device made after its last kept
+                leave out the statements that a former device made after its last valid
                 entry, as it does with messages.
         """
         room_id = sha256(_ROOM_DOMAIN + self.id + creator.encode() + nonce).digest()
@@ -137,7 +137,7 @@ class DeviceProof(Struct, frozen=True, array_like=True):
         return self.endorsements[-1].device if self.endorsements else self.first
 
 
-class KeptTip(Struct, frozen=True, array_like=True, order=True):
+class CutoffTip(Struct, frozen=True, array_like=True, order=True):
     """The last log entry that stays valid in one feed of a removed device."""
 
     epoch: Annotated[int, Meta(ge=0)]
@@ -152,7 +152,7 @@ class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):
     is_removed: bool
     """Whether the device is barred from returning. It is False if the device left the
     roster only because the statement that admitted it was invalidated."""
-    tips: tuple[KeptTip, ...] = ()
+    tips: tuple[CutoffTip, ...] = ()
 
 
 class _Change(Struct, frozen=True, array_like=True, kw_only=True):
@@ -186,8 +186,8 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     """The person's role, or None if this statement removes the person."""
     admission: _Number = 0
     """Increases each time that the person is invited back to a room. 0 in a team."""
-    kept: Annotated[tuple[_Id, ...], Meta(max_length=MAX_KEPT)] = ()
-    """The IDs of grants from lower ranks that this grant approves. They stay valid even
+    ratified: Annotated[tuple[_Id, ...], Meta(max_length=MAX_RATIFIED)] = ()
+    """The IDs of grants from lower ranks that this grant ratifies. They stay valid even
     if their own signers lose their roles, as long as this grant is in force and its
     signer has authority."""
     handle: Annotated[str, Meta(max_length=MAX_NAME_CHARACTERS)] = ""
@@ -203,7 +203,9 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
     """A primary device's update to the list of its person's other devices."""
 
-    leaving: Annotated[tuple[KeptTip, ...], Meta(max_length=MAX_DEVICES)] | None = None
+    leaving: Annotated[tuple[CutoffTip, ...], Meta(max_length=MAX_DEVICES)] | None = (
+        None
+    )
     """If not None, the person asks a higher rank to remove them. The value lists their
     latest log entries. The remover waits to receive those entries, so that the removal
     hides no messages."""

@@ -39,7 +39,7 @@ from gossipchat.chat.entries import (
     EntryKind,
     MessagePayload,
 )
-from gossipchat.chat.known_room import RoomWelcome
+from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.chat.room_roster import MAX_RETAINED_SPANS, RoomStatement
@@ -120,7 +120,7 @@ class PrivateRoom(NamedTuple):
     id: bytes
     creation: RoomStatement
     invitation: RoomStatement
-    welcomes: list[Envelope]
+    snapshots: list[Envelope]
 
 
 class Attacker:
@@ -151,8 +151,8 @@ class Attacker:
         self._room = self._create_private_room(topics=4)
         for statement in (self._room.creation, self._room.invitation):
             entries.append(self._entry(*entry_of(statement)))
-        welcome = _welcome_body(self._room, self._room.welcomes[0])
-        entries.append(self._entry(EntryKind.ROOM_WELCOME, welcome))
+        snapshot = _snapshot_body(self._room, self._room.snapshots[0])
+        entries.append(self._entry(EntryKind.ROOM_SNAPSHOT, snapshot))
 
         secret, room_key = self._new_room_key()
         entries.append(self._entry(EntryKind.ROOM_KEY, msgpack.encode(room_key)))
@@ -368,18 +368,19 @@ class Attacker:
             room_key = replace(room_key, room=self.rng.randbytes(32))
         return msgpack.encode(room_key)
 
-    def room_welcome(self, size: int) -> bytes:
+    def room_snapshot(self, size: int) -> bytes:
         """
-        Return a *welcome*, the encrypted entry that gives an invitee a room's details.
-        It is addressed to the target, for the attacker's room or an unknown one.
+        Return a *room snapshot*, the encrypted entry that gives an invitee a room's
+        details. It is addressed to the target, for the attacker's room or an unknown
+        one.
         """
         room = self._room
-        envelope = self.rng.choice(room.welcomes)
+        envelope = self.rng.choice(room.snapshots)
         if size < LARGE_BODY_BYTES:
             envelope = replace(envelope, box=self.rng.randbytes(size))
         if self.rng.random() < 0.5:
             room = room._replace(id=self.rng.randbytes(32))
-        return _welcome_body(room, envelope)
+        return _snapshot_body(room, envelope)
 
     def room_change(self, size: int) -> bytes:
         """Return a membership change for the attacker's private room or a new one."""
@@ -476,11 +477,11 @@ class Attacker:
         """
         creation = create_room(self.signing_key, self.rng.randbytes(16))
         room_id = creation.signed.team_id
-        parts = [RoomWelcome(name=f"&{self._word()}")]
+        parts = [RoomSnapshot(name=f"&{self._word()}")]
         for _ in range(topics):
             keys = tuple(self.rng.randbytes(32) for _ in range(400))
-            parts.append(RoomWelcome(topic=costly_text(self.rng, 10_000), keys=keys))
-        welcomes = [
+            parts.append(RoomSnapshot(topic=costly_text(self.rng, 10_000), keys=keys))
+        snapshots = [
             self._cipher.make_envelope(room_id, [self.target.key], plaintext)[1]
             for plaintext in map(msgpack.encode, parts)
         ]
@@ -489,10 +490,10 @@ class Attacker:
             creation,
             self.target.key,
             TeamRank.MEMBER,
-            welcomes=tuple(sha256(welcome.box).digest() for welcome in welcomes),
+            snapshots=tuple(sha256(snapshot.box).digest() for snapshot in snapshots),
         )
         return PrivateRoom(
-            id=room_id, creation=creation, invitation=invitation, welcomes=welcomes
+            id=room_id, creation=creation, invitation=invitation, snapshots=snapshots
         )
 
     def _new_room_key(self, pad: int = 1) -> tuple[bytes, RoomKey]:
@@ -515,9 +516,9 @@ class Attacker:
         return self.rng.randbytes(random_bytes).hex()
 
 
-def _welcome_body(room: PrivateRoom, envelope: Envelope) -> bytes:
-    welcome = RoomKey(room=room.id, by=room.invitation.id, envelope=envelope)
-    return msgpack.encode(welcome)
+def _snapshot_body(room: PrivateRoom, envelope: Envelope) -> bytes:
+    snapshot = RoomKey(room=room.id, by=room.invitation.id, envelope=envelope)
+    return msgpack.encode(snapshot)
 
 
 def _current_hlc() -> int:
@@ -534,7 +535,7 @@ _ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
     EntryKind.FILE: Attacker.file_record,
     EntryKind.ROOM_MESSAGE: Attacker.room_message,
     EntryKind.ROOM_KEY: Attacker.room_key,
-    EntryKind.ROOM_WELCOME: Attacker.room_welcome,
+    EntryKind.ROOM_SNAPSHOT: Attacker.room_snapshot,
     EntryKind.ROOM_CHANGE: Attacker.room_change,
     UNKNOWN_KIND: Attacker.message,
 }

@@ -5,9 +5,9 @@ from collections.abc import Iterable, Sequence
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceList,
     FormerDevice,
-    KeptTip,
     RosterStatement,
     endorse_device,
     public_key_of,
@@ -42,7 +42,7 @@ class HostileSigner:
                 team, self._key, self._proof, public_key_of(key), consent
             ),
             is_removed=True,
-            tips=tuple(KeptTip(epoch, seq, hash=bytes(32)) for epoch, seq in tips),
+            tips=tuple(CutoffTip(epoch, seq, hash=bytes(32)) for epoch, seq in tips),
         )
 
     def device_list(

@@ -17,7 +17,7 @@ from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Text
-from gossipchat.effects import KeptEntriesChanged
+from gossipchat.effects import ValidEntriesChanged
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.files.events import FinishDownload, OpenDownload, WriteBlocks
 from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
@@ -256,7 +256,7 @@ def test_hidden_file_of_a_removed_device_is_withdrawn_and_later_deleted(
     assert bert.file_service.status(file).state is FileState.STORED
 
     devices.unlink(phone)
-    bert.driver.feed(KeptEntriesChanged(phone.key, kept={}))
+    bert.driver.feed(ValidEntriesChanged(phone.key, valid={}))
     bert.settle()
 
     assert bert.file_service.status(file).state is FileState.REMOTE

@@ -20,7 +20,7 @@ from gossipchat.chat.presence_types import Presence
 from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonKind
-from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
@@ -327,7 +327,7 @@ def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     stolen = team.link("stolen")
     message = stolen.say(LOBBY, "from the phone")
     laptop.pull(stolen)
-    tips = {stolen.key: [KeptTip(message.epoch, MAX_SEQ, bytes(32))]}
+    tips = {stolen.key: [CutoffTip(message.epoch, MAX_SEQ, bytes(32))]}
     team.team.unlink("stolen", by="anna", tips=tips)
     team.team.link("again", to="bert", key=team.team.identities["stolen"])
     if is_unlinked_again:

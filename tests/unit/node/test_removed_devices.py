@@ -2,7 +2,7 @@
 Tests for the log entries of a device that has been removed from a team.
 
 A removal names the last valid entry in each of the device's feeds. The entries up to
-that point (the *kept* history) are still replicated. Later ones are hidden.
+that point are still replicated. Later ones are hidden.
 """
 
 from copy import copy
@@ -15,11 +15,11 @@ from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import MessagesHidden, RoomRecord
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.identity.person import PersonKind
-from gossipchat.identity.roster.statements import KeptTip
+from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, Author, Segment
 from gossipchat.replication.events import CorruptionFound
-from gossipchat.replication.inventory import KEPT_ENTRIES_PER_REQUEST
+from gossipchat.replication.inventory import RESTRICTED_ENTRIES_PER_REQUEST
 from gossipchat.store.hiding import MAX_ROWS_PER_STEP
 from gossipchat.wire.frames import Batches, Digest, Want
 from tests.fakes import CHAT_CONFIG
@@ -79,7 +79,7 @@ def test_newcomer_gets_only_the_messages_from_before_a_devices_removal(
     Carl's history before his removal spans two feeds and takes several requests to
     fetch. Bert's node, which serves it, also has Carl's later messages.
     """
-    kept = [f"kept {number}" for number in range(3 * KEPT_ENTRIES_PER_REQUEST)]
+    kept = [f"kept {number}" for number in range(3 * RESTRICTED_ENTRIES_PER_REQUEST)]
     team["carl"].restart()
     team.connect(*team.nodes)
     for text in kept:
@@ -101,7 +101,7 @@ def test_newcomer_gets_only_the_messages_from_before_a_devices_removal(
     assert erik.api.items_of("history", room="#lobby")[0]["nick"] == "carl"
     # Each batch was sent once, although the chain is verified backward.
     assert erik.driver.counts["batches.duplicate"] == 0
-    assert erik.driver.counts["dropped.not_kept"] == 0
+    assert erik.driver.counts["dropped.after_removal"] == 0
 
 
 def test_node_stores_no_new_entries_from_a_device_after_its_removal(
@@ -181,7 +181,7 @@ def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
 ) -> None:
     thief = team.thief("carl")
     team.disconnect("bert")
-    kept = [f"kept {number}" for number in range(KEPT_ENTRIES_PER_REQUEST + 5)]
+    kept = [f"kept {number}" for number in range(RESTRICTED_ENTRIES_PER_REQUEST + 5)]
     for text in kept:
         team["carl"].say(text)
     team.run()
@@ -222,7 +222,9 @@ def test_removal_that_names_a_nonexistent_entry_causes_no_endless_requests(
     visible, because nothing shows that they are forged.
     """
     carl = team["carl"]
-    tip = KeptTip(carl.author.feed.epoch, seq=carl.author.next_seq + 5, hash=bytes(32))
+    tip = CutoffTip(
+        carl.author.feed.epoch, seq=carl.author.next_seq + 5, hash=bytes(32)
+    )
     team.builder.remove("carl", tips={carl.key: [tip]})
     team.announce("anna")
     heal(team)
@@ -289,8 +291,8 @@ def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
             thief = copy(writer)
             forged += [forge(thief, "forged", 1) for _ in range(rng.randint(1, 30))]
         real.append(forge(writer, f"real {number}", 2))
-    kept_count = rng.randint(20, 35)
-    team.inject("anna", *real[:kept_count])
+    valid_count = rng.randint(20, 35)
+    team.inject("anna", *real[:valid_count])
     team.remove("carl")
     for name in ("bert", "dora"):
         shown = rng.sample(real + forged, rng.randint(0, len(real + forged)))
@@ -302,7 +304,7 @@ def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
     team.run(5)
 
     for name in ("anna", "bert", "dora"):
-        assert team[name].texts() == [f"real {number}" for number in range(kept_count)]
+        assert team[name].texts() == [f"real {number}" for number in range(valid_count)]
         assert digest_of(team[name]) == digest_of(team["anna"])
 
 

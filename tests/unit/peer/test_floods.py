@@ -28,7 +28,7 @@ from gossipchat.chat import events as chat
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import NodeCipher, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.chat.known_room import RoomWelcome
+from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.retained_messages import HeldSpan
@@ -261,13 +261,13 @@ def private_rooms(*, invites_us: bool) -> Flood:
         created = create_room(writer.signing_key, step.to_bytes(16))
         room = created.signed.team_id
         invitee = target.key if invites_us else key
-        welcome = msgpack.encode(RoomWelcome(name=f"&{step}"))
+        snapshot = msgpack.encode(RoomSnapshot(name=f"&{step}"))
         _, envelope = NodeCipher(writer, os.urandom).make_envelope(
-            room, [invitee], welcome
+            room, [invitee], snapshot
         )
         sign = partial(sign_under, writer.signing_key, created)
         listed = (sha256(envelope.box).digest(),)
-        invitation = sign(invitee, TeamRank.MEMBER, welcomes=listed)
+        invitation = sign(invitee, TeamRank.MEMBER, snapshots=listed)
         spans = tuple(HeldSpan(epoch, 1000, 2000, b"tip") for epoch in range(300, 350))
         removal = sign(AuthorKey(bytes(32)), None, spans={key: spans})
         yield signed(
@@ -275,7 +275,7 @@ def private_rooms(*, invites_us: bool) -> Flood:
             *map(entry_of, (invitation, removal, created)),
             (EntryKind.ROOM_KEY, msgpack.encode(RoomKey(room, created.id, envelope))),
             (
-                EntryKind.ROOM_WELCOME,
+                EntryKind.ROOM_SNAPSHOT,
                 msgpack.encode(RoomKey(room, invitation.id, envelope)),
             ),
             (EntryKind.ROOM_MESSAGE, bytes(100)),

@@ -140,7 +140,7 @@ class Node:
         )
         self.feed(effects.Started())
         if self.roster is not None:
-            self.feed(*self._kept_reports(self.log.handle(effects.Started(), 0)))
+            self.feed(*self._validity_reports(self.log.handle(effects.Started(), 0)))
 
     def follow(self, team: TeamBuilder) -> None:
         """Learn of the latest changes to the team's roster."""
@@ -149,9 +149,9 @@ class Node:
         self.roster = change.roster
         self.feed(*self.log.handle(change, 0), change)
 
-    def _kept_reports(self, replicated: Iterable[Any]) -> list[Any]:
+    def _validity_reports(self, replicated: Iterable[Any]) -> list[Any]:
         return [
-            each for each in replicated if isinstance(each, effects.KeptEntriesChanged)
+            each for each in replicated if isinstance(each, effects.ValidEntriesChanged)
         ]
 
     def feed(self, *first: Any) -> None:
@@ -167,7 +167,11 @@ class Node:
                 return self._write(item)
             case events.LoadRoom():
                 return [load_room(self.database, item)]
-            case events.ApplyKept() | events.FindUnsharedKeys() | events.OpenMessages():
+            case (
+                events.ApplyRemoval()
+                | events.FindUnsharedKeys()
+                | events.OpenMessages()
+            ):
                 return [self._run_team_step(item)]
             case events.LoadKeys():
                 return [load_keys(self.database, item)]
@@ -193,8 +197,8 @@ class Node:
         return [self.tables.put(request)]
 
     def _run_team_step(self, request: Any) -> events.Event:
-        if isinstance(request, events.ApplyKept):
-            return self.tables.apply_kept(request)
+        if isinstance(request, events.ApplyRemoval):
+            return self.tables.apply_removal(request)
         if isinstance(request, events.FindUnsharedKeys):
             return self.tables.find_unshared_keys(request)
         return self.tables.open_messages(request)

@@ -18,7 +18,7 @@ from gossipchat.chat.bodies import (
     Topic,
     Void,
 )
-from gossipchat.chat.deletions import Locksmith
+from gossipchat.chat.deletions import DeletionHeaders
 from gossipchat.chat.events import SendRequest, StoredBatch
 from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
@@ -58,7 +58,7 @@ class Sender:
         self.author = author or make_author()
         self.wall_ms = wall_ms
         log = ReplicationHarness().core
-        self._locksmith = Locksmith(self, log, random_bytes=os.urandom)
+        self._deletion_headers = DeletionHeaders(self, log, random_bytes=os.urandom)
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         return self.author.deletion_secret()
@@ -75,7 +75,7 @@ class Sender:
             entry = make_entry(body=body, wall_ms=self.wall_ms)
             entry_id = self.author.feed.entry(seq)
             request = SendRequest(None, PersonId(""), LOBBY, body)
-            entries.append(self._locksmith.complete(entry, entry_id, request))
+            entries.append(self._deletion_headers.complete(entry, entry_id, request))
         return self.author.compose(entries)
 
     def delete(self, batch: Batch, kind: MessageKind = MessageKind.SAY) -> Batch:

@@ -20,7 +20,7 @@ from gossipchat.chat.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
-from gossipchat.chat.known_room import ADMIN_BYTES, RoomWelcome
+from gossipchat.chat.known_room import ADMIN_BYTES, RoomSnapshot
 from gossipchat.chat.private_rooms import (
     CHECKS_PER_ADMIN,
     CHECKS_PER_TURN,
@@ -29,7 +29,7 @@ from gossipchat.chat.private_rooms import (
     records_in,
 )
 from gossipchat.chat.retained_messages import HeldSpan
-from gossipchat.chat.room_actions import MAX_KEPT_GRANTS
+from gossipchat.chat.room_actions import MAX_RATIFIED_GRANTS
 from gossipchat.chat.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
@@ -249,7 +249,7 @@ def test_malformed_entries_do_not_break_the_room() -> None:
     ann.receive([at_last_seq.compose([backdated(public_message)])])
     ann.receive([bob.forge(key, entry_of(invite_stranger(bob, AuthorKey(bytes(32)))))])
     leave = bob.change(bob, None, is_leave=True)
-    for draft in (key, message, leave, key._replace(kind=EntryKind.ROOM_WELCOME)):
+    for draft in (key, message, leave, key._replace(kind=EntryKind.ROOM_SNAPSHOT)):
         for position in range(0, len(draft.body), 3):
             changed = bytearray(draft.body)
             changed[position] ^= rng.randint(1, 255)
@@ -460,17 +460,17 @@ def test_removing_a_member_also_removes_other_accounts_on_their_node() -> None:
 
 def test_inviter_cannot_forge_new_room_rules_for_an_existing_invitation() -> None:
     """
-    A *welcome* is the encrypted entry that gives an invitee the room's name and rules.
-    A second one, forged for an earlier invitation, must not change the rules.
+    A *room snapshot* is the encrypted entry that gives an invitee the room's name and
+    rules. A second one, forged for an earlier invitation, must not change the rules.
     """
     ann, bob, *_ = family()
     room, grant = bob.access.require_member(ROOM, bob.owner)
-    welcome = RoomWelcome(rules=(ModeChange(mode="m", is_set=True),))
+    snapshot = RoomSnapshot(rules=(ModeChange(mode="m", is_set=True),))
     _, envelope = ann.chat.private_rooms.cipher.make_envelope(
-        room.id, [bob.key], msgpack.encode(welcome)
+        room.id, [bob.key], msgpack.encode(snapshot)
     )
     body = msgpack.encode(RoomKey(room=room.id, by=grant.id, envelope=envelope))
-    bob.receive([ann.forge(EntryDraft(EntryKind.ROOM_WELCOME, body))])
+    bob.receive([ann.forge(EntryDraft(EntryKind.ROOM_SNAPSHOT, body))])
     assert not bob.chat.moderation.rules(ROOM).has("m")
 
 
@@ -662,13 +662,13 @@ def invitation_with_ban(inviter: Node, invitee: Node, hlc: int) -> list[EntryDra
     """Build an invitation that carries a made-up topic and bans everyone."""
     room = inviter.view().id
     ban = ModeChange(mode="b", is_set=True, value="*!*@*")
-    welcome = RoomWelcome(name=ROOM.name, topic="lie", rules=(ban,))
+    snapshot = RoomSnapshot(name=ROOM.name, topic="lie", rules=(ban,))
     cipher = inviter.chat.private_rooms.cipher
-    _, envelope = cipher.make_envelope(room, [invitee.key], msgpack.encode(welcome))
+    _, envelope = cipher.make_envelope(room, [invitee.key], msgpack.encode(snapshot))
     hashes = (sha256(envelope.box).digest(),)
-    invitation = inviter.statement(invitee, MEMBER, hlc=hlc, welcomes=hashes)
+    invitation = inviter.statement(invitee, MEMBER, hlc=hlc, snapshots=hashes)
     body = msgpack.encode(RoomKey(room=room, by=invitation.id, envelope=envelope))
-    return [entry_of(invitation), EntryDraft(EntryKind.ROOM_WELCOME, body)]
+    return [entry_of(invitation), EntryDraft(EntryKind.ROOM_SNAPSHOT, body)]
 
 
 def latest_statement(node: Node) -> RoomStatement:
@@ -688,7 +688,7 @@ def test_second_invitation_cannot_impose_rules_on_a_member(script: str) -> None:
     sync(ann, cat)
     for node in (ann, cat):
         assert not node.chat.moderation.rules(ROOM).masks("b")
-        assert node.access.welcome_topic(ROOM)[1] == ""
+        assert node.access.snapshot_topic(ROOM)[1] == ""
 
 
 def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
@@ -781,7 +781,7 @@ def test_operator_cannot_make_their_own_removal_too_large() -> None:
     ann, bob, cat, *_ = family("ann mode +o bob; sync; bob invite dan; sync")
     holder = bob.access.known(ROOM).roster.members[bob.owner]
     for _ in range(3):
-        strangers = [AuthorKey(os.urandom(32)) for _ in range(MAX_KEPT_GRANTS // 2)]
+        strangers = [AuthorKey(os.urandom(32)) for _ in range(MAX_RATIFIED_GRANTS // 2)]
         junk = [sign_under(bob.signing_key, holder, key, None) for key in strangers]
         ann.receive([bob.forge(*map(entry_of, junk))])
 
@@ -794,7 +794,7 @@ def test_operator_cannot_make_their_own_removal_too_large() -> None:
 def test_membership_change_too_large_to_republish_is_ignored() -> None:
     ann, bob, *_ = family("ann mode +o bob; sync")
     hashes = (bytes(32),) * (MAX_CHANGE_BYTES // 34)
-    ann.receive([bob.forge(entry_of(invite_stranger(bob, welcomes=hashes)))])
+    ann.receive([bob.forge(entry_of(invite_stranger(bob, snapshots=hashes)))])
     ann.trim()
     ann.perform("say", "still here")
     assert ann.members() == "ann bob cat"

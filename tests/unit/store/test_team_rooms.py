@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.known_room import RoomWelcome
+from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.room_view import RoomState
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.changes import TipsByDevice
@@ -49,7 +49,7 @@ class Office:
     def tips_of(self, name: str) -> TipsByDevice:
         """Return the last entry that Cat's node has in each of a device's feeds."""
         key = self.team.device(name)
-        return {key: self["cat"].log.kept_tips(key)}
+        return {key: self["cat"].log.cutoff_tips(key)}
 
     def remove(
         self,
@@ -77,20 +77,20 @@ class Office:
             node.follow(self.team)
 
 
-def welcome_for(reader: Node, sender: Node, welcome: RoomWelcome) -> RoomKey:
+def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:
     """
-    Forge a *welcome*, the encrypted entry that gives an invitee a room's name and keys.
-    The result does not refer to any valid invitation.
+    Forge a *room snapshot*, the encrypted entry that gives an invitee a room's name and
+    keys. The result does not refer to any valid invitation.
     """
     room = sender.access.known(ROOM).id
     cipher = sender.chat.private_rooms.cipher
-    _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(welcome))
+    _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(snapshot))
     return RoomKey(room=room, by=bytes(32), envelope=envelope)
 
 
-def welcome_entry(welcome: RoomKey, by: bytes | None = None) -> EntryDraft:
-    named = RoomKey(welcome.room, by or welcome.by, welcome.envelope)
-    return EntryDraft(EntryKind.ROOM_WELCOME, msgpack.encode(named))
+def snapshot_entry(snapshot: RoomKey, by: bytes | None = None) -> EntryDraft:
+    named = RoomKey(snapshot.room, by or snapshot.by, snapshot.envelope)
+    return EntryDraft(EntryKind.ROOM_SNAPSHOT, msgpack.encode(named))
 
 
 def test_linked_device_gets_the_room_with_its_history_and_acts_for_the_person() -> None:
@@ -401,17 +401,17 @@ def test_removed_devices_account_stays_out_of_rooms_if_the_device_is_relinked() 
 
 def test_kicked_operator_cannot_forge_room_details_for_anothers_invitation() -> None:
     """
-    After being kicked, Bob tries to set the topic that Cat sees by forging a *welcome*,
-    the encrypted entry that gives an invitee the room's details.
+    After being kicked, Bob tries to set the topic that Cat sees by forging a *room
+    snapshot*, the encrypted entry that gives an invitee the room's details.
     """
     office = Office("ann mode +o bob; sync; ann kick bob; sync")
     bob, cat = office["bob"], office["cat"]
-    welcome = welcome_for(cat, bob, RoomWelcome(topic="forged"))
+    snapshot = snapshot_for(cat, bob, RoomSnapshot(topic="forged"))
     grant = bob.statement(
         cat,
         TeamRank.MEMBER,
         invitation=cat.access.known(ROOM).roster.members[cat.owner].id,
-        welcomes=(sha256(welcome.envelope.box).digest(),),
+        snapshots=(sha256(snapshot.envelope.box).digest(),),
         holder=next(
             each
             for each in bob.access.known(ROOM).statements.values()
@@ -419,10 +419,10 @@ def test_kicked_operator_cannot_forge_room_details_for_anothers_invitation() -> 
         ),
     )
 
-    cat.receive([bob.forge(entry_of(grant), welcome_entry(welcome, by=grant.id))])
+    cat.receive([bob.forge(entry_of(grant), snapshot_entry(snapshot, by=grant.id))])
 
     assert grant.id in cat.access.known(ROOM).statements
-    assert cat.access.welcome_topic(ROOM) == (0, "")
+    assert cat.access.snapshot_topic(ROOM) == (0, "")
 
 
 @pytest.mark.parametrize("victim", ["ann", "cat"])
@@ -431,9 +431,9 @@ def test_non_operator_cannot_vouch_for_a_forged_invitation(
 ) -> None:
     """
     Bob has been kicked, but has a removed phone of the founder or of an operator, with
-    which he forges an invitation for himself. He vouches for the forgery in a *welcome*
-    (the entry that gives an invitee the room's details) to Dan, before Ann invites Dan.
-    Dan must not accept Bob as a member.
+    which he forges an invitation for himself. He vouches for the forgery in a *room
+    snapshot* (the entry that gives an invitee the room's details) to Dan, before Ann
+    invites Dan. Dan must not accept Bob as a member.
     """
     office = Office("ann mode +o cat")
     phone = office.link("phone", to=victim)
@@ -441,8 +441,10 @@ def test_non_operator_cannot_vouch_for_a_forged_invitation(
     office.remove("phone", by_primary=victim)
     bob, dan = office.nodes.pop("bob"), office["dan"]
     forged = phone.statement(bob, TeamRank.MEMBER, grant_fields={"admission": 1})
-    welcome = welcome_for(dan, bob, RoomWelcome(name="&family", vouched=(forged.id,)))
-    dan.receive([bob.forge(welcome_entry(welcome), entry_of(forged))])
+    snapshot = snapshot_for(
+        dan, bob, RoomSnapshot(name="&family", vouched=(forged.id,))
+    )
+    dan.receive([bob.forge(snapshot_entry(snapshot), entry_of(forged))])
 
     office.play("ann invite dan; sync")
 
@@ -453,16 +455,16 @@ def test_non_operator_cannot_vouch_for_a_forged_invitation(
 
 def test_forged_room_details_from_a_stranger_do_not_block_the_real_invitation() -> None:
     """
-    Bob, who is no longer a member, sends Dan a forged *welcome*, the entry that gives
-    an invitee the room's details. Cat's later invitation of Dan must still work.
+    Bob, who is no longer a member, sends Dan a forged *room snapshot*, the entry that
+    gives an invitee the room's details. Cat's later invitation of Dan must still work.
     """
     office = Office("ann mode +o cat; ann kick bob; sync")
     office.remove("ann")
     bob, cat = office["bob"], office["cat"]
     cat.trim()
     new = Node("dan", team=office.team)
-    welcome = welcome_for(new, bob, RoomWelcome(name="&family"))
-    new.receive([bob.forge(welcome_entry(welcome))])
+    snapshot = snapshot_for(new, bob, RoomSnapshot(name="&family"))
+    new.receive([bob.forge(snapshot_entry(snapshot))])
 
     play("sync; cat invite dan; sync", cat, new)
 

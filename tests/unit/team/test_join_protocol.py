@@ -18,14 +18,14 @@ from gossipchat.team.join_code import CODE_PREFIX, JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (
     DenialReason,
     EncryptedJoinRequest,
+    JoinApproval,
     JoinDenial,
     JoinExchange,
     JoinInquiry,
     JoinOffer,
-    JoinWelcome,
     derive_device_key,
 )
-from gossipchat.team.joiner import apply_to_join, verify_welcome
+from gossipchat.team.joiner import apply_to_join, verify_approval
 from gossipchat.types import Address
 from tests.teams import TeamBuilder
 
@@ -264,13 +264,15 @@ def test_joiner_accepts_only_statements_that_admit_its_device() -> None:
     grant = admit(team, "bert", key)
     assert isinstance(grant, RosterStatement)
     root = team.statements[0].encoded
-    welcome = JoinWelcome(statements=(root, grant.encoded), handle="", addresses=())
+    approval = JoinApproval(statements=(root, grant.encoded), handle="", addresses=())
 
-    stored = verify_welcome(offer_of(team), welcome, key)
+    stored = verify_approval(offer_of(team), approval, key)
 
     team.statements.append(grant)
     admitted = team.roster.people[stored.person]
     assert (admitted.handle, admitted.role) == ("bert", TeamRank.MEMBER)
     for incomplete in ((root,), (grant.encoded,)):
         with pytest.raises(DecodeError):
-            verify_welcome(offer_of(team), replace(welcome, statements=incomplete), key)
+            verify_approval(
+                offer_of(team), replace(approval, statements=incomplete), key
+            )

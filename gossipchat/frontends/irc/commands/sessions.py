@@ -259,8 +259,8 @@ class _ConversationFollower:
         if state.read_until_ms is None:
             return
         self._markers[conversation] = state.read_until_ms
-        is_news = self._has_loaded and state.read_until_ms != previous_ms
-        if not is_news or conversation in user.moving_markers:
+        has_moved = self._has_loaded and state.read_until_ms != previous_ms
+        if not has_moved or conversation in user.moving_markers:
             return
         if isinstance(conversation, DirectConversation):
             target = self._network.directory.nick_of(conversation.other(user.id))

@@ -13,9 +13,9 @@ from gossipchat.identity.roster.changes import (
 )
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceList,
     DeviceProof,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -38,7 +38,7 @@ class FakeTeam:
         self.keys: dict[AuthorKey, Ed25519PrivateKey] = {}
         self.proofs: list[DeviceProof] = []
         self.statements: list[RosterStatement] = []
-        self.tips: dict[AuthorKey, list[KeptTip]] = {}
+        self.tips: dict[AuthorKey, list[CutoffTip]] = {}
         self.recovery_key = self.new_key()
         self.team = Team.from_recovery_key(public_key_of(self.recovery_key))
         self.owner = self.new_device()
@@ -76,7 +76,7 @@ class FakeTeam:
     def write_entry(self, device: AuthorKey) -> None:
         """Advance a device's feed."""
         seq = self.tips[device][0].seq + 1 if device in self.tips else 1
-        self.tips[device] = [KeptTip(epoch=1, seq=seq, hash=self.rng.randbytes(32))]
+        self.tips[device] = [CutoffTip(epoch=1, seq=seq, hash=self.rng.randbytes(32))]
 
     def invite(self, signer: DeviceProof, role: TeamRank) -> DeviceProof:
         """Admit a new person."""

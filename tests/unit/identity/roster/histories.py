@@ -14,10 +14,10 @@ from gossipchat.identity.roster.evaluation import (
 )
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
+    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -29,7 +29,7 @@ from tests.unit.identity.roster.builders import FakeTeam
 STEPS = 12
 LOWER_ROLES = (TeamRank.MEMBER, TeamRank.ADMIN)
 PADDING = (StatementId(bytes(32)),) * 250
-"""Enough kept IDs to make a statement large."""
+"""Enough ratified IDs to make a statement large."""
 
 
 class History(FakeTeam):
@@ -94,13 +94,13 @@ class History(FakeTeam):
         self.invite(admin, TeamRank.MEMBER)
         body = self.statements[-1].body
         for number in range(MAX_LARGE_STATEMENTS + 8):
-            self.forge(admin.device, replace(body, number=number, kept=PADDING))
+            self.forge(admin.device, replace(body, number=number, ratified=PADDING))
 
     def _toss(self) -> bool:
         return self.rng.random() < 0.5
 
     def _forged_records(self, proofs: list[DeviceProof]) -> tuple[FormerDevice, ...]:
-        tip = KeptTip(epoch=1, seq=999, hash=self.rng.randbytes(32))
+        tip = CutoffTip(epoch=1, seq=999, hash=self.rng.randbytes(32))
         proof = self.rng.choice(proofs)
         record = FormerDevice(proof=proof, is_removed=self._toss(), tips=(tip,))
         return (record,) if self._toss() else ()
@@ -138,7 +138,7 @@ class History(FakeTeam):
             replaces=tuple(replaces) if rng.random() < 0.8 else (),
             devices=(target,) if role or is_root else (),
             former=self._forged_records(self.proofs),
-            kept=tuple(item.id for item in self.statements[-30:] if self._toss()),
+            ratified=tuple(item.id for item in self.statements[-30:] if self._toss()),
         )
 
     def _misbehave(self, view: TeamRoster) -> None:

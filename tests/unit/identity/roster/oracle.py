@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceList,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -30,7 +30,7 @@ class Outcome(NamedTuple):
     roles: dict[PersonId, int]
     primaries: dict[PersonId, AuthorKey | None]
     devices: dict[AuthorKey, PersonId]
-    tips: dict[tuple[PersonId, AuthorKey], set[KeptTip]]
+    tips: dict[tuple[PersonId, AuthorKey], set[CutoffTip]]
     counting: set[StatementId]
 
 
@@ -78,16 +78,21 @@ class Oracle:
             return 0
         return self.grants[grant].role or 0
 
-    def kept(self, rank: int) -> set[StatementId]:
+    def ratified(self, rank: int) -> set[StatementId]:
         """
         Return the grants signed at ``rank`` that a higher rank lists as still valid.
         """
-        keepers = [self._best(self.counting(ROOT))]
+        ratifiers = [self._best(self.counting(ROOT))]
         if rank == ADMIN:
             winners = [self.winner(person, OWNER) for person in self.people]
-            keepers += [key for key in winners if key and key not in self.kept(OWNER)]
+            ratifiers += [
+                key for key in winners if key and key not in self.ratified(OWNER)
+            ]
         named = {
-            key for keeper in keepers if keeper for key in self.grants[keeper].kept
+            key
+            for ratifier in ratifiers
+            if ratifier
+            for key in self.grants[ratifier].ratified
         }
         return {
             key for key in named & set(self.grants) if self.grants[key].rank == rank
@@ -120,7 +125,7 @@ class Oracle:
             if self.role(person, rank) == rank
             for key in self._signed_by(person, rank)
         }
-        return self.kept(rank) | (signed & set(self.grants))
+        return self.ratified(rank) | (signed & set(self.grants))
 
     def _winner(self, person: PersonId, rank: int) -> StatementId | None:
         if self.role(person, rank) >= rank or self._is_closed(person, rank):
@@ -191,7 +196,7 @@ class Oracle:
 
     def _tips(
         self, counting: set[StatementId], devices: dict[AuthorKey, PersonId]
-    ) -> dict[tuple[PersonId, AuthorKey], set[KeptTip]]:
+    ) -> dict[tuple[PersonId, AuthorKey], set[CutoffTip]]:
         records = []
         for key in counting:
             body = self.statements[key].body
@@ -202,13 +207,13 @@ class Oracle:
                 if rank == MEMBER or rank > self.role(former.proof.person)
                 if not self._is_closed(former.proof.person, rank)
             ]
-        tips: dict[tuple[PersonId, AuthorKey], set[KeptTip]] = {}
-        for proof, weight, kept in records:
+        tips: dict[tuple[PersonId, AuthorKey], set[CutoffTip]] = {}
+        for proof, weight, cutoffs in records:
             pair = (proof.person, proof.device)
             is_outranked = any(
                 (other.person, other.device) == pair and other_weight > weight
                 for other, other_weight, _tips in records
             )
             if devices.get(proof.device) != proof.person and not is_outranked:
-                tips.setdefault(pair, set()).update(kept)
+                tips.setdefault(pair, set()).update(cutoffs)
         return tips

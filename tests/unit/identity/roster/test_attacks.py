@@ -14,14 +14,14 @@ from nacl import bindings
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.roster.changes import sign_grant, statements_to_review
+from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
-from gossipchat.identity.roster.kept_tips import DeviceLimits
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
+    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -38,7 +38,7 @@ ADMIN = TeamRank.ADMIN
 OWNER = TeamRank.OWNER
 
 DOMAIN = b"gossipchat roster statement 1\0"
-FORGED_TIP = KeptTip(epoch=1, seq=999, hash=bytes(32))
+FORGED_TIP = CutoffTip(epoch=1, seq=999, hash=bytes(32))
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def team() -> FakeTeam:
     return FakeTeam()
 
 
-def kept_tips(team: FakeTeam, proof: DeviceProof) -> list[KeptTip]:
+def cutoff_tips(team: FakeTeam, proof: DeviceProof) -> list[CutoffTip]:
     """Return the last entry of each feed that stays valid for a removed device."""
     return [
         tip
@@ -102,7 +102,7 @@ def test_member_cannot_validate_later_entries_of_the_owners_removed_phone(
     )
     team.forge(member.device, body)
 
-    assert kept_tips(team, phone) == team.tips[phone.device]
+    assert cutoff_tips(team, phone) == team.tips[phone.device]
 
 
 def test_member_cannot_take_over_the_history_of_a_removed_phone(team: FakeTeam) -> None:
@@ -110,7 +110,7 @@ def test_member_cannot_take_over_the_history_of_a_removed_phone(team: FakeTeam) 
     phone = unlink_owners_phone(team)
     team.list_devices([member, team.endorse(member, phone.device)])
 
-    assert kept_tips(team, phone) == team.tips[phone.device]
+    assert cutoff_tips(team, phone) == team.tips[phone.device]
 
 
 @pytest.mark.parametrize("role", [ADMIN, OWNER])
@@ -139,7 +139,7 @@ def test_admin_cannot_bring_back_someone_whom_a_higher_rank_removed(
     team.forge(admin.device, body)
 
     assert victim.person not in team.roster().people
-    assert not kept_tips(team, invented)
+    assert not cutoff_tips(team, invented)
 
 
 def test_admin_cannot_bring_back_a_removed_member_with_a_new_device(
@@ -199,7 +199,9 @@ def test_recovery_key_restores_an_admins_changes_that_a_thief_invalidated(
     thief = team.invite(team.owner, MEMBER)
     team.grant(admin, thief.person, None)
     removal = team.grant(team.owner, admin.person, None)
-    forgery = team.forge(team.owner.device, replace(removal.body, number=9, kept=()))
+    forgery = team.forge(
+        team.owner.device, replace(removal.body, number=9, ratified=())
+    )
     successor = team.new_device()
     team.grant(None, successor.person, OWNER, [successor], discard={forgery.id})
 
@@ -215,7 +217,7 @@ def test_recovery_key_does_not_reapply_a_forged_device_removal_that_it_discards(
     successor = team.new_device()
     team.grant(None, successor.person, OWNER, [successor], discard={forgery.id})
 
-    assert kept_tips(team, member) == team.tips[member.device]
+    assert cutoff_tips(team, member) == team.tips[member.device]
 
 
 def test_admins_invitation_that_arrives_after_the_review_is_undone_by_removal(
@@ -308,7 +310,7 @@ def test_known_weakness_owner_can_validate_a_grant_with_the_wrong_signer(
     intruder = team.invite(admin, MEMBER)
     forgery = team.forge(intruder.device, team.statements.pop().body)
     team.forge(
-        team.owner.device, replace(admin_grant.body, number=1, kept=(forgery.id,))
+        team.owner.device, replace(admin_grant.body, number=1, ratified=(forgery.id,))
     )
 
     assert team.roster().people[intruder.person].grant == forgery.id
@@ -323,7 +325,7 @@ def test_known_weakness_admins_flood_undoes_their_earlier_removal_of_a_member(
     # Many feeds make the removal large, and fewer large statements fit.
     team.tips[member.device] = [replace(FORGED_TIP, epoch=n) for n in range(300)]
     removal = team.grant(admin, member.person, None)
-    filler = replace(removal.body, person=admin.person, former=(), kept=PADDING)
+    filler = replace(removal.body, person=admin.person, former=(), ratified=PADDING)
     flood: set[StatementId] = set()
     while sum(key < removal.id for key in flood) < MAX_LARGE_STATEMENTS:
         flood.add(team.forge(admin.device, replace(filler, number=len(flood))).id)
@@ -345,7 +347,7 @@ def test_only_an_admin_can_hide_history_by_claiming_a_removed_persons_device(
     team = TeamBuilder.of("anna", "bert")
     team.invite("mallory", role)
     device = team.device("bert")
-    tips = frozenset([KeptTip(epoch=1, seq=5, hash=bytes(32))])
+    tips = frozenset([CutoffTip(epoch=1, seq=5, hash=bytes(32))])
     team.remove("bert", tips={device: list(tips)})
     proof = endorse_device(
         team.team,
@@ -375,7 +377,7 @@ def test_removing_a_member_who_claimed_anothers_device_restores_its_history() ->
     team = TeamBuilder.of("anna", "bert", "mallory")
     team.link("phone", to="bert")
     phone = team.device("phone")
-    tips = frozenset([KeptTip(epoch=1, seq=5, hash=bytes(32))])
+    tips = frozenset([CutoffTip(epoch=1, seq=5, hash=bytes(32))])
     team.unlink("phone", by="bert", tips={phone: list(tips)})
     team.link("stolen", to="mallory", key=team.identities["phone"])
     team.unlink("stolen", by="mallory")

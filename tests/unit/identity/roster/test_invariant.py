@@ -29,7 +29,8 @@ class Trial(NamedTuple):
     statements: list[RosterStatement]
     expected: Outcome
     essential: list[RosterStatement]
-    """The statements, without those that powerless devices signed and nobody kept."""
+    """The statements, without those that powerless devices signed and nobody
+    ratified."""
     forgeries: list[RosterStatement]
     """Further statements by the powerless devices, which include all removed ones."""
     partial: list[RosterStatement]
@@ -42,7 +43,7 @@ def build_trial(seed: int) -> Trial:
     statements = history.statements
     oracle = Oracle(history.team, statements)
     expected = oracle.outcome()
-    kept = oracle.kept(OWNER) | oracle.kept(ADMIN)
+    ratified = oracle.ratified(OWNER) | oracle.ratified(ADMIN)
     signers = {*expected.primaries.values(), *history.team.root_keys}
     history.new_device()
     powerless = [key for key in history.keys if key not in signers]
@@ -55,7 +56,7 @@ def build_trial(seed: int) -> Trial:
         statements=statements,
         expected=expected,
         essential=[
-            item for item in statements if item.signer in signers or item.id in kept
+            item for item in statements if item.signer in signers or item.id in ratified
         ],
         forgeries=forgeries,
         partial=partial,
@@ -142,14 +143,14 @@ PLANTED_BUGS = {
     ),
     "higher hash wins": ("-body.number, grant.id)", "-body.number, grant.id[::-1])"),
     "root keeps nothing": (
-        "= winner\n        self.kept.update(winner.body.kept)",
+        "= winner\n        self.ratified.update(winner.body.ratified)",
         "= winner",
     ),
     "owner keeps nothing": ("if rank is TeamRank.OWNER and", "if False and"),
-    "kept grants keep": (" and winner.body.authority == self.owner_grant", ""),
+    "ratified grants keep": (" and winner.body.authority == self.owner_grant", ""),
     "losing grants keep": (
         "self.counting[grant.id] = ",
-        "self.kept.update(grant.body.kept); self.counting[grant.id] = ",
+        "self.ratified.update(grant.body.ratified); self.counting[grant.id] = ",
     ),
     "former owner's old grant returns": (
         "in sorted(grants, key=_precedence, reverse=True)",

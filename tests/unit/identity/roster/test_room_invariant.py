@@ -98,7 +98,7 @@ class RoomHistory:
 
         oracle = RoomOracle(ROOM, self.statements)
         self.roles = oracle.roles()
-        self.kept = oracle.kept(ADMIN)
+        self.ratified = oracle.ratified(ADMIN)
         self.powerless = [each for each in PEOPLE if self.roles.get(each, 0) < ADMIN]
         self.forgeries = [
             self._forge(person) for person in self.powerless for _ in range(3)
@@ -165,7 +165,7 @@ class RoomHistory:
             admission=rng.randrange(3),
             number=rng.randrange(3),
             replaces=tuple(rng.sample(about, min(len(about), 3))),
-            kept=tuple(each.id for each in rng.sample(self.statements, 2)),
+            ratified=tuple(each.id for each in rng.sample(self.statements, 2)),
         )
         return RosterStatement.sign(ROOM, rng.choice(KEYS[signer]), grant)
 
@@ -189,7 +189,7 @@ def check_history(history: RoomHistory, evaluate: Evaluate) -> None:
     essential = [
         each
         for each in history.statements
-        if each.signer not in powerless or each.id in history.kept
+        if each.signer not in powerless or each.id in history.ratified
     ]
     assert attacked.people == roster.people, history.seed
     assert evaluate(ROOM, essential).people == roster.people, history.seed

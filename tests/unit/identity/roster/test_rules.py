@@ -14,10 +14,10 @@ from gossipchat.identity.roster.evaluation import (
     evaluate,
 )
 from gossipchat.identity.roster.statements import (
+    CutoffTip,
     DeviceEndorsement,
     DeviceProof,
     FormerDevice,
-    KeptTip,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -138,7 +138,7 @@ def test_thief_cannot_validate_a_withheld_forgery_through_an_approved_grant(
         invitation, rank=ADMIN, person=intruder.person, devices=(intruder,)
     )
     withheld = team.forge(intruder.device, forgery)
-    team.forge(team.owner.device, replace(invitation, kept=(withheld.id,)))
+    team.forge(team.owner.device, replace(invitation, ratified=(withheld.id,)))
     successor = team.new_device()
     view = team.roster(without=[withheld])
     team.grant(None, successor.person, OWNER, [successor], view=view)
@@ -153,7 +153,7 @@ def test_admin_cannot_trick_the_owner_into_approving_another_admins_change(
     intruder = team.invite(second, MEMBER)
     unwanted = team.statements[-1].id
     team.invite(first, MEMBER)
-    team.forge(first.device, replace(team.statements.pop().body, kept=(unwanted,)))
+    team.forge(first.device, replace(team.statements.pop().body, ratified=(unwanted,)))
     team.grant(team.owner, first.person, None)
     team.grant(team.owner, second.person, None, discard={unwanted})
 
@@ -236,7 +236,7 @@ def test_statement_is_valid_only_unchanged_and_in_its_own_team(team: FakeTeam) -
         {"devices": ()},
         {"role": None},
         {"number": -1},
-        {"kept": (bytes(32),) * (limits.MAX_KEPT + 1)},
+        {"ratified": (bytes(32),) * (limits.MAX_RATIFIED + 1)},
     ],
 )
 def test_malformed_grant_is_rejected(team: FakeTeam, fields: dict[str, object]) -> None:
@@ -268,12 +268,12 @@ def test_statement_flood_is_limited_and_cannot_displace_an_approved_invitation(
 
 def test_device_with_too_many_feeds_can_still_be_removed(team: FakeTeam) -> None:
     member = team.invite(team.owner, MEMBER)
-    tips = [KeptTip(epoch=epoch, seq=1, hash=bytes(32)) for epoch in range(5000)]
+    tips = [CutoffTip(epoch=epoch, seq=1, hash=bytes(32)) for epoch in range(5000)]
     team.tips[member.device] = tips
     team.grant(team.owner, member.person, None)
 
-    kept = team.roster().former_devices[member.person, member.device].tips
-    assert list(kept) == tips[: limits.MAX_FEED_TIPS]
+    recorded = team.roster().former_devices[member.person, member.device].tips
+    assert list(recorded) == tips[: limits.MAX_FEED_TIPS]
 
 
 def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() -> None:
@@ -285,7 +285,7 @@ def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() ->
         endorsements=(endorsement,) * limits.MAX_ENDORSEMENTS,
         consent=bytes(64),
     )
-    tip = KeptTip(epoch=2**64 - 1, seq=2**64 - 1, hash=bytes(32))
+    tip = CutoffTip(epoch=2**64 - 1, seq=2**64 - 1, hash=bytes(32))
     tips_each = limits.MAX_FEED_TIPS // limits.MAX_FORMER_DEVICES + 1
     former = FormerDevice(proof=proof, is_removed=True, tips=(tip,) * tips_each)
     grant = RosterGrant(
@@ -295,7 +295,7 @@ def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() ->
         role=ADMIN,
         devices=(proof,) * limits.MAX_DEVICES,
         former=(former,) * limits.MAX_FORMER_DEVICES,
-        kept=(statement_id,) * limits.MAX_KEPT,
+        ratified=(statement_id,) * limits.MAX_RATIFIED,
         extension=bytes(limits.MAX_EXTENSION_BYTES),
     )
     assert len(msgpack.encode(grant)) + 1024 < limits.MAX_STATEMENT_BYTES

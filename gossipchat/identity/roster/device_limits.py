@@ -2,7 +2,7 @@
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.statements import KeptTip, RosterGrant, TeamRank
+from gossipchat.identity.roster.statements import CutoffTip, RosterGrant, TeamRank
 from gossipchat.types import AuthorKey
 
 
@@ -11,7 +11,7 @@ class DeviceLimits:
     Records which devices' logs are cut short by a removal, and at which entries.
 
     A device is *restricted* if it is not on the roster, or was ever removed or
-    unlinked. Its entries are then valid only if their hash chain leads to a *kept
+    unlinked. Its entries are then valid only if their hash chain leads to a *cutoff
     tip*, an entry that the removal names.
 
     Args:
@@ -20,11 +20,11 @@ class DeviceLimits:
             still read what they wrote after a removal.
 
     Attributes:
-        tips: The kept tips of each former device.
+        tips: The cutoff tips of each former device.
     """
 
     def __init__(self, roster: TeamRoster, local_key: AuthorKey) -> None:
-        self.tips: dict[AuthorKey, frozenset[KeptTip]] = {}
+        self.tips: dict[AuthorKey, frozenset[CutoffTip]] = {}
         overruled = _overruled_claims(roster)
         for (person, device), former in roster.former_devices.items():
             if (person, device) in overruled:

@@ -2,7 +2,7 @@
 What a node in a team knows about the logs of devices that are not on the roster.
 
 A removal names the last entry to keep in each of a device's feeds. For each such feed,
-the node traces the hash chain back from that *kept tip* (``gossipchat.log.chains``).
+the node traces the hash chain back from that *cutoff tip* (``gossipchat.log.chains``).
 This module holds the results, and ``removals`` has the protocol rules that use them.
 """
 
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from gossipchat.identity.roster.kept_tips import DeviceLimits
+from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import Anchor, ChainTrace
 from gossipchat.log.feed import REGISTERS
@@ -30,7 +30,7 @@ batch."""
 _BatchEnd = tuple[FeedId, Anchor]
 
 
-class KeptFeed:
+class RestrictedFeed:
     """
     The progress of verifying and fetching one feed of a removed device.
 
@@ -56,24 +56,24 @@ class KeptFeed:
         self.failed_loads = 0
 
 
-class KeptLogs:
+class RestrictedLogs:
     """
     The verification state of the logs of all devices removed from the team.
 
     Attributes:
         limits: The restricted devices and their tips, from the current roster.
-        feeds: The feeds that have kept tips, by author and signed epoch.
+        feeds: The feeds that have cutoff tips, by author and signed epoch.
         stale: By author, the feeds whose trace and digest have to be computed again.
         unverified: The batches that cannot be checked yet.
     """
 
     def __init__(self, limits: DeviceLimits) -> None:
         self.limits = limits
-        self.feeds: dict[AuthorKey, dict[int, KeptFeed]] = {}
+        self.feeds: dict[AuthorKey, dict[int, RestrictedFeed]] = {}
         self.stale: dict[AuthorKey, dict[FeedId, None]] = {}
         self.unverified = UnverifiedBatches()
 
-    def get(self, signed: FeedId) -> KeptFeed | None:
+    def get(self, signed: FeedId) -> RestrictedFeed | None:
         """
         Return the progress of verifying a removed device's feed.
 
@@ -116,7 +116,7 @@ class KeptLogs:
             if tip.epoch not in REGISTERS:
                 anchors.setdefault(tip.epoch, []).append(Anchor(tip.seq, tip.hash))
         for epoch in sorted(anchors):
-            self.feeds.setdefault(author, {})[epoch] = KeptFeed(anchors[epoch])
+            self.feeds.setdefault(author, {})[epoch] = RestrictedFeed(anchors[epoch])
             self.mark_stale(FeedId(author, epoch))
         # Chat needs a result even for an author without any feeds.
         self.stale.setdefault(author, {})
