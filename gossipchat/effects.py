@@ -280,7 +280,7 @@ class ValidEntriesChanged(Struct, frozen=True):
 
     device: AuthorKey
     valid: ValidRanges | None
-    """The entries that count, or None if all of them do."""
+    """The device's entries that remain valid, or None if all of them do."""
 
 
 # --- Messages from chat ---------------------------------------------------------------

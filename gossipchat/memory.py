@@ -41,11 +41,12 @@ ACCOUNT_BYTES = 400
 """Approximate memory that a budget needs for each contributor."""
 
 ESTABLISHED_COUNT = 64
-"""Number of contributors to each budget that have an allowance."""
+"""Number of contributors to each budget that get an *allowance*, an amount of memory
+that is never evicted or refused. Those present the longest get one."""
 
 ALLOWANCE_DIVISOR = 4 * ESTABLISHED_COUNT
-"""By default, an allowance is the limit divided by this number. All allowances together
-are then a quarter of the limit."""
+"""By default, a contributor's guaranteed memory is the budget's limit divided by this
+number. The guarantees then add up to a quarter of the limit."""
 
 
 def text_size(text: str) -> int:
@@ -93,7 +94,8 @@ class MemoryUsage(NamedTuple):
     overflows: int = 0
     """The number of items that have been evicted or refused since startup."""
     largest: Hashable | None = None
-    """The contributor that was the largest at the latest overflow, if there was one."""
+    """The contributor that used the most memory when an item was last evicted or
+    refused, or None if that has never happened."""
     is_cache: bool = False
 
     @property
@@ -152,7 +154,7 @@ class Budget(Generic[Contributor, Item]):
         self._overflows = 0
         self._largest: Contributor | None = None
         # The heap is built at the first overflow, so a budget with room costs little.
-        # It has an entry for each account that ranks it no lower than it really is.
+        # Its entries can be out of date, but never understate an account's size.
         self._heap: list[tuple[tuple[int, int], Contributor]] = []
 
     def charge(self, contributor: Contributor, item: Item, size: int) -> None:

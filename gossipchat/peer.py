@@ -201,7 +201,7 @@ class Peer:
     def routing(self) -> Routing:
         """The routing state machine. Accessing it raises an error if there is none."""
         if self._routing is None:
-            raise RuntimeError("this peer has no routing")
+            raise RuntimeError("routing is not enabled on this node")
         return self._routing
 
     def name_of(self, key: AuthorKey) -> NodeName | None:

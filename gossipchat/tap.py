@@ -158,7 +158,8 @@ def build_service(
     from gossipchat.node.service import NodeService
 
     settings = options.settings
-    # Otherwise the service checks this, once it knows whether the node is in a team.
+    # If the node may be about to join or leave a team, the service checks for a key
+    # later, once it knows whether the node is in a team.
     if not (process.awaits_team or is_switch_pending(settings.data)):
         settings.require_key()
     irc_settings = parse_irc_settings(settings.irc_config)

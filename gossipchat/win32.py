@@ -30,7 +30,8 @@ _TRUSTED_SIDS = (
 """The accounts that are the equivalent of root, and the aliases of a file's owner."""
 
 _APP_CONTAINER_SIDS = "S-1-15-"
-"""The prefix of the sandboxes' SIDs, which grant nothing that their user lacks."""
+"""The prefix of the SIDs of AppContainer sandboxes. A sandbox gets no access that its
+user lacks."""
 
 _EVERYONE_SID = "S-1-1-0"
 

@@ -52,8 +52,9 @@ ADMISSION_TIMEOUT = 10.0
 roster, including the time to verify any roster statements that they exchange."""
 
 MAX_EVIDENCE_FRAMES = 2
-"""Maximum number of ``Evidence`` frames accepted per link. A peer may need one to prove
-that it is on the roster, and one to show that this node's removal is invalid."""
+"""Maximum number of frames with roster statements (``Evidence``) that are accepted on a
+new link. A peer may need one to prove that it is on the roster, and one to show that
+this node's removal is invalid."""
 
 MAX_APPLICANTS_PER_DEVICE = 4
 """Maximum number of links to one roster device that can await admission. The
@@ -260,8 +261,8 @@ class LinkAdmission:
             evidence = self._team.evidence_for(self._team.device)
             effects.append(_send(applicant, Evidence(statements=evidence)))
         elif applicant.opened.dialed and applicant.has_admitted_us is False:
-            # The listener never sends evidence first, so both sides would wait for the
-            # timeout.
+            # The side that accepted the link never sends its roster statements first,
+            # so both sides would wait for the timeout.
             effects += self._refuse_outsider(applicant)
         return effects
 
@@ -337,7 +338,8 @@ class LinkAdmission:
             case events.SeedReached():
                 return self._handle_seed_reached(event, now)
             case events.SeedNotReached(is_local=True):
-                # Every host can be given the same list of seeds.
+                # A seed that is this node is not an error, because every host may be
+                # given the same list of seeds.
                 return self._finish_join(event.address)
             case events.SeedNotReached():
                 return self._fail_join(event.address, event.reason)

@@ -204,8 +204,9 @@ def resolve_conversation(view: PersonView, text: str) -> Conversation:
         UsageError: The name is invalid or ambiguous, or access is refused.
     """
     conversation = view.conversation(text)
-    # An invitation does not count. Otherwise anyone could break a person's scripts by
-    # inviting them to a room called &lobby.
+    # A room to which the person is only invited does not make a name ambiguous.
+    # Otherwise anyone could break a person's scripts by inviting them to a room called
+    # &lobby.
     refuse_ambiguous_room(view, text, counts_invitations=False)
     return conversation
 
@@ -275,7 +276,8 @@ class _Login:
         room = state.conversation
         if not isinstance(room, PublicRoom):
             return
-        # Only a change counts, so that the next message does not undo a kick.
+        # Join only at the moment when the room is opened. Otherwise the next message in
+        # the room would undo a kick.
         is_open = state.is_open and not state.is_archived
         if is_open and room not in self._open_rooms:
             self._open_rooms.add(room)

@@ -216,7 +216,9 @@ class ApiConnection(LineReceiver):
         if request_id in self._pending_requests or request_id in self._streams:
             raise UsageError(f"request ID {request_id} is already in use")
         if chain is not None and chain == self._failed_chain:
-            raise RefusedError("an earlier request in this chain failed")
+            raise RefusedError(
+                "request skipped, because an earlier request in its chain failed"
+            )
 
         self._pending_requests.add(request_id)
         result: Deferred[Any] = maybeDeferred(dispatch, self._caller, name, request)

@@ -42,7 +42,8 @@ class IncomingBatch(Struct, eq=False):
     """Whether any missing dependencies are probably in transit, and worth a wait."""
     records: tuple[RoomRecord, ...]
     missing: set[EntryId] = field(default_factory=set)
-    """The missing dependencies. After release, these did not arrive in time."""
+    """The entries that the batch depends on and that have not arrived. Once the batch
+    has been released, these are the entries that did not arrive in time."""
 
 
 def dependencies_of(batch: Batch, seq: int) -> tuple[EntryId, ...]:
@@ -86,9 +87,9 @@ class CausalBuffer:
         """By feed, the held batches and those that ``admit`` has yet to examine."""
         self._waiters: dict[EntryId, list[IncomingBatch]] = {}
         self._failed_writes = BoundedDict[FeedId, list[EntryId]](self._max_held)
-        """By feed, the last entries of batches that could not be written. Those batches
-        will arrive again in any order, so their successors wait even if they are
-        old."""
+        """For each feed, the last entry of every batch that could not be written. Those
+        batches will arrive again in any order, so the batches that follow them are held
+        back regardless of age."""
 
     @property
     def deadline(self) -> float:

@@ -90,7 +90,7 @@ def parse_room(text: str) -> Room:
         UsageError: The text is not a valid room name.
     """
     if text.startswith("@"):
-        raise UsageError(f"{text!r} is a person; a room is required")
+        raise UsageError(f"{text!r} is a person, but a room is required")
     name = any_room_name(text)
     return PrivateRoom(name) if name.startswith("&") else PublicRoom(name)
 

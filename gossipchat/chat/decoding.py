@@ -37,8 +37,8 @@ RoomOnlyBody = Topic | Hide | RuleChange
 """The bodies that have no meaning in a direct conversation."""
 
 MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
-"""How far ahead an entry can be dated and still advance our clock. The limit for
-showing a message is ``MAX_FUTURE_MS``."""
+"""Maximum milliseconds by which an entry can be dated in the future and still advance
+our hybrid clock. The limit for showing a message is ``MAX_FUTURE_MS``."""
 
 SenderOf = Callable[[AuthorKey, AccountId, PersonId | None], PersonId | None]
 """The type of ``People.sender_of``, which is thread-safe."""
@@ -81,7 +81,8 @@ def build_message(
     body: Body = clean_body(payload.body)
     if isinstance(body, Written):
         if body.reply_to is not None and not _can_precede(body.reply_to, entry):
-            # The message is kept, but must not be shown as an answer to a later one.
+            # Show this as an ordinary message, because a reply cannot predate its
+            # parent.
             body = replace(body, reply_to=None)
     elif not is_allowed_in(entry, body) or _is_forged(id, body, sender, sender_of):
         body = Void()

@@ -75,7 +75,7 @@ class DeletionSecrets(Protocol):
 
 class DeletionHeaders:
     """
-    Add the header fields with which local messages are erased when they are deleted.
+    Add the header fields that allow a local message to be erased later.
 
     A message's header gets a *lock*, which is the hash of a secret *deletion key*. The
     entry that deletes the message publishes that key.
@@ -143,7 +143,7 @@ class DeletionHeaders:
         Return a copy of ``entry`` that will be erased when ``message`` is deleted.
         """
         if message.lock is None:
-            raise TypeError("a permanent entry cannot have an attachment")
+            raise TypeError("an entry that cannot be erased cannot have an attachment")
         return self._lock(replace(entry, target=message_id), message.lock)
 
     def _key_for(self, request: SendRequest, reference: Reference) -> bytes | None:
@@ -233,7 +233,8 @@ def check_target(body: Body) -> None:
     """
     if isinstance(body, Edit | Redaction) and body.target.hlc is None:
         raise UsageError(
-            f"cannot {body.kind} message {body.target.id} without its timestamp"
+            f"cannot {body.kind} message {body.target.id}: the reference to it"
+            " lacks the message's timestamp"
         )
 
 

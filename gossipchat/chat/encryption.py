@@ -61,7 +61,9 @@ _x25519_of = lru_cache(maxsize=1024)(crypto_sign_ed25519_pk_to_curve25519)
 
 
 class Envelope(Struct, frozen=True):
-    """A key that is wrapped for several nodes, and a note encrypted with that key."""
+    """
+    A payload that is encrypted with a new key, and that key wrapped for each reader.
+    """
 
     pen: Bytes32
     """The ephemeral X25519 public key of this envelope."""
@@ -70,7 +72,7 @@ class Envelope(Struct, frozen=True):
     sum: Bytes32
     """The SHA-256 of the key, which ensures that all readers get the same key."""
     box: bytes
-    """The encrypted note."""
+    """The envelope's payload (its *note*), encrypted with the envelope's key."""
 
     def for_reader(self, reader: AuthorKey, *, keep: bool = False) -> Envelope:
         """
@@ -94,8 +96,8 @@ class RoomKey(Struct, frozen=True):
 
     room: RoomId
     by: Bytes32
-    """The ID of the statement that granted room membership to the key's creator or, in
-    a snapshot, to the invitee."""
+    """The ID of the statement that made the key's creator a member of the room. In a
+    room snapshot, it is the ID of the statement that invited the recipient."""
     envelope: Envelope
     hlc: Unsigned = 0
     """The hybrid timestamp at which a key was created."""

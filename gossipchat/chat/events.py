@@ -78,7 +78,8 @@ class Receipt(Struct, frozen=True):
 
     have: tuple[NodeName, ...]
     of: int
-    """Number of members that are counted: the author and at most 64 others."""
+    """The number of members whose receipts are tallied: the entry's author and at most
+    64 others."""
     members: int
     """Total number of members, excluding those that have left."""
     room: RoomName | None = None
@@ -134,7 +135,8 @@ class StoredBatch(Struct, frozen=True):
     shared: tuple[HeldItem, ...] = ()
     """The keys and preferences that the batch shares among the owner's devices."""
     may_erase: frozenset[AuthorKey] | None = None
-    """The devices whose messages the batch may erase, or None for only its author's."""
+    """The devices whose messages the batch may erase. None means that it may erase only
+    the messages of its own author."""
 
 
 class StoredName(NamedTuple):
@@ -163,10 +165,11 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each conversation, newest
     first. The most recently active conversation comes last."""
     highest_hlc: int = 0
-    """The highest timestamp among the visible entries, or 0 if there are none. Local
-    entries are left out if the newest of them is dated more than a day ahead."""
+    """The highest hybrid timestamp among the visible entries, or 0 if there are none.
+    Local entries are left out if the newest of them is dated more than a day ahead."""
     highest_local_hlc: int = 0
-    """If local entries are left out, the highest plausible timestamp among them."""
+    """The highest plausible hybrid timestamp among the local entries, if those were
+    left out of ``highest_hlc``."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     restricted_devices: tuple[AuthorKey, ...] = ()
@@ -178,7 +181,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The entries that affect rooms' rules, in message order, up to a total size."""
     private_rooms: tuple[StoredRoom, ...] = ()
     records: tuple[RoomRecord, ...] = ()
-    """All records of some of those rooms. The other rooms need a ``LoadRoom``."""
+    """The complete records of some of the ``private_rooms``. The records of the other
+    rooms have to be read with ``LoadRoom``."""
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
     """The items that the owner's devices share, except the keys of direct messages."""
@@ -290,7 +294,8 @@ class ClocksCompared(Struct, frozen=True):
     """A new comparison of our wall clock with those of our neighbors."""
 
     ahead_ms: int
-    """How far the median of all those clocks is ahead of ours."""
+    """Milliseconds by which the median of our clock and our neighbors' clocks is ahead
+    of our clock."""
 
 
 class Persisted(Struct, frozen=True):
@@ -334,9 +339,11 @@ class RereadDone(Struct, frozen=True):
     messages: tuple[ChatMessage, ...]
     """The messages that now decode differently, with new arrival numbers."""
     remaining: Reread | None
-    """The next step, or None if the feed is finished."""
+    """The request that continues the reread, or None if the whole feed has been
+    read."""
     rules: tuple[tuple[PrivateRoom, list[ChatMessage]], ...] = ()
-    """All remaining rule entries of each room in which a rule entry became void."""
+    """The private rooms in which a rule change turned out to be invalid, each with its
+    rule changes that are still valid."""
     next_due_ms: int | None = None
     """The time at which the next future-dated message is due, if there is one."""
     failed: bool = False
@@ -465,7 +472,8 @@ class Reread(Struct, frozen=True):
     wall_ms: int
     last: int | None = None
     chains: Mapping[HeldSpan, HashChain] | None = None
-    """The store fills in ``last`` and ``chains`` during the first step."""
+    """The hash chain of each of ``spans``. The store fills in this field and ``last``
+    when it handles the first request for a feed."""
 
 
 class ApplyRemoval(Struct, frozen=True, kw_only=True):
@@ -487,8 +495,8 @@ class ApplyRemoval(Struct, frozen=True, kw_only=True):
     rooms: frozenset[str] = frozenset()
     """The names of the rooms whose rule changes the last step reads."""
     name_sources: Mapping[AuthorKey, ValidRanges | None] = field(default_factory=dict)
-    """The devices whose name statements the last step reads, and their valid
-    entries."""
+    """The devices whose name statements the store reads in the last step. Each is
+    mapped to its valid entries, or to None if all of its entries are valid."""
 
 
 class LoadRoom(Struct, frozen=True):

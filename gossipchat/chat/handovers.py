@@ -132,7 +132,8 @@ class Handovers:
         """The keys and preferences that are on disk, by kind and name."""
         self._unsent: dict[_ItemId, SharedItem] = {}
         self._changed_preferences: dict[bytes, SharedItem] = {}
-        """The local changes that wait for ``_preference_limiter``."""
+        """The preferences that have changed on this device, and that the rate limit has
+        not yet allowed to be sent."""
         self._preference_limiter = TokenBucket(PREFERENCE_BURST, PREFERENCE_INTERVAL)
         self._offers: dict[bytes, _Offer] = {}
         self._sending: list[SharedItem] = []
@@ -364,8 +365,8 @@ class Handovers:
         """
         Return whether a key or preference still has to be sent to another device.
 
-        It does not if a newer value is on disk, or if all of the owner's devices have
-        it.
+        The result is False if a newer value is on disk, or if all of the owner's
+        devices already have this one.
         """
         held = self._held.get(item.kind, {}).get(item.name)
         if held is None or item.supersedes(held.item):

@@ -23,7 +23,9 @@ HEAD_BYTES = 800
 
 class Heads:
     """
-    The heads of all conversations, with at most one per feed in each conversation.
+    The latest entries (*heads*) of each conversation, which new messages depend on.
+
+    A conversation has at most one head from each feed.
 
     Args:
         newest: The most recent stored messages of each conversation.

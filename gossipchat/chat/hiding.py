@@ -36,7 +36,8 @@ from gossipchat.log.chains import ValidRanges
 from gossipchat.types import AuthorKey, RoomName
 
 REPAIRS_PER_TURN = 16
-"""Number of names and rule changes that are applied again in one reactor turn."""
+"""Maximum number of names and rule changes that are reapplied in one reactor turn after
+a device's entries have been hidden or restored."""
 
 RETRY_DELAY = 5.0
 """Seconds before a step is repeated after a disk error."""
@@ -69,7 +70,8 @@ class Hiding:
         self._restricted = dict.fromkeys(restricted)
         """The devices that may have hidden messages in the store."""
         self._queue: dict[AuthorKey, int] = {}
-        """The devices with work left, and the position from which each continues."""
+        """The devices whose stored messages still have to be hidden or restored, each
+        with the position at which the store resumes."""
         self._running: ApplyRemoval | None = None
         self._is_outdated = False
         """Whether the device's hidden entries changed after the running step was
@@ -207,7 +209,7 @@ class Hiding:
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
-        Return the people whose current name was set by a device and no longer applies.
+        Return the people whose current name came from a device's now invalid entry.
 
         For example, a thief may have renamed someone after the device was removed.
         """

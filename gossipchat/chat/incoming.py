@@ -49,15 +49,27 @@ MICROSECONDS_PER_TURN = 4000
 The time is estimated, not measured, so that a simulation can be replayed."""
 
 ENTRY_MICROSECONDS = 8
+"""Estimated CPU time for decoding an entry."""
+
 ENVELOPE_MICROSECONDS = 150
+"""Estimated CPU time for decrypting an entry."""
+
 ITEM_MICROSECONDS = 5
+"""Estimated CPU time for checking a key or preference from a linked device."""
+
 STATEMENT_MICROSECONDS = 250
+"""Estimated CPU time for applying a name statement."""
+
 ATTACHMENT_MICROSECONDS = 100
+"""Estimated CPU time for sanitizing an attachment's name."""
+
 MARKUP_MICROSECONDS = 150
 MARKUP_MICROSECONDS_PER_CHARACTER = 10
+"""Estimated CPU time per character for parsing a text with markup, in addition to the
+fixed cost ``MARKUP_MICROSECONDS``."""
+
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
-"""The estimated costs of decoding an entry, decrypting it, checking an item in a
-handover, applying a name statement, cleaning a file's name and parsing text."""
+"""Estimated number of characters without markup that are processed per microsecond."""
 
 
 class _PartialBatch(Struct):
@@ -156,7 +168,9 @@ class BatchDecoder:
                 return
 
     def _decode_entry(self, current: _PartialBatch, id: EntryId, entry: Entry) -> None:
-        """Decode an entry as a message, a broadcast, a handover or a name statement."""
+        """
+        Decode an entry as a message, a broadcast, shared keys or a name statement.
+        """
         self._microseconds_left -= ENTRY_MICROSECONDS
         ahead_ms = milliseconds(entry.hlc) - self._state.reference_ms
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
@@ -278,7 +292,7 @@ def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> Incomi
 
 
 def index_batch(state: ChatState, stored: StoredBatch) -> None:
-    """Make the messages of a persisted batch the new heads of their conversations."""
+    """Record a persisted batch's messages as the latest in their conversations."""
     batch = stored.batch
     entries = batch.entries()
     # A feed has one head per conversation, so the earlier messages in a batch matter

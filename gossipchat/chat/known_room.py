@@ -23,10 +23,12 @@ from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 OWNER_BYTES = 4 * MIB
+"""Memory limit, per room, for the membership statements signed by the room's owner."""
+
 ADMIN_BYTES = 1 * MIB
-"""Memory limits, per room, for the membership statements signed by the owner and by
-each admin. The limits are separate so that one signer's flood cannot cause another
-signer's removals to be refused."""
+"""Memory limit, per room, for the membership statements signed by each admin. Each
+signer has a separate limit, so that one signer's flood cannot cause another signer's
+removals to be refused."""
 
 LAPSED_BYTES = 1 * MIB
 """Memory limit, per room, for the membership statements signed by each device that was
@@ -34,8 +36,11 @@ removed from the team. A thief may have signed them, so they are not charged to 
 device's owner."""
 
 LEAVE_BYTES = 2 * MIB
+"""Memory limit, per room, for all statements with which members leave."""
+
 OPENED_SNAPSHOT_BYTES = 2 * MIB
-"""Memory limits, per room, for all leave statements and for all decrypted snapshots."""
+"""Memory limit, per room, for the decrypted names, topics, rules and keys that came
+with invitations."""
 
 ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
@@ -103,8 +108,8 @@ class KnownRoom:
         """Whether statements may still be on disk only. If so, no message can be
         sent."""
         self.has_skipped = False
-        """Whether a stored record was skipped that a later statement could make
-        valid."""
+        """Whether a stored record was skipped because it is not valid yet. A later
+        statement could still make it valid."""
         self.needs_load = False
         """Whether a skipped record may have become valid since the latest load
         began."""
@@ -116,7 +121,7 @@ class KnownRoom:
         """The accepted statements by their encoded bytes, to avoid verifying
         duplicates."""
         self.sources: dict[bytes, RoomRecord] = {}
-        """For each statement, the log record that justified accepting it."""
+        """For each membership statement, the log record from which it was accepted."""
         self.local_copies: dict[bytes, EntryId] = {}
         """The latest local entry that carries each statement, if there is one."""
         self.hidden: set[bytes] = set()
@@ -128,35 +133,37 @@ class KnownRoom:
         """The IDs of admins' statements that the room's owner has declared still
         valid."""
         self.vouchers: dict[RoomRecord, frozenset[bytes]] = {}
-        """For each snapshot that may vouch for statements, the statement IDs that it
-        lists."""
+        """For each room snapshot that came with an invitation, the IDs of the expired
+        membership statements that its sender asserts to be valid."""
         self.trusted_vouchers: set[RoomRecord] = set()
-        """The snapshots in ``vouchers`` that came from an inviter or the owner's
-        devices."""
+        """The snapshots in ``vouchers`` that this node believes, because they came from
+        an inviter or from the owner's devices."""
         self.devices: set[AuthorKey] = set()
         """The current and former devices of everyone who was ever invited."""
         self.has_stale_signers = False
         """Whether the team's roster has changed since ``hide`` was last called."""
         self.evaluated: frozenset[bytes] = frozenset()
-        """The statements that had been admitted when ``roster`` was computed."""
+        """The IDs of the membership statements from which ``roster`` was computed."""
         empty = evaluate(Team(id=id, root_keys=frozenset()), ())
         self.roster = RoomRoster(empty, {}, people, local_key)
         """The room's members. Each recomputation replaces this with a new instance."""
 
         self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
-        """The published keys, by grant ID and author."""
+        """The published room keys, by the ID of their creator's membership statement
+        and by the device that published them."""
         self.key_records: dict[RoomRecord, RoomKey] = {}
         """Every key and snapshot of the room that is in memory."""
         self.unoffered: dict[RoomRecord, RoomKey] = {}
         """The keys and snapshots not yet offered to the owner's other devices."""
         self.accepted: set[MembershipId] = set()
-        """The memberships whose member has joined the room by publishing a key."""
+        """The memberships whose invitation has been accepted. A member accepts by
+        publishing a key."""
         self.has_evicted_keys = False
         self.unopened_snapshots: dict[RoomRecord, RoomKey] = {}
         self.opened_snapshots: dict[MembershipId, dict[EntryId, RoomSnapshot]] = {}
-        """The snapshots that contained a topic or rules, by membership."""
+        """The decrypted topics and rules that came with invitations, by membership."""
         self.secrets: dict[bytes, bytes] = {}
-        """Older keys that arrived in snapshots, by their SHA-256."""
+        """The keys of earlier messages that inviters have shared, by their SHA-256."""
         self.snapshot_bytes = 0
 
         self._statement_bytes = 0
@@ -185,10 +192,10 @@ class KnownRoom:
 
     def holder_of(self, statement: RoomStatement) -> RoomStatement | None:
         """
-        Return the statement that gave a statement's signer the right to sign it.
+        Return the statement that appointed the signer of a membership statement.
 
         Returns None if there is none. This does not check that the signer still has
-        that right, which is up to ``evaluate``.
+        that role, which is up to ``evaluate``.
         """
         grant = statement.grant
         holder = self.statements.get(grant.authority or b"")

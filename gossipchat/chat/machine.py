@@ -60,8 +60,11 @@ CLOCK_CHECK_INTERVAL = 60.0
 timer would not notice if the wall clock were adjusted."""
 
 MAX_WRITE_BYTES = 256 * 1024
+"""Maximum total size of the batches in one ``Persist`` request."""
+
 MAX_WRITE_ENTRIES = 512
-"""The limits for one ``Persist`` request, which the store writes in one transaction."""
+"""Maximum number of entries in one ``Persist`` request, which the store writes in one
+transaction."""
 
 RULE_ENTRIES_PER_TURN = 8
 """Number of rule entries from one write that are applied in one reactor turn. The order
@@ -132,7 +135,8 @@ class Chat:
         )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._needs_reread = stored.needs_reread
-        """The flag that the store has recorded. See ``Persist.needs_reread``."""
+        """Whether the store has recorded that some messages may have to be decoded
+        again. See ``Persist.needs_reread``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
         """The time at which the next future-dated message can be shown."""
         self._pending_writes: dict[int, Persist] = {}
@@ -304,7 +308,8 @@ class Chat:
         except UsageError as exc:
             return [_rejection(request, exc)]
         if isinstance(request.conversation, PrivateRoom):
-            # Names and presence are public. Sending them would reveal who wrote this.
+            # Do not publish the sender's name or presence. Both are public, and would
+            # reveal who wrote to the private room.
             return self._sign()
         self._local_feed.enqueue_entries(self._names.repeat_for(request.sender))
         listed = self.presence.record_speaker(request.sender, request.conversation)
@@ -424,7 +429,8 @@ class Chat:
         result: list[Effect] = []
         persisted = effects.BatchesPersisted(_batches_of(write))
         if self._rule_backlog and isinstance(self._rule_backlog[-1], ChatMessage):
-            # This write has added to the backlog.
+            # This write has queued rule changes, so report it only after those have
+            # been applied.
             self._rule_backlog.append(persisted)
             result += self._state.call_later(0, self._apply_rule_backlog)
         else:
@@ -466,8 +472,8 @@ class Chat:
         """
         Return whether messages that depend on an entry can stop waiting for it.
 
-        They can if the entry is stored, or will never arrive because its device was
-        removed from the team.
+        The wait is over if the entry is stored, or if it will never arrive because its
+        device was removed from the team.
         """
         return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 
@@ -527,7 +533,9 @@ class Chat:
         return self._continue_room_changes()
 
     def _add_persisted_records(self, write: Persist) -> list[Effect]:
-        """Add records that a ``LoadRoom`` missed because they were not on disk yet."""
+        """
+        Add the private room records that were not yet on disk when a room was loaded.
+        """
         records = [record for stored in write.batches for record in stored.records]
         if not records:
             return []
@@ -542,7 +550,7 @@ class Chat:
         for room, rule_changes in done.rules:
             counting = (each for each in rule_changes if not self.is_hidden(each.id))
             self.rules.replace(room.name, counting)
-            # The backlog may contain a change that has just become void.
+            # The backlog may contain a rule change that has just become invalid.
             self._rule_backlog = deque(
                 item
                 for item in self._rule_backlog
@@ -648,7 +656,9 @@ class Chat:
                 self._next_due_ms = min(self._next_due_ms, message.due_ms)
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
-        """Set ``gap`` on a message if one of its dependencies failed to persist."""
+        """
+        Flag a message as ``gap`` if an entry that it depends on could not be written.
+        """
         if all(map(self._has_or_skips, dependencies_of(batch, message.id.seq))):
             return message
         return replace(message, gap=True)

@@ -133,8 +133,8 @@ class Moderation:
             ):
                 self._check_operator(sender, room)
             case _:
-                # This includes archiving a room without an operator, such as one that
-                # was created by a typo.
+                # This case includes archiving a room that has no operator, such as a
+                # room that was created by a typo.
                 is_in_room = self._is_in_room_or_enters(sender, room)
                 self._check_message(sender, room, body, is_in_room=is_in_room)
 

@@ -25,8 +25,11 @@ CHECK_INTERVAL = 60.0
 """Seconds between checks that the log still contains the local people's statements."""
 
 REPEAT_AFTER_SECONDS = 3600.0
+"""Seconds after which a person's name is published again with their next message."""
+
 REPEAT_AFTER_ENTRIES = 1000
-"""A person's statement is repeated with their next message after either of these."""
+"""Number of local entries after which a person's name is published again with their
+next message."""
 
 MAX_TRACKED_SENDERS = 2048
 

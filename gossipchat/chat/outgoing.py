@@ -60,8 +60,8 @@ MAX_BATCH_BODY_BYTES = 160 * 1024
 """Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""
 
 MAX_BATCH_KEY_BYTES = 4096
-"""Size of room keys above which a batch is closed. Wrapping a key for about 50 nodes
-takes milliseconds."""
+"""Total size of the new room keys in a batch above which further encrypted messages
+wait for the next batch. Wrapping a key for about 50 nodes takes milliseconds."""
 
 MAX_WAITING_BYTES = 16 * MIB
 """Total size of the queued bodies above which further requests are rejected."""
@@ -111,7 +111,8 @@ class _NextBatch(Struct):
         # One position is reserved for the introduction.
         free_positions = MAX_BATCH_ENTRIES - 1 - len(self.entries)
         if _attachment_in(pending) is not None:
-            free_positions -= 1  # Its record follows it.
+            # The file's record takes the position after the message.
+            free_positions -= 1
         if isinstance(pending, ReadyEntry):
             return free_positions >= 1
         # An encrypted message may need a new key before it.
@@ -142,13 +143,14 @@ class LocalFeed:
             burst=state.config.signing_burst, interval=state.config.signing_interval
         )
         self._needs_introduction = state.introduction.last is None
-        """Whether to write the introduction even if there is nothing else to send."""
+        """Whether to write the feed's first entry, which announces this node's name,
+        even if there is nothing else to send."""
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
         self._clock_before = 0
-        """The hybrid clock's value before that batch was signed."""
+        """The hybrid clock's value before the batch in ``_writing`` was signed."""
         self._send_limiters = BoundedDict[PersonId, TokenBucket](
             MAX_RATE_LIMITED_PEOPLE
         )
@@ -313,7 +315,10 @@ class LocalFeed:
         """
         state = self._state
         if parent.hlc is None:
-            raise UsageError(f"cannot reply to {parent.id} without its timestamp")
+            raise UsageError(
+                f"cannot reply to {parent.id}: the reference to it lacks the"
+                " message's timestamp"
+            )
         limit_ms = max(state.wall_ms, state.reference_ms + MAX_CLOCK_ADVANCE_MS)
         if parent.hlc > state.clock.value and milliseconds(parent.hlc) > limit_ms:
             raise RefusedError(
@@ -322,7 +327,11 @@ class LocalFeed:
             )
 
     def _expand(self, change: UnplannedChange) -> None:
-        """Replace a change with its steps, at the front of the queue."""
+        """
+        Replace a queued change to a private room with the entries that carry it out.
+
+        The entries are put at the front of the queue.
+        """
         plan = self._rooms.plan(change.request)
         steps = [self._drafter.prepare_step(step) for step in plan]
         # The request completes once its last step is on disk.
@@ -383,7 +392,8 @@ class LocalFeed:
                     after = state.heads.dependencies_for(feed, conversation)
             parent = _parent_of(item)
             if parent is not None and parent.id.feed != feed:
-                # There are only a few heads, so they may not lead back to the parent.
+                # Depend on the parent explicitly. Only a few of the latest entries are
+                # listed, and they may not lead back to the parent.
                 others = [id for id in after if id != parent.id][: MAX_AFTER - 1]
                 after = tuple(sorted([parent.id, *others]))
             entry = Entry(
@@ -437,9 +447,7 @@ def _written_in(pending: Pending) -> Written | None:
 
 
 def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
-    """
-    Build a local ``StoredBatch`` from the original requests, to avoid decrypting it.
-    """
+    """Build a local ``StoredBatch`` from the requests, so that nothing is decrypted."""
     messages = []
     broadcasts = []
     pairs = zip(ready, batch.entries(), strict=True)

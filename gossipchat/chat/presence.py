@@ -52,13 +52,15 @@ class _Node(Struct):
 
     name: NodeName
     expires_at: float = inf
-    """The time at which its people go offline, or infinity while it is reachable."""
+    """The time at which the node's people go offline, or infinity while the node is
+    reachable."""
     registers: dict[int, dict[AccountId, Profile]] = field(default_factory=dict)
     """The profiles that a remote node last published, by epoch."""
     profiles: dict[AccountId, Profile] = field(default_factory=dict)
     """The profiles of its people who are online."""
     people: dict[AccountId, PersonId] = field(default_factory=dict)
-    """The person under whom each account is listed. A roster can reassign a device."""
+    """The person under whom each of the node's accounts is listed. This can change,
+    because a team's roster can assign a device to another person."""
 
 
 class PresenceTable:
@@ -76,7 +78,8 @@ class PresenceTable:
         """The presence of each listed person on each of their devices."""
         self._registers = LocalRegisters(state)
         self._speakers: dict[AccountId, float] = {}
-        """The time at which each speaker expires unless they send another message."""
+        """The accounts that are listed as online only because they recently sent a
+        message, each with the time at which that listing expires."""
         self._has_left = False
 
     # --- Reading ----------------------------------------------------------------------

@@ -29,7 +29,11 @@ delay, two hosts with the same identity would overwrite each other nonstop."""
 
 
 class LocalRegisters:
-    """The presence registers that this node writes."""
+    """
+    The feeds in which this node publishes who is online on it.
+
+    Each is a *register*: only its latest batch matters.
+    """
 
     def __init__(self, state: ChatState) -> None:
         self._state = state
@@ -40,7 +44,8 @@ class LocalRegisters:
         self._first_seq = 0
         """The sequence number at which this process started writing its registers."""
         self._stale: set[int] = set()
-        """Our registers for which other nodes hold a batch from another process."""
+        """Our registers of which other nodes have a value that this process did not
+        write, for example from before a restart."""
         self._contested: set[int] = set()
         """The registers that have been stale at some point."""
         self._published_at = -inf

@@ -76,8 +76,9 @@ MAX_ROOM_BYTES = 8 * MIB
 computing the room's members can block the reactor."""
 
 MAX_INVITED_BYTES = 3 * MIB
-"""Memory for the changes and snapshots of all other rooms that invite this node. It is
-separate because anyone can send an invitation."""
+"""Memory limit for the membership statements and decrypted invitation data of all rooms
+that no local person has joined yet. It is separate from ``MAX_JOINED_BYTES`` because
+anyone can send an invitation."""
 
 MAX_KEY_BYTES = 6 * MIB
 """Memory for the keys of all rooms."""
@@ -112,7 +113,7 @@ after the statement that authorizes its signer, so there is one pass for each ra
 signs statements, and one for the records of members."""
 
 SNAPSHOT_EXPANSION = 8
-"""Approximate memory for each byte of a decrypted snapshot."""
+"""Approximate bytes of memory for each byte of a decrypted room snapshot."""
 
 BYTES_PER_CHECK = 16 * 1024
 """Number of bytes of a decrypted snapshot that take about as long to process as
@@ -412,7 +413,9 @@ class PrivateRooms:
             return True
         is_by_owner = statement.grant.rank >= TeamRank.OWNER
         if statement.id in room.ratified and not is_by_owner:
-            return True  # Or a removed admin could undo it by unlinking the device.
+            # The room's owner has approved the statement. A removed admin must not be
+            # able to undo it by unlinking the device that signed it.
+            return True
         if record.id.author == signer:
             return not self._is_hidden(record)
         # The owner's statements determine who can invite, so any snapshot may vouch
@@ -430,11 +433,11 @@ class PrivateRooms:
 
         Such a statement has *lapsed*: the device's removal from the team invalidated
         it, so it gives nobody any rights, but a member whom it removed stays removed.
-
         The statement must be in an entry of the signer's own log, which a node accepts
-        only until it learns of the device's removal. People can disown the changes made
-        by a device that they have unlinked, but not a leave, or they could return to a
-        room whenever they liked.
+        only until it learns of the device's removal.
+
+        By unlinking a device, a person cancels the changes that it made. Leaving a room
+        is the exception, because the person could otherwise return whenever they liked.
         """
         holder = room.holder_of(statement)
         is_original = record.id.author == statement.signed.signer
@@ -494,7 +497,11 @@ class PrivateRooms:
         return self._snapshot_budget
 
     def _forget_key(self, record: RoomRecord) -> None:
-        """Evict a key or snapshot. Messages that it already decrypted stay readable."""
+        """
+        Evict a room key or an encrypted room snapshot from memory.
+
+        Messages that were already decrypted with the key stay readable.
+        """
         room_key = self._key_records.pop(record)
         self._budget_for(record).release(record.id.author, record)
         room = self._rooms[room_key.room]
@@ -661,8 +668,8 @@ class PrivateRooms:
         owner = self._people.owner
         if not self._handovers.other_devices or not room.roster.may_read(owner):
             return
-        # Older keys, and snapshots for other people, are meant only for other accounts
-        # on this node.
+        # Do not share keys from before the owner's membership, or snapshots for other
+        # people. This node has those only for its other accounts.
         start = room.roster.history_start(owner)
         for record, room_key in records.items():
             if record.kind == EntryKind.ROOM_SNAPSHOT:
@@ -767,7 +774,8 @@ class PrivateRooms:
             return  # The room was unloaded during the read.
         if loaded.failed:
             return
-        self._checks_left = inf  # The size of a page is the limit here.
+        # The size of a page already limits the number of signature checks.
+        self._checks_left = inf
         self.add_stored(loaded.records)
         if room not in self._loads:
             return
@@ -804,8 +812,7 @@ class PrivateRooms:
         self._is_loading_keys = False
         self.add_stored(loaded.records)
 
-    # --- Snapshots and names
-    # -----------------------------------------------------------
+    # --- Snapshots and names ----------------------------------------------------------
 
     def _add_voucher(
         self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
@@ -877,7 +884,10 @@ class PrivateRooms:
         if author in devices:
             return not self._is_hidden(record)
         if grant.terms.invitation:
-            return False  # Even a removed admin can name someone else's invitation.
+            # Trust only the invitation itself. Anyone who could ever sign, even a
+            # removed admin, can make a statement that refers to someone else's
+            # invitation.
+            return False
         is_listed = sha256(room_key.envelope.box).digest() in grant.terms.snapshots
         return is_listed and author == grant.signed.signer
 

@@ -45,7 +45,8 @@ FOLLOW_UP_INTERVAL = 2.0
 """Seconds between queries to the members that have not confirmed our message."""
 
 FOLLOW_UP_TIMEOUT = 30.0
-"""Seconds after which those members are no longer queried."""
+"""Seconds after which this node stops querying the members that have not confirmed a
+local message."""
 
 MAX_TALLIES = 64
 """Maximum number of tracked local batches, and also of pending receipt requests."""
@@ -55,7 +56,8 @@ MAX_REPORTERS = 64
 hash(author, member) are chosen, so both sides agree without coordinating."""
 
 RESPONSE_TIMEOUTS = (0.3, 0.5, 1.0)
-"""Seconds to wait after each round of queries. The last one ends the request."""
+"""Seconds to wait for receipts after each round of queries. The receipt request
+completes after the last wait."""
 
 TIMER_SLACK = 1e-6
 """Seconds by which a timer may fire early."""
@@ -178,7 +180,9 @@ class Receipts:
             if feed.author in self._members and self._reports_to(feed.author):
                 self._unreported[feed.author] = feed
         if self._reported.issuperset(self._unreported):
-            return []  # These authors wait for the end of the interval.
+            # All of these authors have had a receipt in this interval, so they get the
+            # next one when it ends.
+            return []
         return self._state.call_later(FIRST_REPORT_DELAY, self._report)
 
     def _report(self) -> list[Effect]:
@@ -234,7 +238,11 @@ class Receipts:
         return effects
 
     def _follow_up(self) -> list[Effect]:
-        """Drop finished tallies, and query the members that have not confirmed yet."""
+        """
+        Query the members that have not yet confirmed a local message.
+
+        Messages whose tracking has finished are dropped.
+        """
         now = self._state.now
         overdue = []
         for id, tally in list(self.tallies.items()):

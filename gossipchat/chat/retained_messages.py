@@ -33,8 +33,8 @@ class HeldSpan(NamedTuple):
     """
     A range of consecutive entries that a node has from one feed.
 
-    A member's removal from a private room lists such ranges to say which of the
-    member's messages remain valid.
+    When a member is removed from a private room, the removal lists such ranges to say
+    which of the member's messages remain valid.
     """
 
     epoch: int

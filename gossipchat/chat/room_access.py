@@ -83,7 +83,11 @@ class RoomAccess:
     def readable_namesake(
         self, room: PrivateRoom, person: PersonId
     ) -> PrivateRoom | None:
-        """Return the newest readable room that has this room's name plus a suffix."""
+        """
+        Return the newest readable room that is named like this one, plus a suffix.
+
+        A room gets a suffix if its name was already taken on this node.
+        """
         for name in reversed(self._rooms.by_name):
             base, separator, _ = name.partition("~")
             is_namesake = bool(separator) and base == room.name

@@ -67,9 +67,12 @@ MAX_LOCAL_CHANGE_BYTES = 8 * MIB
 to store them."""
 
 ADDITION_SHARE = 0.7
+"""Fraction of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
+which no more members can be added."""
+
 REMOVAL_SHARE = 0.9
-"""Fractions of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
-which additions and removals are refused. Removals get more, so that a node that can no
+"""Fraction of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
+which removals are refused. It exceeds ``ADDITION_SHARE``, so that a node that can no
 longer add members can still remove them."""
 
 MAX_COPY_BYTES = 3 * MIB
@@ -92,13 +95,15 @@ MAX_SNAPSHOTS = 400
 accompany one invitation. The invitation lists the hash of each."""
 
 SNAPSHOT_TOPIC_BYTES = 16_384
+"""Maximum size of the topic that is sent to an invitee."""
+
 RULES_PER_SNAPSHOT = 8
-"""Limits on the topic and rules that are sent to an invitee in one log entry."""
+"""Maximum number of rules that are sent to an invitee in one log entry."""
 
 
 Step = EntryDraft | SendRequest | JoinRoomRequest
-"""One entry to write. A message is passed to ``encrypt``, and a join to ``new_key``,
-once the entry's ID is known."""
+"""One of the entries that make up a change to a private room. Messages and joins remain
+requests until the entry's ID is known, which ``encrypt`` and ``new_key`` need."""
 
 
 class _SenderKey(NamedTuple):
@@ -220,8 +225,8 @@ class RoomActions:
             inviter = known.roster.inviter_of(grant)
             raise RefusedError(
                 f"{self._nick(inviter)} has invited you to {room.name}, but you also"
-                f" have access to {other.name}; use that name, or join {room.name}"
-                " first"
+                f" have access to {other.name}; send to {other.name} if you meant that"
+                f" room, or join {room.name} first"
             )
 
     def _is_trimmed(self, id: EntryId) -> bool:
@@ -329,8 +334,8 @@ class RoomActions:
             if known.roster.history_start(inviter) > 0:
                 raise RefusedError(
                     f"you cannot share the history of {room.name}, because you were"
-                    " invited without it; invite without history, or ask an earlier"
-                    " member"
+                    " invited without it; invite without history, or ask a member who"
+                    " has the whole history"
                 )
             start = known.roster.granted_start(known.roster.members[inviter])
 
@@ -375,8 +380,9 @@ class RoomActions:
             )
         if not roster.outranks(inviter, invitee):
             raise RefusedError(
-                f"{person.nick} left {room.name} as an operator; try again after the"
-                " founder has been online"
+                f"{person.nick} left {room.name} as an operator, and cannot be invited"
+                " back until the founder's device has been online to confirm that;"
+                " try again later"
             )
         # An invitation hands over the topic, the members and possibly all of history.
         self._people.require_trusted(invitee)
@@ -403,7 +409,8 @@ class RoomActions:
         self, room: PrivateRoom, topic: str, copied: Sequence[RoomStatement]
     ) -> Iterator[RoomSnapshot]:
         """Yield the room's state, in parts that are each small enough for an entry."""
-        # Only the statements of a team's devices can ever need vouching for.
+        # Vouching is needed only for statements whose signers may be removed from a
+        # team, so outside a team the list is empty.
         vouched = () if self._people.roster is None else copied[:HASHES_PER_SNAPSHOT]
         yield RoomSnapshot(
             name=room.name.partition("~")[0],
@@ -574,10 +581,10 @@ class RoomActions:
         self, known: KnownRoom, remover: PersonId
     ) -> Iterator[EntryDraft]:
         """
-        Yield new removals for memberships that a device ended before it left the team.
+        Yield new removals to replace those signed by a device that has left the team.
 
         Other nodes can no longer fetch that device's original entries, and would
-        otherwise still count those people as members.
+        otherwise still count the removed people as members.
         """
         roster = known.roster
         for membership in roster.lapsed_endings:
@@ -640,7 +647,9 @@ class RoomActions:
     def _copies(
         self, known: KnownRoom, statements: Iterable[RoomStatement]
     ) -> Iterator[EntryDraft]:
-        """Yield an entry that republishes each statement that our log no longer has."""
+        """
+        Yield an entry that republishes each membership statement missing from our log.
+        """
         for statement in statements:
             latest = known.local_copies.get(
                 statement.id, known.sources[statement.id].id
@@ -725,7 +734,8 @@ class RoomActions:
         )
         body = RosterGrant(
             authority=StatementId(grant.id),
-            # This is the lowest rank that can sign a removal. It confers nothing.
+            # A leave has the format of a removal, and this is the lowest rank that can
+            # sign one. It gives the member no rights.
             rank=TeamRank.ADMIN,
             person=grant.person,
             role=None,
@@ -816,8 +826,9 @@ class RoomActions:
             if record.kind == EntryKind.ROOM_KEY
             and known.statements[room_key.by].person == grant.person
         ]
-        # A removal that omitted the feeds of keys that are not in memory would void
-        # their messages. Retention deletes the keys of empty feeds.
+        # Also list the member's feeds whose keys are not in memory, or the removal
+        # would invalidate the messages in them. Retention deletes the keys of empty
+        # feeds.
         if any(person == grant.person for person, _ in known.accepted):
             for device in grant.all_devices(self._people):
                 feeds += (

@@ -34,7 +34,7 @@ class _RemovedFeed(Struct, kw_only=True):
     keys: set[int] = field(default_factory=set)
     """The keys of the removed member, by sequence number."""
     last: int = 0
-    """The last entry that a removal retains."""
+    """The sequence number of the last entry that stays valid after the removal."""
 
 
 class RereadQueue:

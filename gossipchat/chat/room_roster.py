@@ -463,8 +463,9 @@ class RoomRoster:
                 continue
             ending = with_lapsed._past_ending_of(grant)
             if ending is None and grant.grant.rank is TeamRank.ADMIN:
-                # Without the lapsed removal, the admin is back on the roster and could
-                # invite an accomplice.
+                # The inviter may be an admin whose own removal was signed by a device
+                # that has left the team. That admin is back on the roster, and could
+                # otherwise invite an accomplice.
                 ending = with_lapsed._past_ending_of(self._authority_of(grant))
             if ending is not None:
                 self.lapsed_endings[grant.membership] = ending
@@ -523,11 +524,12 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
 
 def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
     """
-    Give an unmatchable hash to each range of entries that lacks its final hash.
+    Stop a departing member from declaring future entries valid.
 
-    A member who leaves a room lists the ranges of their entries that remain valid. A
-    range without a hash would let them keep writing. With the placeholder, messages
-    that are already shown remain, and no others are accepted.
+    A member who leaves a room lists the ranges of their entries that remain valid, each
+    with its last hash. A range without a hash would let them keep writing, so it is
+    given a placeholder that matches no entry. Messages that are already shown then
+    remain, and no others are accepted.
     """
     return {
         device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)

@@ -41,7 +41,8 @@ class PrivateRoomView(Struct, frozen=True, kw_only=True):
     members: tuple[RoomMember, ...] = ()
     """Empty if the person is no longer a member."""
     not_invited: tuple[RoomMember, ...] = ()
-    """The people whose invitation is void, because its author had lost the right to
-    invite. They can be invited again."""
+    """The people whose invitation has no effect, because the inviter had lost the right
+    to invite. They can be invited again."""
     not_removed: tuple[RoomMember, ...] = ()
-    """The people whose removal is void for the same reason."""
+    """The people whose removal has no effect, because the remover had lost the right to
+    remove them."""

@@ -107,7 +107,7 @@ class Register(NamedTuple):
     """
 
     position: tuple[int, EntryId]
-    """The position of the write in the total order."""
+    """The position of the change in the message order that all nodes share."""
     is_set: bool
     value: str
     """The key, the limit or the mask, if the rule has one."""
@@ -450,7 +450,7 @@ def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
 
 
 def _initial_register(change: ModeChange, hlc: int) -> Register:
-    """Build the value of a private room's rule, dated at this node's invitation."""
+    """Build the state of a private room's rule, dated at this node's invitation."""
     return Register(
         position=(hlc, _NO_ENTRY),
         is_set=change.is_set,

@@ -113,8 +113,8 @@ class _Note(Struct, frozen=True):
     """The plaintext of a log entry that shares keys and preferences among devices."""
 
     items: Annotated[list[Raw], Meta(max_length=MAX_ITEMS_PER_ENTRY)]
-    """Each is a ``SharedItem``. They are decoded one at a time, so that an item of a
-    kind that a later version adds does not invalidate the others."""
+    """The encoded ``SharedItem`` values. They are decoded one at a time, so that an
+    unknown kind of item from a later version does not invalidate the others."""
 
 
 def message_key_item(signed_id: EntryId, key: bytes) -> SharedItem:

@@ -43,9 +43,7 @@ class LogView(Protocol):
         """Return a batch that is not yet persisted, labeled with its current feed."""
 
     def signed_feed(self, feed: FeedId) -> FeedId:
-        """
-        Return the feed ID in a feed's signatures, which for a branch is not its own ID.
-        """
+        """Return the ID that a feed was signed with. A branch has a different ID."""
 
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
         """Return the feed that was signed with this ID, and its branches."""
@@ -93,7 +91,8 @@ class ChatState:
         self.wall_ms = 0
         """The wall time of that event."""
         self.ahead_ms: int | None = None
-        """The offset from the last ``ClocksCompared``, or None before the first."""
+        """Milliseconds by which the median of our clock and our neighbors' clocks is
+        ahead of our clock, or None before the first ``ClocksCompared``."""
         self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)

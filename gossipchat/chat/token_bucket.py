@@ -10,10 +10,10 @@ class TokenBucket:
     """
     A bucket of ``burst`` tokens that gains one token every ``interval`` seconds.
 
-    Every node verifies every signature, so the bucket for signing slows down as other
-    nodes sign more. The total rate then grows with the square root of the number of
-    authors: 16 busy authors sign about 35 batches per second instead of 160. The burst
-    size is divided by the square of the slowdown.
+    Every node verifies every signature, so the bucket that limits signing refills more
+    slowly when other nodes sign more. The cluster's total rate then grows with the
+    square root of the number of authors: 16 busy authors sign about 35 batches per
+    second instead of 160. The burst size is divided by the square of the slowdown.
     """
 
     def __init__(self, burst: int, interval: float) -> None:

@@ -348,8 +348,8 @@ class Client:
         self.read_greeting()
         if self.hello.id != previous_id and not allow_new_identity:
             raise RefusedError(
-                "the node has joined or left a team, and now has other conversations;"
-                " run the command again"
+                "the node has joined or left a team, so its conversations have"
+                " changed; run the command again"
             )
 
     def wait_for_node(
@@ -573,8 +573,8 @@ def _open_socket_once_started(data_dir: Path, startup_wait: float) -> socket.soc
                 raise
         if time.monotonic() >= deadline:
             raise NodeStartingError(
-                f"the node in {data_dir} is still starting, or is a library member that"
-                " accepts no commands; check its log or try again"
+                f"the node in {data_dir} is still starting, or is embedded in a Python"
+                " program and accepts no commands; check its log or try again"
             )
         time.sleep(BACKLOG_RETRY_INTERVAL)
 

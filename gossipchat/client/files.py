@@ -273,7 +273,8 @@ def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
     # Check the type before opening the file, because opening a pipe would block.
     if not stat.S_ISREG(path.stat().st_mode):
         raise RefusedError(
-            f"{path} is not a regular file; save it as one, for example with tar"
+            f"{path} is not a regular file; "
+            "pack it into a file first, for example with tar"
         )
     with path.open("rb") as file:
         # The files in /proc claim to be empty.

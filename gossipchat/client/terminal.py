@@ -55,5 +55,5 @@ def terminal_columns(stream: TextIO) -> int:
 
 def is_dumb_terminal() -> bool:
     """Return whether the terminal lacks support for escape sequences."""
-    # A Windows console interprets them only in a mode that we do not turn on.
+    # A Windows console interprets escape sequences only in a mode that we leave off.
     return IS_WINDOWS or os.environ.get("TERM", "dumb") == "dumb"

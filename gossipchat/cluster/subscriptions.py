@@ -277,7 +277,7 @@ class CallbackQueue(Generic[T]):
                 self._is_dropping = True
             self._schedule()
         if should_log:
-            log.error("{name} is too slow, so it is missing items", name=self._name)
+            log.error("{name} is too slow, so items were dropped", name=self._name)
 
     def close(self) -> None:
         """Make no further calls, not even for the items that are already queued."""

@@ -123,7 +123,8 @@ class FinishDownload(Struct, frozen=True):
 
     file: FileRef
     is_replica: bool
-    """Whether to keep the file as a replica. This overrides ``OpenDownload``."""
+    """Whether to store the file as a replica. This overrides the choice that was made
+    in ``OpenDownload``."""
 
 
 class DownloadFinished(Struct, frozen=True):
@@ -207,7 +208,8 @@ class ReplicasChanged(Struct, frozen=True):
     """The members, other than this node and the uploader, that have the file on
     disk."""
     is_stalled: bool = False
-    """Whether the file lacks a replica, and no member is expected to become one."""
+    """Whether the file has too few replicas, and no further member is expected to store
+    one."""
 
     @property
     def is_safe(self) -> bool:

@@ -52,7 +52,8 @@ MAX_REQUESTED_BY_RELAY = 8
 buffer them."""
 
 MAX_BLOCK_LATENCY = 1.0
-"""Seconds between a request and its block above which fewer blocks are requested."""
+"""Seconds within which a requested block should arrive. If it takes longer, fewer
+blocks are requested from its source at a time."""
 
 
 class _Source(Struct):

@@ -108,7 +108,9 @@ def decrypt_chunk(key: bytes, number: int, chunk: bytes) -> bytes:
     try:
         return ChaCha20Poly1305(key).decrypt(_nonce(number), chunk, _CHUNK_PURPOSE)
     except (InvalidTag, ValueError):
-        raise DecodeError("file", f"chunk {number}", "one that its key fits") from None
+        raise DecodeError(
+            "file", f"chunk {number}", "a chunk that the file's key can decrypt"
+        ) from None
 
 
 def is_valid_page(file: FileRef, number: int, page: bytes) -> bool:

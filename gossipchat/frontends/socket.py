@@ -260,7 +260,7 @@ class SocketFrontend(ApiFrontend):
         other files in it remain readable only by the node's user.
         """
         if sys.platform == "win32":
-            return  # The settings do not allow a group there.
+            return  # The settings reject --socket-group on Windows.
         import grp
 
         directory = self._path.parent

@@ -28,13 +28,18 @@ MAX_PEOPLE = MAX_ESTABLISHED + MAX_RECENT + MAX_LOCAL_PEOPLE
 
 
 class Capacity:
-    """Tracks which remote people are established and which can be dropped."""
+    """
+    Limit the number of remote people, and choose whom to evict at the limit.
+
+    *Established* people are never evicted.
+    """
 
     def __init__(self) -> None:
         self._established_count = 0
         self._established_by_device: dict[AuthorKey, int] = {}
         self._recent: dict[PersonId, AuthorKey] = {}
-        """The people who can be dropped, oldest first."""
+        """The remote people who can be evicted to make room for others, oldest
+        first."""
         self._recent_by_device: dict[AuthorKey, list[PersonId]] = {}
         self._overflows = 0
         self._latest_device: AuthorKey | None = None

@@ -459,7 +459,8 @@ class People:
             return
         self._chosen_handle = configured
         if record is None:
-            # If the database was lost, a name that peers still have beats the default.
+            # A default handle gets number 0. If the database was lost, any name that
+            # peers still have then overrides it.
             self._issue(NameStatement(number=0 if is_default else 1, handle=handle))
         elif not is_default:
             self._revise(record.statement, _with_handle(record.statement, handle))
@@ -543,8 +544,9 @@ class People:
         record = self._records.get(id)
         if record is None:
             raise UnknownPersonError(f"no user with the ID {id}")
-        # Accepting in advance would hide a later dispute, in which the user has to
-        # compare safety numbers again.
+        # Record the acceptance only if there is a dispute now. Accepting in advance
+        # would hide a later dispute, in which the user has to compare safety numbers
+        # again.
         if record.has_changed_key or self._claims.strongest_rival(id):
             self._counter += 1
             self._put(replace(record, has_changed_key=False, accepted=self._counter))
@@ -734,11 +736,13 @@ class People:
             for claim in dict.fromkeys(self._claims.on(handle))
             if claim.person.startswith(suffix)
         ]
-        # A look-alike makes a handle ambiguous, but a typo never selects one.
+        # Someone must have exactly the handle that was typed. Look-alike handles can
+        # make it ambiguous, but a typo must never select one of them.
         is_claimed = any(casefold_handle(claim.handle) == handle for claim in claims)
         if not is_valid or not is_claimed:
             raise UnknownPersonError(f"no user named {short_repr(nick)[1:-1]}")
-        # The spelling that was typed may look like a handle only in its original case.
+        # ``handle`` is casefolded, and some handles look alike only in their original
+        # case. Look for a rival of the claimed spelling as well.
         rival = self._claims.strongest_rival(claims[0].person)
         if rival is not None and not separator:
             claims.append(rival)
@@ -804,7 +808,7 @@ class People:
 
     def _stands_in_way(self, claim: Claim, statement: NameStatement) -> bool:
         """
-        Return whether someone else's use of a handle stops a local person taking it.
+        Return whether a local person cannot take a handle because someone else has it.
         """
         if claim.rank is ClaimRank.LAPSED:
             return False
@@ -891,9 +895,10 @@ class People:
 
     def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
         """
-        Return whether a person's handle is known as that of someone on another device.
+        Return whether a person uses a handle that this node knows with another key.
 
-        ``own`` lists the person's own former handles, which are exempt.
+        That is the case if someone on another device has or had the handle. ``own``
+        lists the person's own former handles, which are exempt.
         """
         statement = record.statement
         if record.device == self._local_key or record.id == self.owner:
@@ -976,7 +981,8 @@ class People:
             person for person in described if person != self._people.get(person.id)
         ]
         # One person may get the nick that another gives up, so release all of the nicks
-        # first. For the same reason, those with a suffix are reported first.
+        # first. For the same reason, people whose nicks have a suffix are reported
+        # first.
         for person in changed:
             if person.id in self._people:
                 del self._by_nick[casefold_handle(self._people[person.id].nick)]
@@ -1020,8 +1026,9 @@ class People:
         rival = self._claims.strongest_rival(id)
         if rival is None:
             return True
-        # A reinstalled node sees its own previous key as the changed one. Accepting
-        # that key would give it the handle.
+        # A reinstalled node sees its own previous key as the changed one. Do not ask
+        # about that key, because accepting it would give the handle to the old
+        # identity.
         return rival.person != self.owner and not self._holds_handle(rival.person)
 
     def _claim_of(self, record: PersonRecord) -> Claim:

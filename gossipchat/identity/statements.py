@@ -34,7 +34,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     person: CheckedPersonId | None = None
     """The person whom the signing device belongs to, if it is a linked device."""
     number: Annotated[int, Meta(ge=0, le=MAX_STATEMENT_NUMBER)]
-    """Increases with every change. A handle that nobody has chosen has number 0."""
+    """The statement's version number, which increases with every change. It is 0 if the
+    handle is a default that nobody has chosen."""
     handle: str
     name: str = ""
     kind: PersonKind = PersonKind.OWNER
@@ -57,7 +58,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
             )
         except (DecodeError, UsageError, ValueError, RecursionError):
             return None
-        # Otherwise, one node could make any number of claims with an owner's rank.
+        # Only the owner's account can be of the kind ``OWNER``. Otherwise, one node
+        # could claim any number of handles with an owner's priority.
         is_owner = statement.kind is PersonKind.OWNER
         if is_owner != (statement.account == OWNER):
             return None

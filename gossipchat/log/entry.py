@@ -185,7 +185,8 @@ class Entry(Struct, frozen=True):
             raise UsageError(f"invalid log entry: {exc}") from None
         if decoded.salt != self.salt:
             raise UsageError(
-                f"invalid log entry: a lock and a {SALT_BYTES}-byte salt go together"
+                f"invalid log entry: an erasable entry needs a {SALT_BYTES}-byte salt,"
+                " and other entries must have none"
             )
         if len(content) > MAX_ENTRY_BYTES:
             raise UsageError(
@@ -255,7 +256,9 @@ def _decode(content: bytes) -> Entry:
         raise DecodeError("entry", header, "the canonical encoding")
     # If a deletion could be erased, nodes would disagree on whether it had happened.
     if deletes is not None and (target is None or lock is not None):
-        raise DecodeError("entry", header, "a deletion to have a target and no lock")
+        raise DecodeError(
+            "entry", header, "a deletion that has a target and is not erasable"
+        )
 
     salt, body, erasure = _decode_body(rest, lock, is_erased=form == _ERASED)
     return Entry(

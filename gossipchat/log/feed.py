@@ -51,8 +51,6 @@ REGISTER_ENTRIES = 16
 REGISTER_ENTRY_BYTES = 2048
 """Maximum size of each entry in the value of a register."""
 
-"""The prefix that is signed together with a change to a private room's members."""
-
 _DELETION_DOMAIN = b"gossipchat deletion 1\0"
 _DELETION_INPUT = struct.Struct(">QQQ")
 """Epoch, sequence number and hybrid timestamp."""

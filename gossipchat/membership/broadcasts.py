@@ -29,8 +29,10 @@ MAX_QUEUE_LENGTH = 4096
 
 
 MAX_CLAIM_BYTES = 3 * MIB
+"""Memory limit for the queue of alive, suspect and dead messages."""
+
 MAX_SERF_QUEUE_BYTES = MIB
-"""Memory for the queue of claims, and for each of the other queues."""
+"""Memory limit for each of the queues of Serf messages."""
 
 BROADCAST_BYTES = 200
 """Approximate memory for a queued message, in addition to its body."""

@@ -92,7 +92,8 @@ CRASH_PING_WINDOW = 0.15
 """Seconds that a crash check on a fast path waits for an ack or a refusal."""
 
 WITNESS_TIMEOUT = 0.35
-"""Seconds after that window until witnesses on fast paths must have responded."""
+"""Seconds after ``CRASH_PING_WINDOW`` within which the peers that repeat a crash check
+must respond, if they are on fast paths."""
 
 MAX_WITNESSES = 4
 """Maximum number of linked peers that are asked to repeat a crash check. Every witness

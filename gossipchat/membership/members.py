@@ -47,17 +47,19 @@ CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
 
 MEMBER_BYTES = 2400
+"""Approximate memory that all state machines together use for one member."""
+
 TAG_BYTES = 200
-"""Approximate memory for a member in all layers, and for each of its decoded tags."""
+"""Approximate memory for each of a member's decoded tags."""
 
 ORDINARY_MEMBER_BYTES = 5 * KIB
-"""Largest member that is accepted once half of the member list's memory is in use. This
-allows for about ten tags."""
+"""Maximum memory for a member that is added once half of the member list's memory is in
+use. This allows for about ten tags."""
 
 MIN_LIST_BYTES = 32 * MIB
 LIST_BYTES_PER_MEMBER = 3300
-"""The member list may take this much for each of ``max_members``, or the minimum if
-that is more."""
+"""The member list's memory limit is this value times ``max_members``, but at least
+``MIN_LIST_BYTES``."""
 
 DIGEST_BYTES = 4
 """Size of the digest of a member list. It need not resist forgery, because a forged
@@ -174,7 +176,8 @@ class MemberRecord(Struct, eq=False):
     position: int = 0
     """The member's position on the ring, derived from its name."""
     term: int = 0
-    """The member's current term in ``Members.digest``, or 0 if it is not live."""
+    """The value that the member contributes to ``Members.digest`` by XOR, or 0 if the
+    member is not live."""
 
     def __post_init__(self) -> None:
         """Compute the ring position."""
@@ -322,7 +325,8 @@ class Members:
     """
 
     def __init__(self, local: MemberRecord, rng: Random, max_members: int = 0) -> None:
-        # Nothing shows who invented a member, so each member is its own contributor.
+        # There is no way to tell who invented a fake member, so each member is charged
+        # to itself in the budget.
         self.budget = Budget[NodeName, None](
             "members",
             max(MIN_LIST_BYTES, LIST_BYTES_PER_MEMBER * max_members),

@@ -124,8 +124,8 @@ def handle_identity_checked(
     claim = state.names.handshakes.pop(target, None)
     if claim is None:
         return []
-    # A claim with a key needs that key to be found. A claim without one needs the
-    # member's previous key to be gone.
+    # If the claim has a key, the handshake must have found that key. If it has none,
+    # the member's previous key must no longer be at the address.
     key_at_address = result.key if result.found else None
     if _key_of(state, claim) == key_at_address:
         return apply_alive(state, claim, now, verified=True)

@@ -65,8 +65,8 @@ two separate clusters at once. With 10,000 members, it would fill every gossip p
 for half an hour."""
 
 MEMBERS_CHECKED_PER_STEP = 256
-"""Number of unchanged members that take as long to skip as one new member takes to
-add."""
+"""Number of unchanged members that one step of a merge skips. That takes about as long
+as adding one new member."""
 
 BYTES_PER_NODE = 400
 """Approximate memory for a member in a queued push/pull, without its name and tags."""

@@ -48,8 +48,8 @@ RELAY_ALLOWANCE = 0.3
 lost segment delays them by a retransmission timeout."""
 
 ACK_TIMEOUTS_PER_WINDOW = 4
-"""Length of the verification window on a slow path. This leaves time for an indirect
-ping, and for a TCP ping whose first segment is lost."""
+"""Length of the verification window on a slow path, in ack timeouts. This leaves time
+for an indirect ping, and for a TCP ping whose first segment is lost."""
 
 SAMPLE_COUNT = 4
 """Number of round-trip times that are retained per member."""
@@ -71,7 +71,9 @@ SMALL_CLUSTER_SIZE = 64
 """Largest cluster in which all nodes can measure the same member at the same moment."""
 
 SECONDS_PER_MEASURING_NODE = 0.002
-"""Average interval between the pings that a member gets from a larger cluster."""
+"""In a cluster above ``SMALL_CLUSTER_SIZE``, each node delays measuring a member by a
+random time of up to this many seconds per node. This spreads out the pings that the
+member gets."""
 
 
 # --- Timeouts -------------------------------------------------------------------------

@@ -298,7 +298,8 @@ class NameState(Struct):
     rivals: BoundedDict[Address, float] = msgspec.field(default_factory=BoundedDict)
     """Other addresses that claim our name, and when we first learned of each."""
     absent_rivals: Cooldowns = msgspec.field(default_factory=Cooldowns)
-    """When a check last found that no node responds to our name at such an address."""
+    """For each address in ``rivals``, when a check last found that no node there
+    responds to our name."""
     claimed_at: float = NEVER
     """When this node last changed its name, or joined a cluster that already had it."""
     preferred_name: NodeName | None = None
@@ -322,8 +323,8 @@ class Symptoms(Struct):
     own_death_times: tuple[float, ...] = ()
     """When this node most recently had to refute its own death."""
     reported_death: int = 0
-    """This node's incarnation in the last verdict that ``DeclaredDead`` reported, or
-    else at the end of its previous run."""
+    """This node's incarnation in the last death that ``DeclaredDead`` reported. Until
+    there is one, it is the incarnation at the end of the previous run."""
     address_warning: bool = False
     """Whether the warning that other members cannot reach our address is active."""
     alone_warning: bool = False

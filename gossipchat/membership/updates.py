@@ -339,8 +339,8 @@ def _mark_alive(
     if verdict is not None:
         effects.append(member.packet(verdict))
     if was_paused:
-        # The pause was flooded, so its end is too. A node that gossip missed would
-        # count the member's next pause toward the same limit.
+        # The pause was flooded over the links, so flood its end too. A node that missed
+        # the gossip would count the member's next pause toward the same limit.
         effects.append(SendOverLinks(Claims(messages=(encode(claim),))))
     if should_persist or refuted:
         effects.append(events.MemberResponding(member.name, refuted=refuted))

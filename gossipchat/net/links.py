@@ -119,8 +119,8 @@ MAX_COST_PER_TURN = 16
 milliseconds. Each signature to verify costs 1, and so does a frame without any."""
 
 BYTES_PER_COST = 2048
-"""A frame costs at least 1 for every this many bytes, however few signatures it
-has. This is about 100 small entries, or 0.6 ms of work."""
+"""Bytes of a frame that cost 1 toward ``MAX_COST_PER_TURN``, however few signatures the
+frame has. This is about 100 small entries, or 0.6 ms of work."""
 
 BUSY_RATE = 32.0
 """Number of incoming batches per second above which reading pauses after each turn.
@@ -136,7 +136,7 @@ MAX_ROUTED_BACKLOG = 65_536
 The allowance lets pings through while history is being transferred."""
 
 MAX_TOTAL_ROUTED_BACKLOG = 1 << 20
-"""The limit on such frames for all links together. It is well below
+"""Like ``MAX_ROUTED_BACKLOG``, but for all links together. It is well below
 ``max_link_buffer_bytes``, so that packets are dropped before any link is closed."""
 
 KEY_MISMATCH = "has a different cluster key, or none: both nodes need the same key"

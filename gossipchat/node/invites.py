@@ -195,7 +195,11 @@ class InviteManager:
         key = self._member.transport.identity
         response = request.respond(message, key, os.urandom)
         if len(response) > MAX_INVITE_REPLY_BYTES:
-            raise DecodeError("join response", len(response), "one that fits a frame")
+            raise DecodeError(
+                "join response",
+                len(response),
+                f"at most {MAX_INVITE_REPLY_BYTES} bytes",
+            )
         return response
 
     async def _decide(self, request: EncryptedJoinRequest) -> InviterMessage:

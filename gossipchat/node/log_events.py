@@ -380,7 +380,7 @@ class LogOutput:
             self._write(LOG_LEVELS[line.level], row)
 
     def _open_syslog(self, prefix: str) -> None:
-        if sys.platform != "win32":  # twistd has no such option there.
+        if sys.platform != "win32":  # twistd has no --syslog option on Windows.
             import syslog
 
             syslog.openlog(prefix)

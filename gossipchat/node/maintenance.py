@@ -29,7 +29,8 @@ from gossipchat.types import EntryId, FeedId
 log = Logger("gossipchat")
 
 FIRST_CHECK_DELAY = 10.0
-"""Seconds from startup until the database is verified. Trimming starts no later."""
+"""Seconds from startup until the database is verified. The first check for expired
+messages also happens within this time."""
 
 STEP_PAUSE = 0.25
 """Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
@@ -39,7 +40,8 @@ LOG_CHECK_INTERVAL = 60.0
 """Seconds between checks of the size of the log file in the data directory."""
 
 MAX_LOG_BYTES = 256 * 1024
-"""Size above which the log file in the data directory is cut to a quarter of this."""
+"""Maximum size of the log file in the data directory. A larger file is truncated to a
+quarter of this size."""
 
 SALVAGE_DELAY = 1.0
 """Seconds after startup at which salvaging begins."""

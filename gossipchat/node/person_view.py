@@ -199,7 +199,10 @@ class PersonView:
         """
         if isinstance(body, Amendment):
             # Only edit, react and delete check that the person may amend the target.
-            raise UsageError(f"a '{body.kind}' message cannot be sent directly")
+            raise UsageError(
+                f"a '{body.kind}' message cannot be sent directly;"
+                " use edit(), react() or delete()"
+            )
         if isinstance(body, Written) and body.reply_to is not None:
             raise UsageError("send() does not accept a reply; use reply() instead")
         _reject_attachment(body)
@@ -348,7 +351,8 @@ class PersonView:
         if not message.redacted:
             return await self._send_amendment(message, build(message), token, tags)
         if message.is_hidden and message.sender == self.id:
-            # Hiding erases nothing, so the sender must still be able to.
+            # Hiding erases nothing, so the sender must still be able to delete the
+            # message.
             body = build(message)
             if isinstance(body, Redaction):
                 return await self._send_amendment(message, body, token, tags)

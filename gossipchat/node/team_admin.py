@@ -385,8 +385,8 @@ class TeamAdmin:
         ]
         if len(matches) != 1:
             raise RefusedError(
-                f"{short_repr(change)} is not the ID of exactly one undone change;"
-                " see `gossipchat team`"
+                f"{short_repr(change)} does not identify one of the roster changes"
+                " that were undone; `gossipchat team` lists their IDs"
             )
         return matches[0]
 

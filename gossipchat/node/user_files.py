@@ -277,7 +277,8 @@ class PreferenceFiles:
             raise StoreError(
                 f"cannot create {self._directory}: {exc.strerror}"
             ) from None
-        # Files are read now, because new messages would disguise outdated markers.
+        # Read all files now. A read marker that is beyond the last message is outdated,
+        # and that could no longer be detected once new messages have arrived.
         self._loaded = {
             PersonId(path.stem): Preferences(reactor, path, last_n)
             for path in self._directory.glob("*.json")

@@ -31,13 +31,13 @@ class NotCachedError(Exception):
     """A comparison needs an entry that has to be read from disk."""
 
     def __init__(self, feed: FeedId, seq: int) -> None:
-        """Name the entry."""
+        """Record which entry has to be read."""
         super().__init__(feed, seq)
         self.position = (feed, seq)
 
 
 class PostponedError(Exception):
-    """A comparison has to wait for a disk write, or for the next event's budget."""
+    """A comparison must wait for a disk write, or has hit this event's work limit."""
 
 
 class _CorruptEntryError(Exception):
@@ -70,7 +70,8 @@ class ComparisonOutcome(Struct):
     repairs: list[Batch] = []
     """Excerpts of the batch that replace corrupt copies."""
     found_in: Feed | None = None
-    """The feed or branch that holds the batch's earliest already known entry."""
+    """The feed or branch that holds the first of the batch's entries that this node
+    already has."""
 
 
 def work_of(batch: Batch) -> int:
@@ -148,8 +149,9 @@ class Comparison:
                 last_shared = self._compare_segment(feed, segment, before)
                 if last_shared < before:
                     return last_shared
-            # These entries may have been displayed. They are examined again after the
-            # repair, and anything later is stored under a provisional ID until then.
+            # The corrupt entries may have been displayed, so they must not be treated
+            # as new. They are compared again after the repair, and later entries are
+            # stored under a provisional ID until then.
             unknown = span(corrupt.first, corrupt.last)
             self._outcome.new = self._outcome.new.minus(unknown)
             return before
@@ -164,7 +166,8 @@ class Comparison:
 
         def differs(seq: int) -> bool:
             for corrupt in feed.corrupt:
-                # The last hash of a corrupt batch is known, and covers the others.
+                # The last hash of a corrupt batch is known. If it matches, so do the
+                # batch's earlier entries.
                 is_inside = corrupt.first <= seq <= corrupt.last <= highest
                 if is_inside and corrupt.tip == self._batch.hash_at(corrupt.last):
                     return False
@@ -200,7 +203,7 @@ class Comparison:
 
     def _first_shared_with_another(self, feed: Feed, first: int, last: int) -> int:
         """
-        Return the batch's first entry in a range that was found in another branch.
+        Return the first entry in a range of the batch that another branch already has.
 
         The result is 0 if there is none. No entry is stored twice, so ``feed`` cannot
         contain that entry, or any of the batch's later entries.

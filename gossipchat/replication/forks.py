@@ -105,13 +105,15 @@ class ForkedFeed:
             The feed that now holds the entries of both.
         """
         children = self._branches_at(feed.end)
-        # Several continuations mean that the feed forks again here. A floor cannot be
-        # merged, because it would also cover the entries before the branch.
+        # If there are several continuations, the feed forks again here. A branch with a
+        # floor cannot be merged either, because its floor would then also cover the
+        # entries before the branch.
         if len(children) != 1 or not children[0].is_provisional or children[0].floor:
             return feed
         (child,) = children
-        # If either ID will do, move the smaller side. An author could otherwise make us
-        # move a long branch again for every entry that it puts in front.
+        # If the result can have either ID, move the side with fewer entries. An author
+        # could otherwise make us move a long branch again for every entry that it puts
+        # in front of the branch.
         can_move_feed = feed.is_provisional and not feed.floor
         if can_move_feed and feed.ranges.size < child.ranges.size:
             self._move(feed, child, feed.segments[0])

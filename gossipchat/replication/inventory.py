@@ -459,7 +459,8 @@ class Inventory:
         evicted = []
         for feed_id in victims:
             value = self.cache.find(feed_id, 1)
-            # The new value can be a victim itself, and may have no predecessor.
+            # The new value can itself be chosen for eviction, and the register may have
+            # no earlier value to remove.
             if value is not None:
                 self._remove_register(value)
                 evicted.append(feed_id)
@@ -547,7 +548,7 @@ class Inventory:
 
     def _has_moved(self, feed_id: FeedId, seq: int, moves: list[Rename]) -> bool:
         """
-        Return whether an entry has moved out of the feed that the store has it in.
+        Return whether a fork has moved an entry out of the feed that has it on disk.
         """
         feed = self[feed_id]
         cached = self.cache.find(feed_id, seq)

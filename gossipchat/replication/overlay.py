@@ -417,8 +417,9 @@ class Overlay:
         authors = self._state.inventory.authors
         if not new.has_log or new.peer in authors:
             return True
-        # Anyone with the cluster key can invent members and fill all slots. Peers that
-        # have never written anything therefore share the slots of a minimal cluster.
+        # Anyone with the cluster key can invent members and fill all inbound slots.
+        # Peers that have never written anything therefore get only as many slots as a
+        # cluster of one would have.
         unknown_count = sum(neighbor.peer not in authors for neighbor in inbound)
         return unknown_count < self._config.inbound_for(1)
 

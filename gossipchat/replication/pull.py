@@ -125,7 +125,8 @@ def _examine_forked_feed(
     offered = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
     last = offered.highest
     if item.feed != signed:
-        # We would drop these entries, since they may be ones that we have deleted.
+        # Do not request entries that retention may have deleted here, because they
+        # would be dropped on arrival.
         deleted = min([feeds[0].floor, *(feed.end.first - 1 for feed in feeds[1:])])
         sender.mark_examined(item.feed, span(1, deleted))
     if not offered or not item.tip:
@@ -428,7 +429,8 @@ def _requestable(
     sources = [source for source in state.neighbors if feed in source.requests]
     is_in_progress = bool(sources) or feed in state.comparisons
     if is_in_progress and state.inventory.is_restricted(feed.author):
-        # Entries that have arrived are still missing until their chain is inserted.
+        # Entries that have arrived still count as missing until their hash chain is
+        # verified, so another request would fetch them again.
         return NO_RANGES
     max_sources = 1 if state.inventory.has_forked(feed) else MAX_LINKS_PER_FEED
     if len(sources) >= max_sources and neighbor not in sources:

@@ -145,7 +145,8 @@ class Removals:
         matches = [each for each in contained if batch.hash_at(each.seq) == each.hash]
         if matches and not self._inventory.cache.admits(batch):
             return [Count("dropped.busy")]
-        # Even if this batch is refused, another request would give the same result.
+        # Do not ask this neighbor for these entries again. Even if this batch is
+        # refused, another request would give the same result.
         for anchor in contained:
             sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
         if not matches:

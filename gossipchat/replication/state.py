@@ -80,7 +80,8 @@ class Arrival(NamedTuple):
 
     batch: Batch
     link: Link | None
-    """The link, ``FROM_DISK`` for a salvaged batch, or None for a local batch."""
+    """The link that the batch arrived on, ``FROM_DISK`` for a salvaged batch, or None
+    for a local batch."""
     offered: EncodedBatch
     """The batch as its sender described it: the sender's ID for the feed, and the range
     of entries that it meant to send."""
@@ -350,7 +351,7 @@ class Neighbor(Struct, eq=False):
             self._set_known(feed, self.known[feed].minus(ranges))
 
     def offer_table(self, feed: FeedId) -> dict[FeedId, bool]:
-        """Return ``register_offers`` for a register, and ``offers`` otherwise."""
+        """Return the table in which the peer's offers for a feed are recorded."""
         return self.register_offers if feed.epoch in REGISTERS else self.offers
 
     def offer(self, feed: FeedId, *, fresh: bool = False) -> None:

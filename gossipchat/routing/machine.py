@@ -211,8 +211,8 @@ class Routing:
         state = self.state
         if paths.needs_route(state, packet.to):
             return paths.send_packet(state, packet, now)
-        # Gossip about a relayed member can be on its way before its arrival has been
-        # reported, so this does not depend on whether any is known.
+        # Filter even if no relayed member is known. Membership can gossip about a
+        # relayed member before it has reported that member to routing.
         if state.members.is_serf_agent(packet.to):
             return serf.filter_packet(packet)
         return [packet]
@@ -227,7 +227,8 @@ class Routing:
         return [request]
 
     def _filter_response(self, response: PushPull) -> PushPull:
-        # Membership responds while it handles the request, so this is the right one.
+        # Membership responds while it handles a request, so the latest request is the
+        # one that this response answers.
         request = self._push_pull_request
         self._push_pull_request = None
         if not serf.lists_relayed_member(response):

@@ -89,7 +89,8 @@ def describe(state: RoutingState, member: KnownNode, now: float) -> Route:
         is_lan = state.is_relayed and member.address.is_relayed
         return Route(RouteKind.LAN if is_lan else RouteKind.LINK)
     via = state.members.names_of(choose_hops(state, member.key, now))
-    # Without a site to compare, a similar address is only a guess.
+    # Unless both nodes have the same public address, a similar private address may be
+    # on another LAN, so it is used only if there is no relay.
     is_same_site = member.route.site == state.site != UNKNOWN_SITE
     if state.lan_address_of(member, now) is not None and (is_same_site or not via):
         return Route(RouteKind.LAN)
@@ -231,7 +232,8 @@ def handle_routed(
     if hop != routed.origin:
         state.last_hops.put(routed.origin, hop)
     origin = state.members.get(routed.origin)
-    # Two members that have UDP never use a relay, so a relay cannot pose as one.
+    # Two members that have UDP never use a relay. Do not attribute such a packet to the
+    # origin's real address, or a relay could pose as that member.
     is_credible = state.uses_relays or routed.origin in state.members.relayed
     source = (
         origin.address if origin and is_credible else relayed_address(routed.origin)

@@ -39,8 +39,11 @@ from gossipchat.wire.datagrams import (
 from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping
 
 RELAYED_COUNTER = "relayed"
+"""The name of the counter that persists whether this node needs relays."""
+
 SITE_COUNTER = "site"
-"""The names under which the result of the last reachability test is persisted."""
+"""The name of the counter that persists this node's site, as found by the last
+reachability test."""
 
 REQUEST_MARKER = NodeName("\0reachability")
 """The sender's name in a ping that requests a reachability test. No member can have
@@ -315,7 +318,8 @@ def _apply_result(
         if test.is_join:
             state.seed_addresses.put(reply.key, test.tester)
     if not is_relayed and not reply.is_connecting and _shows_nat(test):
-        # A whole office asks the first outside member at once, which keeps it busy.
+        # Try this tester again later. All nodes of an office ask the first outside
+        # member at the same time, so it may only be busy.
         state.next_testers.put(reply.key, None)
         effects += _schedule(state, MAX_DIRECT_INTERVAL, now)
     return [*effects, *state.announce(), *relays.schedule_review(state, now)]
@@ -442,7 +446,8 @@ def _switch(state: RoutingState, now: float, *, is_relayed: bool) -> list[Effect
         schedule.witness = None
         state.udp_received_at = now
         effects += relays.stop_using_relays(state)
-    # A node that has only taken a neighbor's word for it should soon find out more.
+    # Test again soon if this node only assumes that it needs relays because a neighbor
+    # does.
     has_evidence = schedule.witness is not None
     schedule.interval = FIRST_RELAYED_INTERVAL if has_evidence else FIRST_INTERVAL
     schedule.is_outdated = is_relayed and not has_evidence

@@ -295,7 +295,7 @@ def _choose_relays(state: RoutingState, now: float) -> list[AuthorKey]:
         if key in working or not _is_backing_off(state, key, now)
     ]
     preferred = available[:RELAY_COUNT]
-    # While the preferred ones are being dialed, any link is better than none.
+    # While the preferred relays are being dialed, any working link is better than none.
     chosen = [key for key in preferred if key in working] or working[:1]
     if not set(chosen) <= set(state.relays):
         still_usable = [key for key in state.relays if key in candidates]
@@ -342,7 +342,8 @@ def _rank_candidates(state: RoutingState, now: float) -> list[AuthorKey]:
         is_working = state.has_working_link(member.key, now)
         if member.can_relay:
             return is_cut_off or member.is_live or is_working
-        # A relay leaves whenever it is restarted, and cannot tell us that it is back.
+        # Include members that have left. A relay leaves whenever it is restarted, and
+        # cannot tell us that it is back.
         return is_cut_off and not member.address.is_relayed and not is_working
 
     candidates = sorted(filter(is_candidate, state.members), key=rank)

@@ -158,7 +158,8 @@ class RoutingState:
     links: dict[AuthorKey, OpenLink] = field(default_factory=dict)
     peers_by_link: dict[Link, AuthorKey] = field(default_factory=dict)
     opening: LinkOpened | None = None
-    """The newest link, which the overlay may have refused."""
+    """The link that opened most recently. It is recorded in ``links`` only once
+    replication has accepted it."""
     is_leaving: bool = False
     stalled_at: float = -inf
 

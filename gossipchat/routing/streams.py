@@ -89,7 +89,8 @@ def _push_pull(
             SendIfRoom(link=link.number, frame=StartPushPull()),
             _fail(request, "it is relayed, so it has to start the exchange"),
         ]
-    # A join is meant to find out whether this particular member is there.
+    # A join does not go through a relay, because it is meant to find out whether this
+    # particular member is there.
     hops = [] if is_join else paths.choose_hops(state, target, now)
     for hop in hops:
         address = relays.address_to_dial(state, hop, now)

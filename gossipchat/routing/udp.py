@@ -18,9 +18,12 @@ VERDICT_DELAY = 2.5
 at the end of a partition, the acks of the next probes arrive well within this time."""
 
 MIN_TCP_PING_GAP = 1.0
+"""Minimum seconds between two incoming TCP pings for them to suggest that UDP is
+blocked."""
+
 MAX_TCP_PING_GAP = 30.0
-"""The minimum and maximum seconds between two TCP pings for the pair to suggest that
-UDP is blocked."""
+"""Maximum seconds between two incoming TCP pings for them to suggest that UDP is
+blocked."""
 
 
 def handle_tcp_ping(state: RoutingState, ping: Ping, now: float) -> list[Effect]:

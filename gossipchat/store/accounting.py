@@ -45,8 +45,9 @@ MAX_MEMBER_BYTES = 8 << 20
 """Maximum total size of the persisted members."""
 
 STATEMENT_SHARES = 128
-"""Number of equal shares in the space for statements. A signer can use one share for
-rules and one for membership changes, so fewer than 64 signers cannot fill the space."""
+"""Number of equal shares into which the disk space for rule changes and membership
+changes is divided. A signer can use one share for each of the two, so fewer than 64
+signers cannot fill the space."""
 
 
 class UsageAccount(StrEnum):

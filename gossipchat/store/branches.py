@@ -106,7 +106,8 @@ def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
         "UPDATE runs SET last = ?, tip = ?, encoded = ? WHERE n = ?",
         (at.first - 1, tip, head, row.n),
     )
-    # Each entry of the batch took an arrival number, so this one is not in use.
+    # Each entry of the batch was given an arrival number, so no other batch can have
+    # this number.
     n = row.n + at.first - row.first
     # Either half may hold most of the text, so both are charged the full cost. Both
     # also keep the time of the whole batch, so that they expire together.

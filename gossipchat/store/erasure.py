@@ -60,7 +60,7 @@ from gossipchat.store.rows import SELECT_MESSAGES, body_from_columns, message_fr
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
 
 MAX_STEP_BYTES = 32 * 1024
-"""Total size of the batches after which a step takes on no more."""
+"""Total size of the processed batches at which one step of erasing ends."""
 
 COPIES_OF_TEXT = 4
 """Estimated number of times that a text is stored, in its batch and in its row."""
@@ -68,7 +68,8 @@ COPIES_OF_TEXT = 4
 MAX_BATCHES_PER_STEP = 32
 
 WAL_BYTES_PER_DELETION = 4096
-"""Locks are random, so each new one changes a different page of their index."""
+"""Estimated growth of the write-ahead log for each deletion. The hashes of deletion
+keys are random, so each new one changes a different page of their index."""
 
 # Each statement releases the GIL, and reacquiring it is slow while the reactor is busy.
 # Statements therefore take all values for a batch at once, as a JSON array.
@@ -105,8 +106,9 @@ _ENQUEUE_EXCERPTS = f"""
     FROM feeds CROSS JOIN runs INDEXED BY excerpts ON feed = feeds.id
     WHERE author = ? AND {IS_EXCERPT}
 """
-"""A statement that queues all of an author's excerpts. They also contain the entries
-outside their range, and are too rare to be worth an index of those."""
+"""A statement that queues all of an author's excerpts for erasure. An excerpt also
+contains the entries outside its range, and excerpts are too rare to justify an index of
+those entries."""
 
 
 class _Run(NamedTuple):

@@ -83,7 +83,8 @@ MAX_PAGE_BYTES = 4 * 1024 * 1024
 """Size of a page's content beyond which its remaining messages are elided."""
 
 MESSAGES_PER_STEP = 128
-"""Number of a page's messages that are in memory before they can be elided."""
+"""Number of messages that are loaded at a time for a page. This limits the memory in
+use before ``MAX_PAGE_BYTES`` is applied."""
 
 MAX_SCANNED_FOR_TIME = 10_000
 """Number of a conversation's latest messages that ``last_arrival`` examines. Wall times

@@ -49,10 +49,12 @@ MAX_STATE_BYTES = 16 << 20
 that account, so the daily quota alone would not limit it."""
 
 ESTABLISHED_FRACTION = 1 / 2
-"""The part of all usage that belongs to established authors, at most."""
+"""Maximum fraction of all disk usage that can belong to *established* authors, the ones
+that have been known the longest and are protected against floods."""
 
 MAX_ESTABLISHED_SHARE = 1 / 8
-"""The part of all usage that an established author may store, or have sent recently."""
+"""Fraction of all disk usage above which an author is not protected as established. It
+applies both to what the author stores and to what it has sent recently."""
 
 _SELECT_OLDEST_FEEDS = f"""
     SELECT id, author, hlc AS oldest FROM feeds CROSS JOIN runs
@@ -116,9 +118,10 @@ _SELECT_OLDEST_RECORDS = f"""
     FROM room_records WHERE author = ? AND is_protected = 0
     ORDER BY kind = '{EntryKind.ROOM_CHANGE}', rowid LIMIT ?
 """
-"""A query for an author's evictable room records, with their cost and whether they are
-statements. A change counts only if the room has a name on this node, which means that a
-local user has been invited to it. Changes come last, because a room depends on them."""
+"""A query for an author's evictable room records, with their cost and whether each is a
+membership statement that this node needs. A statement is needed only if a local user
+has been invited to its room, which gives the room a name on this node. Statements come
+last, because a room depends on them."""
 
 
 class AuthorDay(NamedTuple):
@@ -139,7 +142,7 @@ class Step(Struct):
     deleted_entries: int = 0
     refused_statements: int = 0
     deleted_bytes: Counter[AuthorKey] = field(default_factory=Counter)
-    """The charges that have been removed from each author's evictable accounts."""
+    """The bytes that have been freed from each author's evictable data."""
 
     @property
     def is_finished(self) -> bool:
@@ -159,7 +162,8 @@ class _Usage(NamedTuple):
     """
 
     pays_first: bool
-    """Whether the author is flooding and is not established."""
+    """Whether the author loses data before all others, because it is flooding and is
+    not one of the long-established authors."""
     flood_bytes: int
     """What the author has sent recently, or 0 if that is too little to be a flood."""
     total_bytes: int
@@ -341,7 +345,8 @@ class Retention:
         author = usage.author
         deleted = step.deleted_bytes
         self._delete_rows(step, author, _DELETE_OBSOLETE_KEYS)
-        # Keys do not count, because deleting batches makes most of them obsolete.
+        # Leave room keys out of the comparison, because deleting batches makes most of
+        # them obsolete.
         (key_bytes,) = self._database.execute(
             _SELECT_KEY_BYTES, {"author": author}
         ).fetchone()

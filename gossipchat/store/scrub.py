@@ -32,9 +32,10 @@ _LEAF_TYPES = (0x0A, 0x0D)
 """The first byte of an index leaf and of a table leaf."""
 
 _MAX_PAGES = min(_LEAF_TYPES) << 24
-"""Overflow and freelist pages begin with a page number. In a database with this many
-pages (687 GB), they could be mistaken for leaves. The first byte of a pointer-map page
-is at most 5, so it never can."""
+"""Number of pages (687 GB) from which a database is not scrubbed. Overflow and freelist
+pages begin with a page number, whose first byte could then be mistaken for the type of
+a leaf. A pointer-map page is never mistaken for a leaf, because its first byte is at
+most 5."""
 
 
 def scrub(

@@ -33,8 +33,8 @@ must be removed before more messages are, or messages would be deleted in their
 place."""
 
 MAX_OVERSHOOT_FRACTION = 1 / 2
-"""The part of the limit that an indivisible transaction may add to the WAL. Space for
-the rest of such a transaction is freed in advance."""
+"""Fraction of the size limit that one transaction may add to the WAL if it cannot be
+split. For a larger transaction, the remaining space is freed in advance."""
 
 MAX_OTHER_FILES_FRACTION = 1 / 4
 """The largest part of the limit that other files can take away from the database. A
@@ -84,7 +84,8 @@ class SizeLimit:
             return
         other_files = other_file_bytes(self._path)
         counted = min(other_files, int(budget.directory * MAX_OTHER_FILES_FRACTION))
-        # Statements that were protected under a higher limit are not deleted.
+        # If the size limit was lowered, the statements that were protected under the
+        # old limit are still not deleted.
         protected = statements.protected_bytes(self._database)
         extra_statements = max(protected - budget.statements, 0)
         self.excess_bytes = other_files - counted + extra_statements

@@ -83,8 +83,8 @@ MAX_JOBS_PER_COMMIT = 1024
 waits."""
 
 MEMBER_TRIMS_PER_BUDGET = 16
-"""The persisted members are trimmed whenever they may have grown by their limit divided
-by this."""
+"""The persisted members are trimmed each time that they may have grown by 1/n of their
+size limit, where n is this value."""
 
 BYTES_PER_FACT = 500
 """Estimated size of a persisted member with a long name."""

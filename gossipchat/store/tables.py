@@ -95,7 +95,7 @@ MAX_LOADED_RULE_BYTES = 12 * MIB
 """Memory for the rule changes that are read from disk at one time."""
 
 LOADED_RULE_BYTES = 700
-"""Approximate memory for such a change, without the contents of its body."""
+"""Approximate memory for a loaded rule change, without the contents of its body."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
 """Approximate size of the entries that are revealed or reread in one transaction."""

@@ -43,8 +43,9 @@ only if it has been hidden, if an edit has removed the mention, or if it replies
 someone else on the same device."""
 
 MAX_EDIT_LEAD = 1000
-"""Number of arrivals before the read marker in which edits are examined too. Backfill
-can deliver an edit before its message, and the person may read on in between."""
+"""Number of entries before the read marker that are searched for edits with a mention.
+Backfill can deliver an edit before its message, and the read marker may pass the edit
+before the message arrives."""
 
 _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
 
@@ -238,7 +239,8 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
         if len(found) == MAX_COUNT:
             break
     if found and query.read_positions is not None:
-        # The message behind an unread edit may have been read on another device.
+        # If an edit added the mention, the edited message may have been read on another
+        # device.
         found = {each.n for each in _select_by_arrival(reader, query, tuple(found))}
     return tuple(sorted(found, reverse=True))
 

@@ -45,8 +45,8 @@ DEFAULT_LIMITS: StatementLimits = {
     StatementClass.DEVICE_LIST: 4 * MIB,
     StatementClass.VOID: 2 * MIB,
 }
-"""The memory for each class, as estimated by ``size_of``. 8 MiB hold about 3,000
-invitations. The statements take at most a quarter as much space on disk."""
+"""The memory limit for each class of statement, as estimated by ``size_of``. 8 MiB hold
+about 3,000 invitations. The statements take at most a quarter as much space on disk."""
 
 MAX_AUTOMATIC_REMOVAL_BYTES = MIB // 2
 """Once the removals that an admin has signed reach this size (about 200 removals),

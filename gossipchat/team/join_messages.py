@@ -219,7 +219,9 @@ class JoinExchange:
             is_for_device = message.person is not None
             if is_for_device != self._code.is_for_device:
                 raise DecodeError(
-                    "join offer", message.person, "what the code promised"
+                    "join offer",
+                    message.person,
+                    "the kind of invite (person or device) that the code is for",
                 )
         return message
 

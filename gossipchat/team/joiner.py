@@ -80,7 +80,9 @@ def verify_approval(
     statements = [RosterStatement.parse(team, item) for item in approval.statements]
     person = _person_for(offer, key)
     if evaluate(team, statements).devices.get(public_key_of(key)) != person:
-        raise DecodeError("approval", len(statements), "statements that admit us")
+        raise DecodeError(
+            "approval", len(statements), "statements that add this device to the team"
+        )
     return StoredTeam(
         recovery_public_key=offer.recovery_public_key,
         person=person,

@@ -177,7 +177,8 @@ class TeamKeys:
         self.chosen = self._best(roster, [*valid, previous] if previous else valid)
         if self.chosen is None:
             if previous is not None:
-                # With a key that nobody else has, the node can exchange no packets.
+                # This node is no longer on the roster. Switch to a key that nobody else
+                # has, so that it can exchange no more packets.
                 self.in_use = self._random_bytes(SECRET_BYTES)
                 self._retired.clear()
                 self._unused.clear()

@@ -48,8 +48,9 @@ from gossipchat.types import AuthorKey
 from gossipchat.wire import frames
 
 SEND_INTERVAL = 0.02
-"""Minimum seconds between rounds of sending. Changes in between are combined, so a peer
-cannot make this node send faster by sending faster itself."""
+"""Minimum seconds between rounds of sending keys, digests and statements to peers.
+Changes in between are combined, so a peer cannot make this node send faster by sending
+faster itself."""
 
 MIN_VERIFY_PAUSE = 0.05
 """Minimum seconds between two tasks that verify received statements. After a task that

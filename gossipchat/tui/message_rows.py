@@ -47,8 +47,11 @@ Row = list[tuple[RowStyle, str]]
 CLOCK_WIDTH = len("12:03")
 
 MAX_LINES = 100
+"""Maximum number of a message's lines that the timeline shows."""
+
 MAX_CHARACTERS = 8000
-"""Limits on the part of a message that the timeline shows, counted after escaping."""
+"""Maximum number of a message's characters that the timeline shows, counted after
+escaping."""
 
 MAX_ROW_CHARACTERS = 400
 """Maximum length of text that is displayed on a single row, such as a topic."""

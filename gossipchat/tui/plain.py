@@ -58,8 +58,9 @@ HISTORY_STEPS = {"\x1b[A": -1, "\x1bOA": -1, "\x1b[B": 1, "\x1bOB": 1}
 TRANSFER_COMMANDS = ("/upload", "/download")
 
 MAX_REFUSALS = 2
-"""Number of refused lines at which the queued lines are not sent. After a failed switch
-of conversations, the node refuses one message, but it would accept the next."""
+"""Number of refused input lines at which the remaining queued lines are no longer sent.
+After a failed ``/join``, the node refuses one message, but it would post the next in
+the wrong conversation."""
 
 READ_SIZE = 4096
 

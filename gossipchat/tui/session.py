@@ -47,7 +47,7 @@ QUIT_COMMANDS = (*VI_QUIT_COMMANDS, "/quit")
 """The only commands that the terminal runs itself. They must work without a node."""
 
 COMMAND_TIMEOUT = 5.0
-"""Seconds for which keys wait for the result of a command."""
+"""Maximum seconds for which keystrokes are held back while a command is running."""
 
 NEWLINE_SYMBOL = "↵"
 """How a pasted line break is displayed in the input box, which has only one row."""
@@ -179,7 +179,8 @@ class ChatSession(ABC):
         self._is_connected = False
         self.stop_waiting()
         if self._has_command_failed:
-            # The node would have refused the next message, but it will not remember.
+            # The node would have refused the next message because a command failed, but
+            # it forgets that when the connection ends.
             self.outbox.doubt_on_next_connection(self.current.id)
         self.show(notice(RECONNECTING))
 

@@ -109,9 +109,11 @@ class Timeline:
         self._is_hidden = is_hidden
         self._page_requests: list[PendingRequest] = []
         self._updates: dict[str, schema.Message] = {}
-        """Messages that changed while a page, which may predate that, was loading."""
+        """The messages that changed while a page was loading. The page may have their
+        older versions."""
         self._quotes: dict[str, schema.QuoteInfo] = {}
-        """Likewise, the quotes that changed, by the ID of the quoted message."""
+        """The quotes that changed while a page was loading, by the ID of the quoted
+        message."""
         self.items: list[TimelineItem] = []
         self.is_loaded = False
         self.has_older = True

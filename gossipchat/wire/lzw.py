@@ -67,7 +67,9 @@ def lzw_decompress(compressed: bytes, limit: int) -> bytes:
 
         output_size += len(sequence)
         if output_size > limit:
-            raise DecodeError("LZW", f"more than {limit} bytes", "less output")
+            raise DecodeError(
+                "LZW", f"more than {limit} bytes", "output within that limit"
+            )
         output.append(sequence)
 
         if previous and len(table) <= MAX_CODE:

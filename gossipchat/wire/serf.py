@@ -94,7 +94,8 @@ class UserEventMessage(GoStruct, frozen=True, tag=3):
 
 
 MAX_AGE_MS = 2**53
-"""The age of events that no member should deliver anymore."""
+"""The largest age that an event can be sent with. It marks an event as too old for any
+member to deliver."""
 
 _AGE = replace(go.uint(MAX_AGE_MS), omitempty=True)
 

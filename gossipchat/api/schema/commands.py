@@ -95,8 +95,9 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     editing: MessageId | None = None
     """The message that the user is editing. The input then replaces its text."""
     doubted: bool = False
-    """Whether the user may wrongly believe that they have left the conversation, for a
-    reason that the node cannot know. The node then refuses the next message there."""
+    """Whether the user may wrongly believe that they have switched to another
+    conversation, for example because ``/join`` failed before the client reconnected. If
+    so, the node refuses the next message in ``room``."""
     reply_to: MessageId | None = None
     """The message that the user is answering, which must be in ``room``. It applies to
     text, ``/say`` and ``/me``, and other commands ignore it."""

@@ -116,9 +116,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """The current state of the message that this one answers, for display as a
     quote."""
     as_quote: QuoteInfo | None = None
-    """In ``tail``, the new ``quote`` for the replies to this message. It is set if the
-    message has changed. With ``follow``, it is also set if a reply may have arrived
-    before the message."""
+    """In ``tail``, the value that replies to this message should now show as their
+    ``quote``. It is set if the message has changed. With ``follow``, it is also set if
+    a reply may have arrived before the message."""
     target: MessageId | None = None
     """The message that an edit, a reaction or a deletion applies to."""
     updated: Message | None = None

@@ -114,7 +114,8 @@ class WebAccessInfo(Result, frozen=True, kw_only=True):
 
     is_open: bool
     is_fixed: bool
-    """Whether the node's options make the web UI reachable, so it cannot be closed."""
+    """Whether the node's options open the web UI to other devices. If so, a request
+    cannot turn that access off."""
     url: str
     """The address that sign-in links use."""
 

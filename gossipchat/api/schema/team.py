@@ -63,7 +63,8 @@ class RosterReview(Result, frozen=True, kw_only=True):
     is_done: bool
     """False if nothing was signed, because the user has to review ``changes`` first."""
     changes: tuple[RosterChangeInfo, ...] = ()
-    """The earlier changes that depend on the affected person's authority."""
+    """The earlier roster changes that lose their effect with this change, unless the
+    user approves them. An example is an invitation by an admin who is being removed."""
     warning: str = ""
     """A consequence that the user should confirm before the request is repeated."""
 
@@ -98,7 +99,8 @@ class TeamCreated(Result, frozen=True, kw_only=True):
 
     name: str
     recovery_key_path: str
-    """The file that the owner should move to a safe place, once the node is back."""
+    """The file with the team's recovery key. The owner should move it to a safe place
+    once the node has restarted."""
 
 
 class JoinStage(StrEnum):

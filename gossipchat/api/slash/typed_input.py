@@ -81,7 +81,8 @@ async def _send_text(
 ) -> schema.InputResult:
     visible = lookalikes.strip_invisible(text)
     if _is_stray_command(caller, visible.partition("\n")[0]):
-        # The line may be a mistyped /join, so the next one is in doubt as well.
+        # The line may be a mistyped /join, so the user may mean their next message for
+        # another room.
         _doubt_conversation(caller, request.room)
     _refuse_stray_commands(caller, text.split("\n"))
     _confirm_conversation(caller, request.room)
@@ -127,7 +128,8 @@ async def _run_command(
     )
     may_switch = bool(arguments) and command.may_switch(arguments)
     if may_switch:
-        # This is undone below if the command succeeds.
+        # Refuse the next message in this conversation, in case the switch fails. This
+        # is undone below if the command succeeds.
         _doubt_conversation(caller, request.room)
     _check_arguments(caller, command, arguments)
     if command.publishes and arguments:
@@ -164,7 +166,7 @@ def _check_arguments(caller: Caller, command: SlashCommand, arguments: str) -> N
             f"{command.name} does not accept several lines; {VERBATIM_HINT}"
         )
     if _has_embedded_direct_message(caller, f"{command.name} {first_line}"):
-        raise RefusedError(f"this contains a second command; {VERBATIM_HINT}")
+        raise RefusedError(f"the text contains a second command; {VERBATIM_HINT}")
     _refuse_stray_commands(caller, ["", *other_lines])
 
 

@@ -37,7 +37,9 @@ def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
 
 def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
     """
-    Parse the text of a message. Every node gets the same result, and none raises.
+    Parse the text of a message into formatted spans.
+
+    Every node gets the same result, and no input raises an exception.
 
     Args:
         text: The text as it was typed.

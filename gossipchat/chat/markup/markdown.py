@@ -58,8 +58,8 @@ MAX_LEVEL = 8
 """Maximum nesting of blocks and of styles. A list and its item are two levels."""
 
 MAX_QUOTE_MARKERS = 600
-"""Number of ``>`` characters above which a message has no quotes. The rule for quotes
-scans their lines without a chance to stop."""
+"""Number of ``>`` characters in a message above which block quotes are not parsed. The
+parser's rule for quotes cannot be interrupted while it scans their lines."""
 
 TRACEBACK_HEADING = "Traceback (most recent call last):"
 
@@ -152,7 +152,11 @@ def _quote(state: StateBlock, line: int, end: int, silent: bool) -> bool:
 
 
 def _list(state: StateBlock, line: int, end: int, silent: bool) -> bool:
-    """Parse a list, unless its marker is ``+``, which would be lost from a diff."""
+    """
+    Parse a list, unless its marker is ``+``.
+
+    A pasted diff would otherwise lose the ``+`` at the start of its added lines.
+    """
     if state.level >= MAX_LEVEL or _line_start(state, line).startswith("+"):
         return False
     return rules_block.list_block(state, line, end, silent)
@@ -208,7 +212,7 @@ def _end_of_literal(source: str, start: int) -> int:
 
 
 def _link(state: StateInline, silent: bool) -> bool:
-    """Parse ``[text](url)``, after checking that the parser will not scan far."""
+    """Parse ``[text](url)``, unless that would make the parser scan too much text."""
     candidate = _LINK.match(state.src, state.pos)
     if candidate is None or not state.env["work"].spend(len(candidate[0])):
         return False

@@ -158,7 +158,7 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
         if status.reason:
             raise RefusedError(
                 f"the file was sent, but is only on this node: {status.reason}; keep"
-                " this node online until one can"
+                " this node online until another member has a copy"
             )
         time.sleep(POLL_INTERVAL)
 

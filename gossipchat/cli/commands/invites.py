@@ -142,7 +142,10 @@ def accept(
     if any(option.startswith("gossipchat:") for option in node_options):
         # Refuse an invite code in the arguments, where other users of this computer
         # could read it from the process list.
-        raise click.UsageError("run the command without the code, and then paste it")
+        raise click.UsageError(
+            "do not pass the invite code as an argument; run the command without it,"
+            " and then paste the code"
+        )
     request = schema.AcceptRequest(code=_read_code(), nick=nick, leave_team=yes)
     accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)
     if not no_open:

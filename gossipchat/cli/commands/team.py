@@ -286,7 +286,7 @@ def _find_change(prefix: str, ids: list[str]) -> str:
     matches = [id for id in ids if id.startswith(prefix)]
     if len(matches) != 1:
         raise UsageError(
-            f"--discard {prefix} does not match exactly one earlier change"
+            f"--discard {prefix}: expected the ID of exactly one of the earlier changes"
         )
     return matches[0]
 

@@ -116,7 +116,7 @@ class EventPump:
             unsubscribe()
 
     def _new_tail(self) -> Tail:
-        # The pump has totals of its own, so that slow clients cannot hold it up.
+        # The pump has its own memory budget, so that slow clients cannot hold it up.
         totals = MessageTotals("irc_relay")
         source = _Arrivals(self._node)
         return Tail(source, totals, conversation=None, since=None, last=0, follow=True)
@@ -163,8 +163,9 @@ class EventPump:
     def _check_urgency(self, message: ChatMessage) -> None:
         # This runs before the tail's own subscription, which then wakes the pump.
         if self._relay.kicks_local_user(message):
-            # The node is about to remove the user from the room, and that update does
-            # not wait. A KICK that came after it would be ignored.
+            # Deliver the KICK now. The node is about to remove the user from the room,
+            # and that presence update is not queued. A KICK that came after it would be
+            # ignored.
             self._delivered_early.put(message.n, None)
             self._relay.handle_message(message)
         elif self._relay.expects(message.id):

@@ -27,8 +27,9 @@ TOTAL_BACKLOG_BYTES = 4 * 1024 * 1024
 """Like ``BACKLOG_BYTES``, for the queues of all clients together."""
 
 FAIR_SHARE_BYTES = 16 * 1024
-"""Queued bytes up to which a sender does not count as heavy. A client whose whole queue
-is smaller than this is not affected by ``TOTAL_BACKLOG_BYTES``."""
+"""Bytes that one sender can have in a client's queue without being treated as a heavy
+sender, whose lines are skipped first. A client whose whole queue is smaller than this
+is not affected by ``TOTAL_BACKLOG_BYTES``."""
 
 WINDOW_BYTES = 16 * 1024
 """Size of the queued essential lines above which a client's commands wait."""
@@ -72,7 +73,7 @@ class OutputTotals:
 class _Chunk(NamedTuple):
     data: bytes
     sender: Hashable
-    """Whoever caused these lines, or None if they are essential."""
+    """The sender who caused these lines, or None if they must never be skipped."""
 
     @property
     def size(self) -> int:

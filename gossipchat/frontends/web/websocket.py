@@ -267,7 +267,8 @@ class ApiSocket:
 
         def close_session() -> None:
             detach()
-            # Unlike subtracting from one count, this drops a count that reaches zero.
+            # Subtracting a Counter, unlike decrementing, deletes a count that reaches
+            # 0.
             context.tabs -= Counter([login.person])
 
         self._close_session = close_session

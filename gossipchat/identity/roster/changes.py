@@ -62,8 +62,9 @@ def statements_to_review(
     if rank is TeamRank.ROOT:
         affected.update(_owners(roster))
     ending = {roster.people[key].grant for key in affected if key in roster.people}
-    # The new grant takes over from the grants that it supersedes, and from those whose
-    # signer it deposes, because neither kind ratifies anything afterward.
+    # A grant stops ratifying other statements when it is superseded or its signer is
+    # deposed. Those statements are therefore reviewed again, so that the new grant can
+    # ratify them instead.
     ratified_before = {
         ratified
         for ratifier in _ratifiers(roster)
@@ -159,7 +160,8 @@ def sign_grant(
         statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
     if former and not is_stepping_down:
-        # At the largest number the hash decides, and it differs from the draft's.
+        # Check the final statement as well. At the largest statement number, conflicts
+        # are decided by hash, and its hash differs from the draft's.
         outcome = evaluate(roster.team, [*roster.retained.values(), statement])
         _require_effect(outcome, statement)
     return statement
@@ -244,9 +246,10 @@ def _owners(roster: TeamRoster) -> list[PersonId]:
 
 def _ratifiers(roster: TeamRoster) -> list[RosterGrant]:
     """
-    Return the grants that can keep other statements valid by listing them.
+    Return the grants whose approval can keep other statements valid.
 
-    These are the owner's own grant, and the grants in force that the owner signed.
+    These are the grant that appointed the owner, and the grants that the owner signed
+    and that are still in effect.
     """
     owner_grants = {roster.people[key].grant for key in _owners(roster)}
     return [
@@ -322,7 +325,7 @@ def _choose_ratified(
     }
     if len(ratified) > MAX_RATIFIED:
         raise RefusedError(
-            f"cannot keep {len(ratified)} statements; "
+            f"too many earlier changes to keep: {len(ratified)}; "
             f"discard all but {MAX_RATIFIED} of them"
         )
     return tuple(sorted(ratified))
@@ -358,7 +361,7 @@ def _require_space(roster: TeamRoster, statement: RosterStatement) -> None:
     if len(select_within_limits(statements)) < len(statements):
         raise RefusedError(
             "this device has reached its limit of roster changes;"
-            " ask someone with a higher role to renew your grant"
+            " ask someone with a higher role to assign your role again"
         )
 
 

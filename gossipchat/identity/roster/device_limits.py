@@ -59,11 +59,11 @@ class DeviceLimits:
 
 def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
     """
-    Return the records to ignore when several people have listed one removed device.
+    Return the removal records to ignore when several people list the same device.
 
-    Each result is a pair of a person and a device. If a key was one person's first
-    device and another's linked device, the record of the linked device is ignored,
-    because only an admin can admit a first device.
+    Each result is a pair of a person and a device. Suppose that a key was one person's
+    first device and another person's linked device. Only an admin can admit a first
+    device, so that record is trusted, and the record of the linked device is ignored.
 
     The records of current and former admins are never ignored. Otherwise, an admin
     could admit their stolen linked device as a new person and unhide its entries.

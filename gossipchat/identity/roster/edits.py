@@ -123,8 +123,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         if rank is None:
             return [self._sign_device_list(edit)]
         discard = {statement.id for statement in self.review(edit)}.difference(keep)
-        # Discarding a thief's grant can restore other statements. Those that a reviewed
-        # grant ratifies were in the review too, and the rest are the successor's own.
+        # Discarding a thief's grant can restore other statements. It is safe to ratify
+        # them: they were either in the review too, or signed by the new owner.
         remaining = statements_to_review(self.roster, edit.person, rank, discard)
         ratified = {item.id for item in remaining if not self._is_stepping_down(item)}
         if self._is_handover(edit) and self._is_owner:
@@ -344,10 +344,9 @@ def _restorable(
     """
     Return the inactive statements that could take effect if the user rejects others.
 
-    ``reviewed`` holds the statements that the user is asked to approve or reject.
-
-    A thief can approve a statement in one grant and overrule that grant with another.
-    Discarding the second grant would then activate the statement.
+    ``reviewed`` holds the statements that the user is asked to approve or reject. For
+    example, a thief can approve a statement in one grant, and then overrule that grant
+    with a second one. Rejecting the second grant would activate the statement.
     """
     ratified = {
         key

@@ -193,7 +193,8 @@ class _Evaluation:
 
         people = {}
         devices: dict[AuthorKey, PersonId] = {}
-        # A device can consent to two people. The higher role wins, then the lower ID.
+        # A device can consent to belong to two people. It goes to the person with the
+        # higher role, and then to the one with the lower ID.
         for person in sorted(self.grants, key=lambda key: (-self._role_of(key), key)):
             people[person] = self._apply_device_lists(person, taken=devices)
             devices.update((proof.device, person) for proof in people[person].devices)
@@ -254,9 +255,10 @@ class _Evaluation:
         for person, competitors in candidates.items():
             winner = min(competitors, key=_precedence)
             self.in_force[person].append(self.statements[winner.id])
-            # Members sign no grants, so an admin has nothing to ratify. A former
-            # owner's grant ratifies nothing either: it could name statements that a
-            # thief withheld during the review, to reveal them after the removal.
+            # Only the current owner's ratifications apply here. An admin has nothing to
+            # ratify, because members sign no grants. A former owner's grant could name
+            # statements that a thief withheld during the review, in order to reveal
+            # them after the removal.
             if rank is TeamRank.OWNER and winner.body.authority == self.owner_grant:
                 self.ratified.update(winner.body.ratified)
             if winner.body.role is None:
@@ -282,8 +284,8 @@ class _Evaluation:
         """
         if person in self.grants or self.team.signers is not None:
             return rank > self._role_of(person)
-        # Someone whom the owner or the root removed is out of the admins' reach, or an
-        # admin with a removed key could speak as a former owner.
+        # Admins cannot readmit someone whom the owner or the root removed. Otherwise,
+        # an admin who has a removed device's key could act as a former owner.
         return rank > TeamRank.ADMIN or not self._was_removed_above_admins(person)
 
     def _was_removed_above_admins(self, person: PersonId) -> bool:
@@ -357,7 +359,8 @@ class _Evaluation:
         """
         if grant.id not in self.by_authority:
             return []
-        # Filter first, or anyone could use up the limits by naming the grant.
+        # Filter by signer first. Otherwise, anyone could use up the holder's limits by
+        # naming the grant as their authority.
         return select_within_limits(
             statement
             for statement in self.by_authority.get(grant.id, ())
@@ -367,7 +370,7 @@ class _Evaluation:
     def _is_by_holder(self, statement: RosterStatement, grant: RosterGrant) -> bool:
         body = statement.body
         if isinstance(body, DeviceList):
-            # A list can change neither the person nor the primary device.
+            # A device list can change neither the person nor the primary device.
             is_allowed = body.devices[:1] == grant.devices[:1]
         else:
             is_allowed = body.rank is grant.role
@@ -395,13 +398,15 @@ class _Evaluation:
                 if current.get(device) != person:
                     level = rank if former.is_removed else _VOIDED_RANK
                     records[person, device].setdefault(level, []).append(former)
-        # Only the highest rank is used, so a lower one cannot uncover hidden entries.
+        # Use only the records from the highest rank, so that a lower rank cannot make
+        # hidden entries valid again.
         return {key: _merge(ranks[max(ranks)]) for key, ranks in records.items()}
 
     def _label(self) -> bytes:
         grants = _grants_among(self.counting.values())
         grant_counts = Counter(grant.body.person for grant in grants)
-        # Two concurrent invitations replace each other without saying so.
+        # If a person was invited twice concurrently, one grant replaces the other
+        # without listing it in ``replaces``.
         changes = {
             grant.id
             for grant in grants
@@ -413,9 +418,9 @@ class _Evaluation:
         return sha256(_LABEL_DOMAIN + self.team.id + b"".join(sorted(changes))).digest()
 
     def _retained(self) -> dict[StatementId, RosterStatement]:
-        # Statements under an ended grant are needed if its removal becomes void. Those
-        # under a void grant are not stored, or a removed admin could make up grants to
-        # get more space.
+        # Store the statements that a removed person signed, because they apply again if
+        # the removal is invalidated. Do not store those whose authority is an invalid
+        # grant, or a removed admin could make up grants to get more space.
         retained = dict(self.counting)
         for grant in _grants_among(self.counting.values()):
             retained.update((item.id, item) for item in self._signed_under(grant))

@@ -162,7 +162,7 @@ class _Change(Struct, frozen=True, array_like=True, kw_only=True):
     person: CheckedPersonId
     number: _Number = 0
     replaces: Annotated[tuple[_Id, ...], Meta(max_length=len(TeamRank))] = ()
-    """The statements about the person that were in force when this one was signed."""
+    """The statements about the person that were in effect when this one was signed."""
     devices: Annotated[tuple[DeviceProof, ...], Meta(max_length=MAX_DEVICES)] = ()
     """All of the person's devices, starting with the primary device."""
     former: Annotated[
@@ -340,8 +340,9 @@ def _decode_body(payload: bytes) -> RosterGrant | DeviceList:
         raise UnreadableStatementError(
             "statement", str(exc), "a roster statement"
         ) from None
-    # The decoder skips unknown fields, but only to a depth that varies by node. Such a
-    # field could also restrict a grant, which must then not apply without it.
+    # Reject unknown fields. The decoder skips them, but only to a depth that varies by
+    # node. An unknown field could also restrict a grant, which must not be applied
+    # without that restriction.
     if msgpack.encode(body) != payload:
         raise UnreadableStatementError("statement", payload, "the canonical encoding")
     return body
@@ -350,7 +351,9 @@ def _decode_body(payload: bytes) -> RosterGrant | DeviceList:
 def _check_ranks(grant: RosterGrant) -> None:
     is_root = grant.rank is TeamRank.ROOT
     if is_root != (grant.authority is None):
-        raise DecodeError("grant.authority", grant.authority, "none only for the root")
+        raise DecodeError(
+            "grant.authority", grant.authority, "None if and only if the root signs"
+        )
     if is_root and (grant.role is not TeamRank.OWNER or grant.admission):
         raise DecodeError("grant.role", grant.role, "an owner grant from the root")
     if grant.rank <= (grant.role or TeamRank.MEMBER):
@@ -386,7 +389,7 @@ def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
 
 def _check_proofs(team: Team, body: RosterGrant | DeviceList) -> None:
     proofs = [*body.devices, *(former.proof for former in body.former)]
-    # Only a grant can void the devices of other people.
+    # Only a grant can list other people's devices, and only as former devices.
     own_proofs = proofs if isinstance(body, DeviceList) else body.devices
     if any(proof.person != body.person for proof in own_proofs):
         raise DecodeError("statement.devices", body.person, "the person's own devices")

@@ -89,8 +89,8 @@ class LamportRing(Generic[Item]):
     """The name under which ``newest`` is persisted, to prevent replays after a
     restart."""
     newest: int
-    """The latest time of any broadcast item. The window ends here and not at our clock,
-    because an attacker could advance the clock of this node alone."""
+    """The latest Lamport time of any broadcast event or query. The window ends here and
+    not at our clock, because an attacker could advance the clock of this node alone."""
     slot_limit: int
     """The maximum total size of the items with the same Lamport time."""
     limit: float = inf

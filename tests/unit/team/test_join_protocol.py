@@ -117,7 +117,7 @@ def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -
     device_code = JoinCode.parse(replace(CODE, is_for_device=True).format())
     identity = new_key()
 
-    with pytest.raises(DecodeError, match="what the code promised"):
+    with pytest.raises(DecodeError, match="the kind of invite"):
         exchange.decrypt(request.respond(as_device, INVITER_KEY, random_bytes))
     keys = [derive_device_key(identity, code) for code in (CODE, device_code)]
     assert public_key_of(keys[0]) != public_key_of(keys[1])

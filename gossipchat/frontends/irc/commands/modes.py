@@ -29,7 +29,8 @@ LIST_MODE_REPLIES = {
     "e": ("348", "349", "End of channel exception list"),
     "I": ("346", "347", "End of channel invite exception list"),
 }
-"""For each list mode, the numeric of an item, and the numeric and text of the end."""
+"""For each list mode, the numeric reply for one item, followed by the numeric and the
+text of the reply that ends the list."""
 
 ACCESS_MODES = "kis"
 """The modes that suggest that a room is confidential, although every node stores it."""

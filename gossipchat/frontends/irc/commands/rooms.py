@@ -197,8 +197,8 @@ async def _accept_invite_or_create(call: Call, room: PrivateRoom) -> bool:
         return False
     try:
         if view is None:
-            # Clients repeat JOIN on every connection. With a suffix, a removed member
-            # would get another room each time.
+            # Clients repeat JOIN on every connection. If a suffix were allowed, a
+            # removed member would create another room each time.
             await retry(
                 call,
                 lambda: call.view.create_private_room(room.name, allow_suffix=False),
