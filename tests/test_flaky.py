@@ -27,16 +27,16 @@ def verdict_for(
     return evaluate(outcomes, retry, named_in(FLAKY_LIST, DOCS_PAGE))
 
 
-def test_passing_run_reports_nothing() -> None:
+def test_passing_test_run_reports_no_flaky_tests() -> None:
     assert verdict_for() == Verdict()
 
 
-def test_only_tests_that_pass_on_retry_are_flaky() -> None:
+def test_only_tests_that_pass_on_retry_are_reported_as_flaky() -> None:
     verdict = verdict_for(A, B, C, failed_again=[B])
     assert verdict == Verdict(flaky=(A, C), failures=(B,))
 
 
-def test_more_than_five_failures_are_not_retried() -> None:
+def test_failed_tests_are_not_retried_if_there_are_more_than_five() -> None:
     tests = tuple(f"{A}[{number}]" for number in range(6))
     assert verdict_for(*tests) == Verdict(failures=tests)
     assert verdict_for(*tests[:5]) == Verdict(flaky=tests[:5])
@@ -58,7 +58,7 @@ def test_tests_named_in_the_flaky_list_or_docs_must_pass_without_a_retry(
     assert failure.startswith(test)
 
 
-def test_incomplete_run_or_retry_always_fails() -> None:
+def test_incomplete_test_run_or_retry_is_always_reported_as_a_failure() -> None:
     assert verdict_for(run_complete=False).failures
     assert verdict_for(A, run_complete=False).failures
     assert verdict_for(A, retry_complete=False).failures

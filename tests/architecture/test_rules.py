@@ -28,7 +28,7 @@ def module(path: str, text: str) -> Source:
     return Source(path=f"gossipchat/{path}", text=text)
 
 
-def test_imports_only_go_down_the_layers() -> None:
+def test_modules_import_only_from_lower_layers() -> None:
     assert violations(layer_violations, *PACKAGE) == []
 
 

@@ -63,7 +63,7 @@ def test_benchmark_exits_if_every_scenario_is_skipped() -> None:
     assert exc_info.value.code == SKIPPED_EXIT_STATUS
 
 
-def test_loopback_host_measures_its_process_and_kills_it_on_close(
+def test_loopback_host_measures_its_process_and_kills_the_process_when_closed(
     tmp_path: Path,
 ) -> None:
     host = LoopbackHost(name="gc-host", ip_address="127.0.0.1")

@@ -104,7 +104,9 @@ def test_delayed_network_keeps_packets_in_order_and_can_be_partitioned(
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_frame_delay_exceeds_the_jitter_range_only_to_preserve_order(seed: int) -> None:
+def test_simulated_delay_exceeds_its_jitter_range_only_to_keep_frames_in_order(
+    seed: int,
+) -> None:
     rng = Random(seed)
     direction = Direction(source=3, target=4)
     model = DelayModel(delay=0.010, jitter=0.004, rng=rng)

@@ -15,7 +15,9 @@ from bench.harness.systems import REPOSITORY_ROOT, System
 from bench.real.scale import ScaleResult, Trial, format_report
 
 
-def test_report_marks_the_best_system_and_shows_timeouts_gaps_and_problems() -> None:
+def test_scale_report_marks_the_best_system_and_shows_timeouts_and_failed_runs() -> (
+    None
+):
     results = [
         ScaleResult("serf", 16, {"idle_memory": 15.0, "killed": inf}),
         ScaleResult("gossipchat", 16, {"idle_memory": 62.0, "killed": 0.25}),
@@ -33,7 +35,9 @@ def test_report_marks_the_best_system_and_shows_timeouts_gaps_and_problems() -> 
     assert not any("bytes/s" in line for line in lines)
 
 
-def test_simulated_start_converges_and_then_detects_the_vanished_host() -> None:
+def test_scale_benchmark_simulates_startup_and_the_detection_of_a_vanished_host() -> (
+    None
+):
     metrics = scale.simulate(scale.Job(scenario="start", size=12, seed=0, idle_time=1))
 
     assert 0 < metrics["half_joined"] <= metrics["joined"] < inf
@@ -63,7 +67,7 @@ def test_cluster_that_fails_to_start_is_recorded_instead_of_ending_the_run(
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_loopback_benchmark_saves_its_metrics_without_traffic(
+def test_loopback_benchmark_saves_every_metric_except_network_traffic(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("BENCH_RESULTS", str(tmp_path))
@@ -81,7 +85,7 @@ def test_loopback_benchmark_saves_its_metrics_without_traffic(
 
 
 @pytest.mark.processes
-def test_large_list_benchmark_completes_every_task(tmp_path: Path) -> None:
+def test_large_member_list_benchmark_completes_every_task(tmp_path: Path) -> None:
     # The benchmark drives the global reactor, so it needs a process of its own.
     subprocess.run(
         [sys.executable, "-m", "bench.large_list", "--members=30", "--seconds=1"],

@@ -10,7 +10,9 @@ from tests.compat.releases import RELEASES, Release, project
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_captured_messages_have_their_recorded_meanings(release: Release) -> None:
+def test_messages_captured_from_each_release_still_decode_to_the_same_values(
+    release: Release,
+) -> None:
     for line, capture in enumerate(read_captures(release), start=1):
         meaning = project(describe(capture.decode()), capture.meaning)
 

@@ -59,7 +59,7 @@ def read_all_files(directory: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_team_started_from_a_releases_data_loses_nothing_and_keeps_working(
+def test_team_started_from_an_earlier_releases_data_loses_nothing_and_works(
     lab: Lab, release: Release
 ) -> None:
     set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")
@@ -124,7 +124,7 @@ def test_linked_device_fetches_and_decrypts_the_history_after_losing_it(
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_shared_key_cluster_can_read_a_releases_data_twenty_years_later(
+def test_shared_key_cluster_can_read_stored_release_fixtures_twenty_years_later(
     lab: Lab, release: Release
 ) -> None:
     set_clocks(lab, release, 20 * YEAR, "sam", "agent")

@@ -322,7 +322,9 @@ class LifecycleTests(IntegrationTestCase):
             with self.raises(RefusedError, "has stopped"):
                 await member.joined()
 
-    async def test_gone_method_reports_a_crash_that_happens_while_leaving(self) -> None:
+    async def test_cluster_gone_method_reports_a_crash_that_happens_while_leaving(
+        self,
+    ) -> None:
         alice = await self.start_member("alice")
 
         alice.leave()

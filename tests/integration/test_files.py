@@ -76,7 +76,7 @@ class FileTests(NodeTestCase):
         self.addCleanup(lambda: subprocess.check_call(["umount", "--lazy", disk]))
         return disk
 
-    async def test_replica_outside_a_private_room_has_no_name_key_or_plaintext(
+    async def test_node_that_replicates_a_private_file_cannot_see_its_name_or_content(
         self,
     ) -> None:
         """The recipient is an account on Bert's node. Cara's node is only a replica."""
@@ -169,7 +169,7 @@ class FileTests(NodeTestCase):
 
         await wait_until(lambda: not any(map(files_on, nodes)))
 
-    async def test_flood_of_ten_times_the_quota_leaves_other_members_files_alone(
+    async def test_uploading_ten_times_the_quota_does_not_evict_other_members_files(
         self,
     ) -> None:
         slots = 4

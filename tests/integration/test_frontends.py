@@ -136,7 +136,9 @@ class IrcOverTlsTests(FrontendTestCase):
 
         assert response == b"ERROR :Quit\r\n"
 
-    async def test_web_frontend_on_ssl_endpoint_hands_websocket_to_irc(self) -> None:
+    async def test_web_frontend_on_ssl_endpoint_passes_irc_websockets_to_the_irc_server(
+        self,
+    ) -> None:
         irc = self.start_irc("tcp:0")
         endpoint = self.ssl_endpoint()
         self.start(
@@ -225,7 +227,9 @@ class WebStrangerTests(FrontendTestCase):
             client.sendall(request)
             return read_until_closed(client)
 
-    async def test_strangers_neither_displace_nor_lock_out_a_user(self) -> None:
+    async def test_anonymous_connections_neither_displace_nor_lock_out_a_signed_in_user(
+        self,
+    ) -> None:
         """The strangers share the user's address, hold sockets and guess tokens."""
         token = await self.create_token()
 
@@ -293,7 +297,7 @@ class MetricsTests(FrontendTestCase):
         assert response.endswith(b"\r\n\r\nok\n")
         assert response.count(b"HTTP/1.1") == 1
 
-    async def test_request_for_a_rebound_domain_is_forbidden(self) -> None:
+    async def test_request_that_uses_dns_rebinding_is_forbidden(self) -> None:
         response, _ = await fetch(
             self.port_of("metrics"), "/livez", host="evil.example"
         )

@@ -60,7 +60,7 @@ class InviteTests(NodeTestCase):
             await request
         self.assertIn(text, str(caught.exception))
 
-    async def test_bad_codes_are_refused_and_the_right_one_works_afterward(
+    async def test_bad_invite_codes_are_refused_and_the_right_one_works_afterward(
         self,
     ) -> None:
         """The inviter restarts in between, and remembers the state of each invite."""
@@ -89,7 +89,9 @@ class InviteTests(NodeTestCase):
         await wait_until_all_alive(anna.node, bert.node)
         self.assertEqual(anna.node.invites.open_invites(), [])
 
-    async def test_only_one_of_several_simultaneous_joiners_gets_in(self) -> None:
+    async def test_invite_code_admits_only_one_of_several_simultaneous_joiners(
+        self,
+    ) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
         rivals = [await self.start_service(name, "--no-chat") for name in "xyz"]
         code = await new_code(anna.node)
@@ -100,7 +102,9 @@ class InviteTests(NodeTestCase):
         self.assertEqual(sum(is_success for is_success, _ in results), 1)
         self.assertEqual(len(anna.node.team.roster.people), 2)
 
-    async def test_join_can_be_repeated_after_both_sides_lost_its_result(self) -> None:
+    async def test_joining_a_team_can_be_repeated_after_both_sides_lost_the_result(
+        self,
+    ) -> None:
         """
         The joiner crashes before it has committed its switch to the new team. The
         inviter crashes after marking the invite as used, but before it has stored the
@@ -124,7 +128,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(set(anna.node.team.roster.devices), admitted)
 
-    async def test_join_keeps_the_owners_name_and_sessions_but_no_messages(
+    async def test_joining_a_team_keeps_the_owners_name_and_sessions_but_no_messages(
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
@@ -168,7 +172,7 @@ class InviteTests(NodeTestCase):
         await self.restart(anna)
         self.assertEqual(await joining, "Joined Lab as bert.")
 
-    async def test_member_without_a_link_to_the_inviter_forwards_to_its_relay(
+    async def test_join_request_is_forwarded_to_the_inviters_relay_if_no_link_exists(
         self,
     ) -> None:
         """
@@ -229,7 +233,9 @@ class InviteTests(NodeTestCase):
         self.assertEqual(sum(limiter.allows("flood", 0) for _ in range(1000)), 10)
         self.assertEqual(sum(limiter.allows(site, 0) for site in range(5000)), 90)
 
-    async def test_shared_key_cluster_explains_how_to_add_a_host(self) -> None:
+    async def test_invite_in_a_shared_key_cluster_fails_and_explains_how_to_add_a_host(
+        self,
+    ) -> None:
         data_dir: Path = self.make_directory()
         (data_dir / "keyring.json").write_text('["cg8StVXbQJ0gPvMd9o7yrg=="]')
         node = (await self.start_service("anna", data_dir=data_dir)).node

@@ -235,7 +235,7 @@ class DialTests(LinkTestCase):
 
 
 class HelloTests(LinkTestCase):
-    def test_hello_has_the_documented_mac_and_the_current_node_name(self) -> None:
+    def test_hello_frame_has_the_documented_mac_and_the_current_node_name(self) -> None:
         bob = self.start_transport(KEY)
         bob.name = NodeName("renamed")
 
@@ -490,7 +490,7 @@ class AckTests(LinkTestCase):
         for _ in range(round(seconds / delivery.ACK_DELAY)):
             self.reactor.advance(delivery.ACK_DELAY)
 
-    def test_acks_keep_a_link_open_and_stop_when_it_is_idle(self) -> None:
+    def test_link_acks_keep_a_link_open_and_stop_when_the_link_is_idle(self) -> None:
         alice, link, other_end = self.link_pair(peer_has_tcp_info=False)
 
         for _ in range(12):
@@ -577,7 +577,9 @@ class AckTests(LinkTestCase):
 
 
 class FlowControlTests(LinkTestCase):
-    def test_send_writes_immediately_and_tells_the_caller_when_to_wait(self) -> None:
+    def test_sending_frames_writes_immediately_and_reports_when_the_buffer_is_full(
+        self,
+    ) -> None:
         bob, client, link = self.connect_client(max_link_buffer_bytes=1 << 30)
 
         # Small writes in quick succession must wait for the write interval.
@@ -701,17 +703,19 @@ class FlowControlTests(LinkTestCase):
             bob.wait_for_frames(repetition * len(frames))
             self.reactor.advance(interval)
 
-    def test_reading_does_not_pause_while_traffic_is_light(self) -> None:
+    def test_reading_from_links_does_not_pause_while_traffic_is_light(self) -> None:
         self.assert_reading_never_pauses(
             [ONE_BATCH, SMALL_FRAME, SMALL_FRAME], interval=1.1 / links.BUSY_RATE
         )
 
-    def test_reading_does_not_pause_during_backfill(self) -> None:
+    def test_reading_from_links_does_not_pause_during_backfill(self) -> None:
         self.assert_reading_never_pauses(
             [ONE_BATCH] * links.MAX_COST_PER_TURN, interval=0
         )
 
-    def test_reading_does_not_pause_when_the_clock_goes_backward(self) -> None:
+    def test_reading_from_links_does_not_pause_when_the_clock_goes_backward(
+        self,
+    ) -> None:
         self.assert_reading_never_pauses([SMALL_FRAME], interval=-7200)
 
     def test_heavy_traffic_pauses_reading_on_all_links_including_new_ones(self) -> None:
@@ -768,10 +772,10 @@ class ClockTests(LinkTestCase):
         bob.wait_for_frames(1)
         return [event.offset for event in bob.emitted(ClockOffsetMeasured)]
 
-    def test_only_the_first_matching_clock_response_is_used(self) -> None:
+    def test_only_the_first_response_to_a_clock_offset_request_is_used(self) -> None:
         self.assertEqual(self.measured_offsets(round_trip=1, clock_step=0), [4.5])
 
-    def test_slow_clock_response_is_ignored(self) -> None:
+    def test_clock_offset_measurement_is_ignored_if_the_response_is_slow(self) -> None:
         self.assertEqual(self.measured_offsets(round_trip=2.1, clock_step=0), [])
 
     def test_clock_response_is_ignored_if_the_local_clock_has_jumped(self) -> None:

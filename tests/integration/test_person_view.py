@@ -290,7 +290,9 @@ class IdentityTests(ViewTestCase):
         with self.raises(RefusedError, "have not reacted"):
             await anna.unreact(sent, "👍")
 
-    async def test_send_cannot_bypass_the_check_of_who_may_delete(self) -> None:
+    async def test_generic_send_method_cannot_bypass_the_permission_check_for_deletions(
+        self,
+    ) -> None:
         """
         Other nodes check only that a deletion comes from the message's node. It is up
         to ``PersonView`` to stop one account from deleting another account's messages.
@@ -489,7 +491,9 @@ class AccessTests(ViewTestCase):
         sent = await say(anna, room, "secret")
         self.assertEqual(await eavesdropper.findings(sent), [])
 
-    async def test_every_call_fails_once_the_person_is_removed(self) -> None:
+    async def test_every_person_view_method_fails_once_the_person_is_removed(
+        self,
+    ) -> None:
         node = await self.start_node()
         bert = add_person(node, "bert")
         sent = await say(bert, LOBBY, "hello")

@@ -62,14 +62,14 @@ class TeamLinkTests(TransportTestCase):
             assert explanation in dialer.wait_for(SeedNotReached)[0].reason
             assert not listener.has_emitted(LinkOpened)
 
-    def test_stranger_receives_only_a_refusal(self) -> None:
+    def test_device_outside_the_team_receives_nothing_but_a_refusal(self) -> None:
         client = LinkClient(self.start_in(TEAM), cluster_key=KEY)
 
         self.reactor.run_until(client.frames)
 
         assert client.frames() == [Close(reason="team")]
 
-    def test_link_may_send_only_a_limited_number_of_bytes_until_it_is_trusted(
+    def test_peer_may_send_only_a_limited_number_of_bytes_until_it_is_admitted(
         self,
     ) -> None:
         server = self.start_in(TEAM)

@@ -197,7 +197,9 @@ class ThreadedTestCase(IntegrationTestCase):
 
 
 class BlockingTests(ThreadedTestCase):
-    def test_operations_finish_before_they_return(self) -> None:
+    def test_blocking_cluster_methods_finish_their_work_before_they_return(
+        self,
+    ) -> None:
         alice = self.start("alice", tags={"role": "seed"})
         changes = alice.changes()
         bob = self.start("bob", alice)
@@ -254,7 +256,7 @@ class BlockingTests(ThreadedTestCase):
         alice.query("count", timeout=0.5)
         self.assertEqual(queries.get(timeout=WAIT_TIMEOUT), 2)
 
-    def test_joined_returns_if_the_members_only_seed_is_itself(self) -> None:
+    def test_waiting_to_join_succeeds_if_the_members_only_seed_is_itself(self) -> None:
         for listen, seed in [
             ("127.0.0.1", "127.0.0.1"),
             ("127.0.0.1", "localhost"),
@@ -269,7 +271,9 @@ class BlockingTests(ThreadedTestCase):
             ) as cluster:
                 cluster.joined()
 
-    def test_joined_times_out_if_only_the_members_own_address_responds(self) -> None:
+    def test_waiting_to_join_times_out_if_only_the_members_own_address_responds(
+        self,
+    ) -> None:
         own = unused_port()
         other = unused_port()
         seeds = [f"localhost:{own}", f"127.0.0.1:{other}"]

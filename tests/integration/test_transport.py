@@ -186,7 +186,7 @@ class PortTests(TransportTestCase):
 
 
 class PacketTests(TransportTestCase):
-    def test_reading_continues_after_an_icmp_error_as_windows_reports_it(self) -> None:
+    def test_udp_reading_continues_after_a_windows_style_icmp_error(self) -> None:
         errors = [errno.ECONNRESET, errno.ENETRESET]
 
         class WindowsSocket(socket.socket):
@@ -207,7 +207,7 @@ class PacketTests(TransportTestCase):
 
         self.assertEqual(received, [b"ack"])
 
-    def test_lan_is_unroutable_from_a_no_route_error_until_a_lan_send_succeeds(
+    def test_no_route_error_marks_the_lan_as_unroutable_until_a_lan_send_succeeds(
         self,
     ) -> None:
         alice = self.start_transport()
@@ -247,7 +247,9 @@ class PacketTests(TransportTestCase):
             rejection = bob.wait_for(PacketRejected, count)[-1]
             self.assertIn("unexpected error", rejection.reason)
 
-    def test_udp_reads_are_time_limited_per_turn_except_when_draining(self) -> None:
+    def test_udp_reads_are_time_limited_per_reactor_turn_except_when_draining(
+        self,
+    ) -> None:
         alice = self.start_transport()
         bob = self.start_transport()
 
@@ -286,7 +288,7 @@ class StreamTests(TransportTestCase):
         self.assertFalse(timeout.refused)
         self.assertRegex(timeout.reason, "within 3 s$")
 
-    def test_failed_stream_is_flagged_silent_only_if_it_connected_and_stayed_open(
+    def test_failed_stream_is_reported_as_silent_only_if_it_connected_and_stayed_open(
         self,
     ) -> None:
         """A proxy whose backend has crashed accepts the connection and closes it."""

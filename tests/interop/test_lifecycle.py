@@ -212,7 +212,7 @@ def launch_node(
 
 @NODE_COMMANDS
 @pytest.mark.parametrize("name", ["SIGHUP", "SIGTERM", "SIGINT"])
-def test_early_signal_kills_an_agent_but_reloads_or_cleanly_stops_a_node(
+def test_signal_during_startup_kills_an_agent_but_reloads_or_cleanly_stops_a_node(
     lab: Lab, command: tuple[str, ...], name: str
 ) -> None:
     """

@@ -48,7 +48,7 @@ MAX_UNREAD = MAX_UNREAD_BYTES // ITEM_BYTES
         ({"overrides": {"kitchen": {}}}, "membership, replication"),
     ],
 )
-def test_constructor_rejects_invalid_argument(
+def test_cluster_constructor_rejects_an_invalid_argument(
     arguments: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(UsageError, match=message):
@@ -60,7 +60,7 @@ def test_constructor_rejects_invalid_argument(
 WORKERS = ["web-1", "web-2", "web-3", "web-4", "wéb-5"]
 
 
-def test_owner_of_assigns_keys_to_the_same_members_in_every_version() -> None:
+def test_consistent_hashing_assigns_keys_to_the_same_members_in_every_version() -> None:
     """The expected owners were computed independently, with `sha256sum`."""
     keys: list[str | bytes] = ["", "job-1", "job-2", "job-3", "jöb", b"\xff"]
 
@@ -69,7 +69,7 @@ def test_owner_of_assigns_keys_to_the_same_members_in_every_version() -> None:
     assert owners == ["web-3", "web-2", "web-2", "web-2", "web-1", "web-2"]
 
 
-def test_keys_are_spread_evenly_and_only_a_removed_members_keys_move() -> None:
+def test_consistent_hashing_is_even_and_moves_only_a_removed_members_keys() -> None:
     keys = [f"job-{number}" for number in range(2000)]
     before = {key: owner_of(key, WORKERS) for key in keys}
     after = {key: owner_of(key, reversed(WORKERS[1:])) for key in keys}
@@ -91,7 +91,9 @@ def test_keys_are_spread_evenly_and_only_a_removed_members_keys_move() -> None:
         ("job", [7], "must be str"),
     ],
 )
-def test_owner_of_rejects_invalid_arguments(key: Any, names: Any, message: str) -> None:
+def test_consistent_hashing_rejects_invalid_arguments(
+    key: Any, names: Any, message: str
+) -> None:
     with pytest.raises(UsageError, match=message):
         owner_of(key, names)
 

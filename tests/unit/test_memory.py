@@ -14,7 +14,7 @@ steps = st.tuples(st.integers(0, 5), st.integers(0, 5), st.integers(0, 60))
 
 
 @given(st.lists(steps, max_size=80))
-def test_budget_evicts_the_oldest_item_of_the_contributor_that_uses_the_most(
+def test_full_memory_budget_evicts_the_oldest_item_of_its_largest_user(
     operations: list[tuple[int, int, int]],
 ) -> None:
     budget = Budget[int, int]("test", 4 * ACCOUNT_BYTES + 200, allowance=1)
@@ -38,9 +38,7 @@ def test_budget_evicts_the_oldest_item_of_the_contributor_that_uses_the_most(
         assert budget.used == sum(table.values()) + overhead <= budget.limit
 
 
-def test_contributor_within_its_allowance_is_not_evicted_by_many_small_newcomers() -> (
-    None
-):
+def test_early_small_user_of_a_memory_budget_is_not_evicted_by_many_newcomers() -> None:
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("honest", 0, ALLOWANCE)
 
@@ -51,7 +49,9 @@ def test_contributor_within_its_allowance_is_not_evicted_by_many_small_newcomers
     assert budget.usage().overflows > 0
 
 
-def test_budget_refuses_heavy_contributors_first_and_then_newcomers() -> None:
+def test_filling_memory_budget_refuses_its_heavy_users_first_and_then_newcomers() -> (
+    None
+):
     """A known contributor that stays within its allowance is still admitted."""
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("honest", 0, 100)
@@ -71,7 +71,7 @@ def test_budget_refuses_heavy_contributors_first_and_then_newcomers() -> None:
     assert budget.usage().largest == "flooder"
 
 
-def test_budget_is_reported_as_exhausted_only_while_usage_stays_high() -> None:
+def test_memory_budget_is_reported_as_exhausted_only_while_usage_stays_high() -> None:
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("flooder", 0, LIMIT * 2 // 3)
     assert not budget.usage().is_exhausted

@@ -34,7 +34,9 @@ def parse(command_line: str = "", config: str = "") -> NodeSettings:
     return cast(NodeSettings, options.settings)
 
 
-def test_default_settings_are_for_the_main_node_and_listen_on_loopback() -> None:
+def test_default_settings_use_the_standard_data_directory_and_listen_on_loopback() -> (
+    None
+):
     assert parse() == NodeSettings(Path("/data/gossipchat"), is_main_node=True)
     assert parse().listen == ("127.0.0.1", 7946)
 

@@ -40,7 +40,9 @@ def test_message_without_visible_characters_is_rejected(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["  x", "👩\u200d🚀", "\u2764\ufe0f", "می\u200cخواهم"])
-def test_joiners_and_variation_selectors_are_preserved_in_messages(text: str) -> None:
+def test_zero_width_joiners_and_variation_selectors_are_preserved_in_messages(
+    text: str,
+) -> None:
     assert validate_text(text, 100) == text
 
 

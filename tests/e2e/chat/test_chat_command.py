@@ -31,7 +31,7 @@ def screen(lab: Lab, friend: NodeProcess) -> Iterator[PtyProcess]:
     terminal.close()
 
 
-def test_chat_session_works_end_to_end_with_a_child_node(
+def test_chat_command_starts_its_own_node_and_works_end_to_end(
     lab: Lab, friend: NodeProcess, screen: PtyProcess
 ) -> None:
     """Typed commands reach a peer, and quitting stops the child node."""
@@ -82,7 +82,7 @@ def test_chat_session_works_end_to_end_with_a_child_node(
     assert (lab.home / "me" / "node.log").exists()
 
 
-def test_child_node_keeps_running_until_its_last_client_quits(
+def test_node_started_by_the_chat_command_runs_until_its_last_client_quits(
     lab: Lab, friend: NodeProcess, screen: PtyProcess
 ) -> None:
     """

@@ -91,7 +91,7 @@ class Clients:
         assert not any(text in line for line in self.irc.received)
 
 
-def test_rank_mutes_and_unread_counts_survive_renames_a_partition_and_a_restart(
+def test_operator_status_mutes_and_unread_counts_survive_renames_and_faults(
     wired: NamespaceLab,
 ) -> None:
     """

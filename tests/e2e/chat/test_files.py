@@ -201,7 +201,9 @@ def test_file_commands_handle_hostile_names_cancellation_and_an_unavailable_file
 
 
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="tmux is not installed")
-def test_terminal_uploads_lists_and_downloads_in_both_modes(lab: Lab) -> None:
+def test_terminal_uploads_lists_and_downloads_files_in_plain_and_full_screen_mode(
+    lab: Lab,
+) -> None:
     anna = lab.start("anna", "--nick", "anna")
     path = write(lab, "my notes.txt")
     with closing(Tmux(lab, anna, (120, 30), "gossipchat chat")) as screen:

@@ -68,7 +68,7 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
         screen.wait_for("2 online")
 
 
-def test_removal_is_shown_on_both_sides_and_leaving_the_team_ends_the_session(
+def test_terminal_shows_a_removal_to_both_people_and_exits_on_leaving_the_team(
     lab: Lab,
 ) -> None:
     """

@@ -40,7 +40,7 @@ def lines_from(client: Irc, nick: str, command: str) -> list[str]:
     ]
 
 
-def test_person_links_a_device_behind_nat_and_then_replaces_the_first(
+def test_person_links_a_device_behind_nat_and_then_replaces_their_first_device(
     internet: NatLab,
 ) -> None:
     """

@@ -169,7 +169,7 @@ def test_concurrent_removals_during_a_partition_both_take_effect(
         assert node.run_in_process("say", ROOM, "let me in").returncode != 0
 
 
-def test_removal_is_delayed_until_the_node_has_caught_up(lab: Lab) -> None:
+def test_kick_from_a_private_room_waits_until_the_node_has_caught_up(lab: Lab) -> None:
     """
     Removing Bert too early would invalidate those of his messages that Anna has not yet
     received.
@@ -465,7 +465,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
 
 
 @pytest.mark.soak
-def test_every_frontend_retracts_a_removed_members_actions_and_offers_a_redo(
+def test_every_frontend_hides_a_kicked_members_late_actions_and_offers_a_redo(
     lab: Lab,
 ) -> None:
     """

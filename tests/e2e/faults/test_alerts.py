@@ -325,7 +325,7 @@ def test_idle_and_malformed_connections_do_not_block_health_checks(lab: Lab) -> 
         assert anna.stop() == 0
 
 
-def test_leaving_node_is_live_but_not_ready() -> None:
+def test_leaving_node_passes_the_liveness_probe_but_fails_the_readiness_probe() -> None:
     class LeavingNode(FakeNode):
         def status(self) -> Deferred[NodeStatus]:
             return super().status().addCallback(replace, is_leaving=True)

@@ -53,7 +53,7 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
 
 
 @pytest.mark.parametrize("year", [1969, 10**9])
-def test_impossible_clock_does_not_stop_a_running_or_starting_node(
+def test_clock_before_1970_or_after_9999_does_not_stop_a_node(
     lab: Lab, year: int
 ) -> None:
     offset_file = lab.home / "anna.off"

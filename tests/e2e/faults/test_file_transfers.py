@@ -78,7 +78,9 @@ def test_replicated_file_survives_node_failures_and_corrupt_chunks(lab: Lab) -> 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("victim", ["anna", "ben"])
-def test_real_transfer_resumes_after_a_kill(lab: Lab, victim: str) -> None:
+def test_file_transfer_between_real_nodes_resumes_after_one_is_killed(
+    lab: Lab, victim: str
+) -> None:
     """The file is too large to be replicated, so it moves only on request."""
     contents = os.urandom(256 * MIB)
     sender, receiver = lab.cluster("anna", "ben")

@@ -54,7 +54,7 @@ MODERATED_ROOM = "#ops"
 Flood = Callable[[Attacker], Iterator[Batch]]
 
 
-def test_every_kind_of_entry_has_a_flood() -> None:
+def test_flood_generator_exists_for_every_kind_of_log_entry() -> None:
     """If this fails, add a generator for the new kind to ``FLOODS``."""
     flooded = {flood.entry_kind for flood in FLOODS.values()}
 
@@ -80,7 +80,7 @@ def test_node_withstands_a_prolonged_flood_of_every_kind(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kind", FLOODS)
-def test_node_withstands_50_identities_that_all_flood_one_kind(
+def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
     lab: Lab, kind: str
 ) -> None:
     """

@@ -82,7 +82,9 @@ def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> N
     assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
 
 
-def test_fake_leave_requests_do_not_exhaust_the_owners_quota(lab: Lab) -> None:
+def test_fake_requests_to_leave_do_not_exhaust_the_owners_roster_memory_budget(
+    lab: Lab,
+) -> None:
     """
     A malicious admin invites fake people who ask to leave. Each removal has to list the
     person's former devices and takes about 200 kB, so the owner's node must stop

@@ -168,7 +168,9 @@ def story() -> Story:
     return story
 
 
-def test_saved_history_is_loaded_unchanged(story: Story, tmp_path: Path) -> None:
+def test_saved_soak_test_history_is_loaded_unchanged(
+    story: Story, tmp_path: Path
+) -> None:
     recorder = h.Recorder(tmp_path / "history")
     for event in (*story.events, story.last_checkpoint()):
         recorder.record(event)
@@ -177,7 +179,7 @@ def test_saved_history_is_loaded_unchanged(story: Story, tmp_path: Path) -> None
     assert h.load_history(tmp_path / "history") == recorder.events()
 
 
-def test_missing_message_only_delays_recovery_but_a_leak_violates_safety(
+def test_checker_waits_for_a_missing_message_but_fails_at_once_on_leaked_text(
     story: Story,
 ) -> None:
     assert not why_not_recovered(story.events, story.last_checkpoint())
@@ -190,7 +192,7 @@ def test_missing_message_only_delays_recovery_but_a_leak_violates_safety(
     assert not is_safe([*story.events, story.last_checkpoint()])
 
 
-def test_every_rule_has_a_test_and_is_documented() -> None:
+def test_every_soak_checker_rule_has_a_test_and_is_documented() -> None:
     tests = Path(__file__).read_text(encoding="utf-8")
     page = PACKAGE_DIR.parent / "docs" / "explanation" / "fault-tolerance.md"
 
@@ -200,20 +202,20 @@ def test_every_rule_has_a_test_and_is_documented() -> None:
 
 
 @pytest.mark.parametrize("name", PLANTED_BUGS)
-def test_planted_bug_still_applies_to_the_source_code(name: str) -> None:
+def test_patch_for_each_planted_bug_still_applies_to_the_source_code(name: str) -> None:
     compile(PLANTED_BUGS[name].edit.apply(PACKAGE_DIR), name, "exec")
 
 
 # --- Availability ---------------------------------------------------------------------
 
 
-def test_crash_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_node_that_crashes(story: Story) -> None:
     story.events.append(h.Malfunction(at=5, device="anna", description="has exited"))
 
     assert story.violated_rules() == {"nodes_keep_running"}
 
 
-def test_internal_error_is_a_violation(story: Story) -> None:
+def test_checker_reports_an_internal_error_on_a_node(story: Story) -> None:
     story.send("anna", ROOM, outcome=Outcome.REFUSED, error="GossipChatError('bug')")
 
     assert story.violated_rules() == {"nodes_keep_running"}
@@ -228,7 +230,7 @@ def test_node_may_refuse_a_message_only_if_its_own_disk_is_full(story: Story) ->
     assert not story.violated_rules()
 
 
-def test_excessive_memory_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_node_that_uses_too_much_memory(story: Story) -> None:
     story.alter("anna", memory_bytes=10**9)
 
     assert story.violated_rules() == {"memory_is_bounded"}
@@ -247,49 +249,55 @@ def test_excessive_memory_is_a_violation(story: Story) -> None:
         {"reply_to": "id/unknown"},
     ],
 )
-def test_altered_message_is_a_violation(story: Story, change: dict[str, Any]) -> None:
+def test_checker_reports_a_message_that_differs_from_what_was_sent(
+    story: Story, change: dict[str, Any]
+) -> None:
     story.alter_row(story.public, "bert", **change)
 
     assert story.violated_rules() == {"messages_are_authentic"}
 
 
-def test_invented_message_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_message_that_nobody_sent(story: Story) -> None:
     story.deliver("bert", story.public, id="id/new", text="invented", sort_key="z")
 
     assert story.violated_rules() == {"messages_are_authentic"}
 
 
-def test_refused_message_must_not_appear(story: Story) -> None:
+def test_checker_reports_a_refused_message_that_is_shown_anyway(story: Story) -> None:
     story.send("anna", "@anna:bert", to=PAIR, outcome=Outcome.REFUSED, id="")
 
     assert story.violated_rules() == {"messages_are_authentic"}
 
 
-def test_message_that_is_streamed_twice_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_message_that_is_streamed_twice(story: Story) -> None:
     story.events.append(h.Shown(at=99, device="bert", row=row_for(story.public)))
 
     assert story.violated_rules() == {"messages_appear_once"}
 
 
-def test_message_that_is_listed_twice_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_message_that_is_listed_twice_in_the_history(
+    story: Story,
+) -> None:
     story.alter("carl", rows=(*story.snapshots["carl"].rows, row_for(story.file)))
 
     assert story.violated_rules() == {"messages_appear_once"}
 
 
-def test_retry_that_sends_a_second_copy_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_retry_that_sends_a_second_copy_of_a_message(
+    story: Story,
+) -> None:
     story.deliver("bert", story.direct, id="id/copy")
 
     assert story.violated_rules() == {"messages_have_one_id"}
 
 
-def test_reused_id_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_message_id_that_is_used_twice(story: Story) -> None:
     story.send("anna", "#lobby", id=story.public.id)
 
     assert "messages_have_one_id" in story.violated_rules()
 
 
-def test_nodes_listing_messages_in_different_orders_is_a_violation(
+def test_checker_reports_nodes_that_list_messages_in_different_orders(
     story: Story,
 ) -> None:
     story.alter("carl", rows=story.snapshots["carl"].rows[::-1])
@@ -297,13 +305,15 @@ def test_nodes_listing_messages_in_different_orders_is_a_violation(
     assert story.violated_rules() == {"order_is_the_same_everywhere"}
 
 
-def test_nodes_disagreeing_on_a_sort_key_is_a_violation(story: Story) -> None:
+def test_checker_reports_nodes_that_disagree_on_a_messages_sort_key(
+    story: Story,
+) -> None:
     story.alter_row(story.file, "carl", sort_key="z")
 
     assert story.violated_rules() == {"order_is_the_same_everywhere"}
 
 
-def test_reply_that_sorts_before_its_parent_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_reply_that_sorts_before_its_parent(story: Story) -> None:
     reply = story.send("anna", ROOM, kind=WriteKind.REPLY, target=story.private.marker)
     story.deliver("anna", reply, sort_key="a")
 
@@ -311,7 +321,7 @@ def test_reply_that_sorts_before_its_parent_is_a_violation(story: Story) -> None
 
 
 @pytest.mark.parametrize("is_flagged", [False, True])
-def test_reply_may_be_streamed_before_its_parent_only_if_it_is_flagged(
+def test_reply_may_be_streamed_before_its_parent_only_if_flagged_with_a_gap(
     story: Story, is_flagged: bool
 ) -> None:
     story.events = [
@@ -327,7 +337,7 @@ def test_reply_may_be_streamed_before_its_parent_only_if_it_is_flagged(
 
 @pytest.mark.parametrize("name", ["public", "private", "direct"])
 @pytest.mark.parametrize("devices", [("bert",), EVERYONE])
-def test_lost_message_is_a_violation(
+def test_checker_reports_a_lost_message(
     story: Story, name: str, devices: tuple[str, ...]
 ) -> None:
     story.drop_row(getattr(story, name), *devices)
@@ -335,7 +345,7 @@ def test_lost_message_is_a_violation(
     assert story.violated_rules() == {"no_message_is_lost"}
 
 
-def test_unacknowledged_message_must_be_everywhere_or_nowhere(story: Story) -> None:
+def test_unacknowledged_message_must_be_on_all_nodes_or_on_none(story: Story) -> None:
     write = story.send("anna", "#lobby", outcome=Outcome.UNKNOWN, id="")
     assert not story.violated_rules()
 
@@ -343,14 +353,14 @@ def test_unacknowledged_message_must_be_everywhere_or_nowhere(story: Story) -> N
     assert story.violated_rules() == {"no_message_is_lost"}
 
 
-def test_message_that_is_never_streamed_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_message_that_is_never_streamed(story: Story) -> None:
     write = story.send("anna", "#lobby", to=PAIR)
     story.alter("carl", rows=(*story.snapshots["carl"].rows, row_for(write)))
 
     assert story.violated_rules() == {"streams_have_no_gaps"}
 
 
-def test_every_node_must_show_the_last_of_a_devices_edits(story: Story) -> None:
+def test_every_node_must_show_the_latest_edit_that_a_device_made(story: Story) -> None:
     first, second = (
         story.send("anna", "#lobby", kind=WriteKind.EDIT, target=story.public.marker)
         for _ in range(2)
@@ -398,7 +408,7 @@ def test_deleted_message_and_its_edits_must_be_neither_shown_nor_stored(
 
 
 @pytest.mark.parametrize("name", ["private", "direct"])
-def test_private_text_that_an_outsider_shows_is_a_violation(
+def test_checker_reports_private_text_that_is_shown_on_an_outsiders_node(
     story: Story, name: str
 ) -> None:
     story.deliver("carl", getattr(story, name))
@@ -409,7 +419,7 @@ def test_private_text_that_an_outsider_shows_is_a_violation(
 @pytest.mark.parametrize(
     ("device", "field"), [("carl", "stored_markers"), ("anna", "logged_markers")]
 )
-def test_private_text_on_an_outsiders_disk_or_in_any_log_is_a_violation(
+def test_checker_reports_private_text_on_an_outsiders_disk_or_in_any_log(
     story: Story, device: str, field: str
 ) -> None:
     story.alter(device, **{field: (story.private.marker,)})
@@ -430,7 +440,7 @@ def test_new_member_reads_earlier_messages_exactly_if_invited_with_history(
     assert story.violated_rules() == expected
 
 
-def test_kicked_member_may_read_a_message_only_if_the_sender_missed_the_kick(
+def test_kicked_member_may_read_a_message_only_if_its_sender_had_missed_the_kick(
     story: Story,
 ) -> None:
     story.kick_bert()
@@ -448,7 +458,7 @@ def test_kicked_member_must_leave_the_list_of_members(story: Story) -> None:
     assert story.violated_rules() == {"private_rooms_agree"}
 
 
-def test_removed_device_may_get_messages_only_until_all_know_of_its_removal(
+def test_removed_device_may_get_messages_only_until_all_nodes_know_of_its_removal(
     story: Story,
 ) -> None:
     story.remove_carl()
@@ -460,7 +470,7 @@ def test_removed_device_may_get_messages_only_until_all_know_of_its_removal(
     assert story.violated_rules() == {"private_text_stays_private"}
 
 
-def test_remover_must_immediately_stop_encrypting_for_the_removed_device(
+def test_node_that_removes_a_device_must_immediately_stop_encrypting_for_it(
     story: Story,
 ) -> None:
     story.remove_carl()
@@ -496,7 +506,7 @@ def test_message_from_after_its_senders_removal_must_be_hidden(story: Story) -> 
         (("carl",), {"is_removed": False}),
     ],
 )
-def test_incomplete_removal_is_a_violation(
+def test_checker_reports_a_removal_that_has_not_taken_effect_everywhere(
     story: Story, devices: tuple[str, ...], change: dict[str, Any]
 ) -> None:
     story.remove_carl()
@@ -506,7 +516,7 @@ def test_incomplete_removal_is_a_violation(
 
 
 @pytest.mark.parametrize("key", ["first key", "new key"])
-def test_remover_must_change_its_key_before_the_next_checkpoint(
+def test_node_that_removes_a_device_must_change_its_cluster_key_in_time(
     story: Story, key: str
 ) -> None:
     story.remove_carl()
@@ -521,7 +531,9 @@ def test_remover_must_change_its_key_before_the_next_checkpoint(
 # --- Files, receipts and members ------------------------------------------------------
 
 
-def test_download_with_other_content_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_download_that_differs_from_the_uploaded_file(
+    story: Story,
+) -> None:
     marker = story.file.marker
     story.alter("carl", downloads={marker: "content"})
     assert not story.violated_rules()
@@ -530,14 +542,14 @@ def test_download_with_other_content_is_a_violation(story: Story) -> None:
     assert story.violated_rules() == {"files_are_intact"}
 
 
-def test_unavailable_file_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_file_that_cannot_be_downloaded(story: Story) -> None:
     story.alter("carl", downloads={story.file.marker: "error: unavailable"})
 
     assert story.violated_rules() == {"files_are_available"}
 
 
 @pytest.mark.parametrize("is_safe", [False, True])
-def test_file_must_outlive_its_uploader_only_if_it_was_shown_as_safe(
+def test_file_must_outlive_its_uploader_only_if_it_was_reported_as_replicated(
     story: Story, is_safe: bool
 ) -> None:
     """A file is *safe* once both of its replicas have stored it."""
@@ -550,7 +562,9 @@ def test_file_must_outlive_its_uploader_only_if_it_was_shown_as_safe(
     assert story.violated_rules() == ({"files_are_available"} if is_safe else set())
 
 
-def test_receipt_from_a_member_without_the_message_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_receipt_from_a_member_that_lacks_the_message(
+    story: Story,
+) -> None:
     marker = story.public.marker
     story.events.append(
         h.ReceiptChecked(
@@ -561,7 +575,9 @@ def test_receipt_from_a_member_without_the_message_is_a_violation(story: Story) 
     assert story.violated_rules() == {"receipts_are_honest"}
 
 
-def test_incomplete_receipt_is_a_violation(story: Story) -> None:
+def test_checker_reports_a_receipt_that_omits_a_member_who_has_the_message(
+    story: Story,
+) -> None:
     story.alter("anna", receipt=PAIR)
 
     assert story.violated_rules() == {"receipts_are_complete"}
@@ -601,7 +617,7 @@ def test_unreachable_member_may_be_listed_as_alive_only_until_the_deadline(
         {"anna": "alive", "bert": "alive", "carl-91c0": "alive"},
     ],
 )
-def test_incorrect_member_list_after_recovery_is_a_violation(
+def test_checker_reports_an_incorrect_member_list_after_recovery(
     story: Story, members: dict[str, str]
 ) -> None:
     story.alter("anna", members=members)

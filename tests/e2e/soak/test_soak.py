@@ -37,7 +37,7 @@ def run_and_check(options: SoakOptions) -> tuple[list[Event], list[Violation]]:
 
 
 @pytest.mark.minute
-def test_team_keeps_every_promise_through_a_short_round_of_faults(
+def test_team_violates_no_guarantee_during_a_short_round_of_faults(
     tmp_path: Path, seed: int
 ) -> None:
     events, violations = run_and_check(
@@ -49,7 +49,7 @@ def test_team_keeps_every_promise_through_a_short_round_of_faults(
 
 
 @pytest.mark.soak
-def test_team_keeps_every_promise_through_thirty_minutes_of_faults(
+def test_team_violates_no_guarantee_during_thirty_minutes_of_faults(
     tmp_path: Path, seed: int
 ) -> None:
     minutes = float(os.environ.get("SOAK_MINUTES", 30))

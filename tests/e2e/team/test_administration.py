@@ -90,7 +90,7 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     assert "Undone" not in succeed(bert, "team")
 
 
-def test_recovery_key_takes_the_team_back_from_a_thief(lab: Lab) -> None:
+def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> None:
     """The thief has used the owner's laptop to remove every other device."""
     team = TeamBuilder.of("anna", "bert")
     team.link("desktop", to="anna")

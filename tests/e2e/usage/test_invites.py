@@ -48,7 +48,7 @@ def laptops(wired: NamespaceLab) -> Iterator[list[Laptop]]:
         host.run("leave")
 
 
-def test_two_people_who_both_created_a_team_end_up_in_one(
+def test_two_people_who_each_created_a_team_can_end_up_in_the_same_team(
     wired: NamespaceLab, laptops: list[Laptop]
 ) -> None:
     """

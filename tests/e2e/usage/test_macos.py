@@ -104,7 +104,7 @@ def test_commands_ignore_xdg_data_home_which_launchd_does_not_set(mac: Lab) -> N
     assert f"{mac.home}/Library/Application Support/gossipchat" in result.stderr
 
 
-def test_status_names_the_local_network_permission_if_the_lan_is_denied(
+def test_status_suggests_the_macos_local_network_permission_if_lan_sends_fail(
     mac: Lab,
 ) -> None:
     mac.command_prefixes["anna"] = ("env", "AS_MACOS_DENY_LAN=1")

@@ -156,7 +156,7 @@ def test_priority_prefixes_are_added_only_when_logging_to_the_journal(lab: Lab) 
     assert {tuple(json.loads(row)) for row in rows} == {("time", "level", "message")}
 
 
-def test_status_check_fails_while_a_member_is_dead(lab: Lab) -> None:
+def test_status_with_the_check_option_fails_while_a_member_is_dead(lab: Lab) -> None:
     anna, bert = lab.cluster("anna", "bert", options=["--no-chat"])
     assert anna.run_in_process("status", "--check").returncode == 0
     bert.kill()

@@ -105,7 +105,9 @@ def test_dns_rebinding_request_is_refused(lab: Lab) -> None:
         assert "Invalid Host header" in browser.texts("body")[0]
 
 
-def test_browser_blocks_assigning_a_string_to_inner_html(lab: Lab) -> None:
+def test_content_security_policy_blocks_assigning_a_string_to_inner_html(
+    lab: Lab,
+) -> None:
     """Trusted Types prevent HTML injection even if our JavaScript has a bug."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
     with open_browsers(anna) as (browser,):
@@ -116,7 +118,7 @@ def test_browser_blocks_assigning_a_string_to_inner_html(lab: Lab) -> None:
         assert browser.driver.execute_script(script) == "TypeError"
 
 
-def test_link_is_printed_to_a_terminal_but_never_to_a_log(lab: Lab) -> None:
+def test_sign_in_link_is_printed_to_a_terminal_but_never_to_a_log(lab: Lab) -> None:
     logged = lab.start("anna", *WEB_UI_OPTIONS)
     logged.stop()
     assert not SIGN_IN_LINK.search(logged.output())

@@ -57,7 +57,9 @@ def test_node_without_chat_rejects_say_and_stores_no_messages(lab: Lab) -> None:
         assert sum(files.values()) < 10_000
 
 
-def test_every_node_quickly_detects_a_crash_of_either_kind_of_node(lab: Lab) -> None:
+def test_every_node_quickly_detects_the_crash_of_a_node_with_or_without_chat(
+    lab: Lab,
+) -> None:
     chat_nodes, no_chat_nodes = start_mixed_cluster(lab)
     for victim in (chat_nodes.pop(), no_chat_nodes.pop()):
         followers = [node.follow("members") for node in chat_nodes + no_chat_nodes]

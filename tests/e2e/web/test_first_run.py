@@ -36,7 +36,7 @@ def start_default_node(lab: NamespaceLab, host: str) -> NodeProcess:
     return node
 
 
-def test_two_computers_and_a_phone_are_set_up_in_the_web_ui_alone(
+def test_two_computers_and_a_phone_are_set_up_using_only_the_web_ui(
     wired: NamespaceLab,
 ) -> None:
     nodes = [start_default_node(wired, host) for host in ("first", "second")]

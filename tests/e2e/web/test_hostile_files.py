@@ -40,7 +40,9 @@ LOAD_AS_SCRIPT = """
 """
 
 
-def test_svg_html_and_scripts_run_nothing_however_they_are_opened(lab: Lab) -> None:
+def test_svg_html_and_script_attachments_never_execute_however_they_are_opened(
+    lab: Lab,
+) -> None:
     """
     Each file is opened in a tab, and loaded as a script from the web UI's own origin.
 

@@ -33,7 +33,7 @@ def wait_for_device(ui: Browser, name: str, words: str) -> None:
     ui.wait_for(lambda: words in device_row(ui, name), f"{name} shows {words!r}")
 
 
-def test_partition_shows_one_banner_but_a_closed_laptop_is_just_offline(
+def test_partition_shows_one_banner_but_a_closed_laptop_is_only_shown_as_offline(
     wired: NamespaceLab,
 ) -> None:
     """Anna has a second device, which accepts no connections."""
@@ -89,7 +89,9 @@ def test_partition_shows_one_banner_but_a_closed_laptop_is_just_offline(
         assert not ui.console_errors()
 
 
-def test_delivery_and_backfill_are_reported_until_they_are_complete(lab: Lab) -> None:
+def test_web_ui_shows_delivery_and_backfill_progress_until_each_is_complete(
+    lab: Lab,
+) -> None:
     lab.install_key(format_key(CLUSTER_KEY), "anna", "bert")
     anna = lab.start("anna", "--nick", "anna", *WEB_UI_OPTIONS)
     bert = lab.start("bert", "--nick", "bert", seeds=[anna])

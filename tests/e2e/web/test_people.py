@@ -192,7 +192,7 @@ def test_undone_removals_and_requests_to_leave_are_reported(
     assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
 
 
-def test_colleague_with_an_account_is_told_who_hosts_it_and_cannot_administer(
+def test_account_holder_is_told_who_hosts_the_account_and_cannot_manage_the_team(
     lab: Lab, ui: Browser
 ) -> None:
     options = (*WEB_UI_OPTIONS, "--irc", "tcp:0")
@@ -236,7 +236,7 @@ def test_colleague_with_an_account_is_told_who_hosts_it_and_cannot_administer(
     assert not anna.stream("accounts")
 
 
-def test_members_and_settings_of_private_and_public_rooms(
+def test_members_and_settings_of_private_and_public_rooms_can_be_managed(
     lab: Lab, ui: Browser
 ) -> None:
     team = TeamBuilder.of("anna", "bert")

@@ -29,7 +29,7 @@ with limit_process(seconds=1, memory_bytes=1 << 30):
 """
 
 
-def test_discovery_the_library_and_data_directory_permissions_work_on_windows(
+def test_lan_discovery_library_and_data_directory_permissions_work_on_windows(
     wired: NamespaceLab, windows: WindowsHost
 ) -> None:
     windows.gossipchat("keygen", "--write")

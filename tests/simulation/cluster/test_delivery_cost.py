@@ -124,7 +124,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
         ),
     ],
 )
-def test_operations_per_delivery_stay_within_budget(
+def test_number_of_operations_per_delivered_message_stays_within_its_limit(
     messages: int, senders: int, burst: int, budget: dict[str, float]
 ) -> None:
     """Budgets are per message and receiver, and include the simulator's own calls."""

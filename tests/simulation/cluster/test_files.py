@@ -259,7 +259,7 @@ def test_transfer_resumes_after_either_side_is_killed_halfway(
 
 
 @pytest.mark.parametrize("block", [2, 4], ids=["chunk", "page"])
-def test_corrupt_block_is_not_served_and_is_repaired_from_another_holder(
+def test_corrupt_file_block_is_not_served_and_is_repaired_from_another_member(
     block: int,
 ) -> None:
     cluster = start_cluster(seed=0, size=4)
@@ -360,7 +360,7 @@ def test_three_downloads_saturate_a_slow_uplink_without_delaying_chat(
     assert count_suspicions(cluster) == 0
 
 
-def test_satellite_link_is_not_mistaken_for_a_full_queue() -> None:
+def test_file_transfer_does_not_mistake_satellite_latency_for_congestion() -> None:
     conditions = NetworkConditions.uniform(latency=0.32, spread=0.002)
     cluster = start_cluster(seed=0, size=2, conditions=conditions)
     file = cluster.nodes["n0"].files.upload(contents(MIB))
@@ -490,7 +490,9 @@ def queued_bytes(node: SimulatedNode) -> int:
 
 
 @pytest.mark.parametrize("attack", ["garbage", "silence", "trickle"])
-def test_malicious_holders_cannot_stall_a_download(attack: str) -> None:
+def test_malicious_members_that_have_a_file_cannot_stall_its_download(
+    attack: str,
+) -> None:
     """Two of the three holders are malicious, and they respond first."""
     cluster = start_cluster(seed=0, size=4)
     file = upload_safely(cluster.nodes["n0"], 3 * MIB)
@@ -509,7 +511,7 @@ def test_malicious_holders_cannot_stall_a_download(attack: str) -> None:
     assert reader.counters["dropped.file_block_corrupt"] == expected_corrupt_blocks
 
 
-def test_requester_that_never_acks_ties_up_little_memory_and_delays_nobody() -> None:
+def test_downloader_that_never_acks_ties_up_little_memory_and_delays_nobody() -> None:
     cluster = start_cluster(seed=0, size=3)
     victim, attacker, reader = cluster.running_nodes
     attacker.files.refusal = reader.files.refusal = "not yet"
@@ -528,7 +530,9 @@ def test_requester_that_never_acks_ties_up_little_memory_and_delays_nobody() -> 
     assert cluster.run_until(lambda: peer.is_closed, timeout=20)
 
 
-def test_requester_that_fakes_a_long_round_trip_cannot_fill_the_uplink() -> None:
+def test_downloader_that_fakes_a_long_round_trip_cannot_fill_the_senders_uplink() -> (
+    None
+):
     """Delayed acks would make two seconds of queueing look like path latency."""
     cluster = start_cluster(seed=0, size=3, conditions=INTERNET)
     victim, attacker, other = cluster.running_nodes
@@ -553,7 +557,7 @@ def test_requester_that_fakes_a_long_round_trip_cannot_fill_the_uplink() -> None
     assert count_suspicions(cluster) == 0
 
 
-def test_ack_for_a_segment_that_has_not_arrived_closes_the_connection() -> None:
+def test_premature_ack_for_a_file_segment_closes_the_transfer_connection() -> None:
     cluster = start_cluster(seed=0, size=2)
     victim, attacker = cluster.running_nodes
     peer = RawPeer(attacker, victim)

@@ -93,7 +93,9 @@ def assert_converges(cluster: SimulatedCluster, message_count: int) -> None:
 
 
 @pytest.mark.parametrize("kind", OTHER_KINDS, ids=lambda kind: kind.__name__)
-def test_cluster_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
+    kind: type,
+) -> None:
     cluster = start_cluster(seed=1, size=4)
     dropper = FrameDropper(kind)
     cluster.links.tamper = dropper
@@ -120,7 +122,9 @@ def test_cluster_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> N
 
 
 @pytest.mark.parametrize("kind", MEMBERSHIP_KINDS, ids=lambda kind: kind.__name__)
-def test_membership_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+def test_membership_converges_if_the_first_frame_of_any_one_type_is_lost(
+    kind: type,
+) -> None:
     cluster = start_cluster(seed=1, size=12)
     dropper = FrameDropper(kind)
     cluster.links.tamper = dropper
@@ -167,7 +171,7 @@ def test_relayed_members_stay_alive_if_the_first_routing_frame_of_a_kind_is_lost
 
 
 @pytest.mark.parametrize("kind", TEAM_KINDS, ids=lambda kind: kind.__name__)
-def test_team_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+def test_team_converges_if_the_first_frame_of_any_one_type_is_lost(kind: type) -> None:
     cluster = SimulatedCluster(1)
     team = SimulatedTeam(cluster)
     team.start_all(4, admins=("n1",))
@@ -192,7 +196,7 @@ def test_team_converges_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None
 
 
 @pytest.mark.parametrize("kind", TRANSFER_KINDS, ids=lambda kind: kind.__name__)
-def test_file_arrives_if_the_first_frame_of_a_kind_is_lost(kind: type) -> None:
+def test_file_arrives_if_the_first_frame_of_any_one_type_is_lost(kind: type) -> None:
     cluster = start_cluster(seed=1, size=4)
     dropper = FrameDropper(kind)
     cluster.links.tamper = dropper

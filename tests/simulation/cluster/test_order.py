@@ -32,7 +32,7 @@ def has_delivered(node: SimulatedNode, text: str) -> bool:
 
 
 @seeds(2)
-def test_reply_is_delivered_after_its_parent_unless_flagged_as_following_a_gap(
+def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
     seed: int,
 ) -> None:
     """Random nodes extend a chain of replies while high jitter reorders delivery."""

@@ -82,7 +82,7 @@ def test_crash_of_a_paused_member_is_detected_without_waiting(seed: int) -> None
 
 
 @seeds(1)
-def test_paused_member_stays_alive_with_more_peers_than_its_accept_queue_holds(
+def test_paused_member_is_not_declared_dead_when_peers_outnumber_its_accept_queue(
     seed: int,
 ) -> None:
     """The pause outlasts memberlist's suspicion timeout, which is 6.7 seconds."""

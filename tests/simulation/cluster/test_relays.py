@@ -190,7 +190,7 @@ def test_8_second_pause_of_a_relayed_member_or_only_relay_causes_no_false_positi
 
 
 @seeds(3)
-def test_offline_home_keeps_chatting_across_a_restart_and_converges_within_3_seconds(
+def test_offline_lan_keeps_chatting_across_a_restart_and_converges_in_3_seconds(
     seed: int,
 ) -> None:
     cluster = start_team(seed)
@@ -217,7 +217,7 @@ def test_offline_home_keeps_chatting_across_a_restart_and_converges_within_3_sec
 @seeds(1)
 @pytest.mark.parametrize("resets", [False, True])
 @pytest.mark.parametrize("sender", ["bob", "ann"])
-def test_messages_flow_within_10_seconds_after_a_router_forgets_its_mappings(
+def test_messages_flow_within_10_seconds_after_a_router_loses_its_nat_mappings(
     seed: int, sender: str, resets: bool
 ) -> None:
     cluster = start_team(seed, resets_unknown_connections=resets)
@@ -252,7 +252,7 @@ def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
 
 
 @seeds(1)
-def test_sole_relay_stays_public_when_a_relayed_laptop_moves_to_its_subnet(
+def test_sole_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
     seed: int,
 ) -> None:
     """The relay must not conclude that it shares a NAT router with the laptop."""

@@ -72,7 +72,9 @@ def run_short_scenario(cluster: SimulatedCluster) -> object:
     return cluster.notifications
 
 
-def test_trace_records_every_kind_of_step_without_changing_the_outcome() -> None:
+def test_simulation_trace_records_every_kind_of_step_without_changing_the_outcome() -> (
+    None
+):
     cluster = SimulatedCluster(3)
     steps = Trace(cluster).steps
 

@@ -27,7 +27,7 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     ]
 
 
-def test_seed_temporarily_exceeds_its_inbound_link_limit_when_many_devices_join() -> (
+def test_seed_may_briefly_exceed_its_inbound_link_limit_when_many_devices_join() -> (
     None
 ):
     team = settled_team(20)
@@ -76,7 +76,9 @@ def test_laptop_that_slept_through_three_removals_is_back_within_five_seconds(
     assert cluster.run_until(team.has_converged, timeout=5), [*team.disagreements()]
 
 
-def test_team_dials_its_offline_devices_about_once_per_second() -> None:
+def test_whole_team_makes_about_one_attempt_per_second_to_dial_offline_devices() -> (
+    None
+):
     team = settled_team(12)
     cluster = team.cluster
     offline = [cluster.nodes[f"n{number}"] for number in range(6, 12)]

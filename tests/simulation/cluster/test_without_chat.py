@@ -89,7 +89,9 @@ def test_partition_of_a_mixed_cluster_heals_within_five_seconds() -> None:
     assert cluster.run_until(cluster.membership_converged, timeout=5)
 
 
-def test_dead_guest_is_reaped_within_minutes_but_a_regular_member_is_not() -> None:
+def test_dead_ephemeral_node_is_reaped_within_minutes_but_a_regular_member_is_not() -> (
+    None
+):
     """A guest has no fixed name or data directory, so it can never come back."""
     cluster, _, without_chat = start_mixed_cluster(6)
     regular = without_chat[0]

@@ -25,17 +25,23 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 
 
 @pytest.mark.parametrize("name", MUTANTS)
-def test_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
+def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
+    name: str,
+) -> None:
     assert_caught(MUTANTS[name], FaultScenario, default_script=THIRD_SCRIPT)
 
 
 @pytest.mark.parametrize("name", ROUTING_MUTANTS)
-def test_routing_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
+def test_node_with_a_planted_routing_bug_violates_a_guarantee_in_some_scenario(
+    name: str,
+) -> None:
     assert_caught(ROUTING_MUTANTS[name], NatScenario, default_script=NAT_SCRIPT)
 
 
 @pytest.mark.parametrize("name", TEAM_MUTANTS)
-def test_team_mutant_violates_a_guarantee_in_some_scenario(name: str) -> None:
+def test_node_with_a_planted_team_bug_violates_a_guarantee_in_some_scenario(
+    name: str,
+) -> None:
     assert_caught(TEAM_MUTANTS[name], TeamScenario, default_script=TEAM_SCRIPT)
 
 

@@ -146,12 +146,12 @@ def test_random_pauses_violate_no_guarantee(seed: int) -> None:
         *((THIRD_SCRIPT, seed) for seed in THIRD_SCRIPT_REGRESSIONS),
     ],
 )
-def test_regression_seed_violates_no_guarantee(
+def test_scenario_that_once_exposed_a_bug_violates_no_guarantee(
     script: dict[Action, int], seed: int
 ) -> None:
     assert_no_violations(FaultScenario(seed, script=script))
 
 
 @pytest.mark.parametrize("seed", NAT_SCRIPT_REGRESSIONS)
-def test_regression_seed_with_nat_violates_no_guarantee(seed: int) -> None:
+def test_nat_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=NAT_SCRIPT))

@@ -188,7 +188,7 @@ def test_beacon_does_not_make_a_node_reveal_roster_data_to_a_stranger() -> None:
 
 
 @pytest.mark.parametrize("claims_to_admit", [True, False])
-def test_unknown_device_learns_nothing_and_is_never_trusted(
+def test_device_that_is_not_on_the_roster_learns_nothing_and_is_never_admitted(
     claims_to_admit: bool,
 ) -> None:
     team = TeamBuilder.of("anna", "bert")
@@ -226,7 +226,7 @@ def test_removed_device_learns_only_of_its_removal(does_removed_dial: bool) -> N
 
 
 @pytest.mark.parametrize("does_removed_dial", [True, False])
-def test_device_whose_removal_is_overruled_is_admitted_again(
+def test_device_whose_removal_is_undone_is_admitted_again(
     does_removed_dial: bool,
 ) -> None:
     """
@@ -249,7 +249,9 @@ def test_device_whose_removal_is_overruled_is_admitted_again(
     assert anna.is_linked
 
 
-def test_device_learns_its_removal_was_undone_from_a_peer_that_has_no_space() -> None:
+def test_device_learns_its_removal_was_undone_even_if_its_peers_roster_is_full() -> (
+    None
+):
     """
     Bert removes Carl, but Anna overrules that by removing Bert. Carl must learn this
     from Anna, although her node has no space to store overruled statements.

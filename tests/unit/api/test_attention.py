@@ -14,7 +14,9 @@ def typing_seen_by(watcher: InMemoryClient) -> list[tuple[str, str]]:
     return [(hint["conversation"], hint["person"]) for hint in items(watcher.receive())]
 
 
-def test_typing_in_a_public_room_is_shown_unless_the_person_is_muted() -> None:
+def test_typing_indicator_in_a_public_room_is_shown_unless_the_person_is_muted() -> (
+    None
+):
     node = FakeNode()
     bob = node.add_user("bob", "desk", "lobby")
     alice = InMemoryClient(node)
@@ -36,7 +38,7 @@ def test_typing_in_a_public_room_is_shown_unless_the_person_is_muted() -> None:
     assert typing_seen_by(watcher) == []
 
 
-def test_typing_is_not_sent_to_a_room_with_too_many_devices() -> None:
+def test_typing_indicator_is_not_sent_to_a_room_with_too_many_devices() -> None:
     node = FakeNode()
     others = [node.add_user(f"u{n}", f"n{n}", "big") for n in range(MAX_RECIPIENTS + 1)]
     watcher = watch_typing(InMemoryClient(others[0].node))
@@ -55,7 +57,9 @@ def test_typing_is_not_sent_to_a_room_with_too_many_devices() -> None:
     assert typing_seen_by(watcher) == [("#big", node.people.owner)]
 
 
-def test_typing_in_private_conversations_is_shown_only_to_their_members() -> None:
+def test_typing_indicator_in_a_private_conversation_is_shown_only_to_its_members() -> (
+    None
+):
     """
     Bob and Ivan have accounts on the same node, but only Bob may see Alice typing.
     """

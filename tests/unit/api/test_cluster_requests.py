@@ -49,7 +49,7 @@ def test_events_request_lists_past_events_or_follows_only_new_ones() -> None:
     assert node.watchers == 0
 
 
-def test_oldest_events_are_dropped_when_a_follower_stops_reading() -> None:
+def test_oldest_events_are_dropped_when_a_streaming_client_stops_reading() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
     client.request(1, "events", follow=True)

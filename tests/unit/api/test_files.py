@@ -20,7 +20,9 @@ def start_upload(client: InMemoryClient, size: int) -> str:
     return upload
 
 
-def test_upload_content_is_not_parsed_but_the_requests_after_it_are() -> None:
+def test_uploaded_bytes_are_not_parsed_as_requests_but_the_lines_after_them_are() -> (
+    None
+):
     client = InMemoryClient(FakeNode())
     upload = start_upload(client, len(REQUEST_LINE))
     send = {"v": 1, "id": 1, "do": "send_file", "upload": upload}
@@ -62,7 +64,7 @@ def test_download_ends_when_the_client_closes_its_side() -> None:
     assert client.transport.disconnecting
 
 
-def test_upload_belongs_to_its_connection_and_ends_with_it() -> None:
+def test_upload_is_usable_only_on_its_connection_and_ends_when_that_closes() -> None:
     """
     A person can have only eight uploads at a time, so the test would hit that limit if
     closed connections leaked their uploads.

@@ -48,7 +48,7 @@ def test_tail_with_follow_and_last_starts_with_the_latest_messages() -> None:
     assert texts(client.receive()) == ["after"]
 
 
-def test_stop_ends_the_stream_and_unsubscribes_from_the_node() -> None:
+def test_stop_request_ends_the_stream_and_unsubscribes_from_the_node() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
     client.request(1, "tail", follow=True)
@@ -71,7 +71,7 @@ def test_disconnecting_unsubscribes_all_streams() -> None:
     assert node.watchers == 0
 
 
-def test_stream_beyond_the_limit_is_refused() -> None:
+def test_request_for_more_than_the_maximum_number_of_open_streams_is_refused() -> None:
     assert MAX_STREAMS == 16  # The limit is documented.
     client = InMemoryClient(FakeNode())
     for request_id in range(MAX_STREAMS):
@@ -83,7 +83,9 @@ def test_stream_beyond_the_limit_is_refused() -> None:
     assert "stop one" in response["error"]["text"]
 
 
-def test_member_changes_have_a_timestamp_but_the_initial_list_does_not() -> None:
+def test_streamed_member_changes_have_a_timestamp_but_the_initial_list_does_not() -> (
+    None
+):
     node = FakeNode()
     client = InMemoryClient(node)
     (alice,) = client.request(1, "members", follow=True)

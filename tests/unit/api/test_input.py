@@ -59,7 +59,7 @@ def typist() -> Typist:
         pytest.param("x\n" * 14_000 + "x", None, id="long paste"),
     ],
 )
-def test_text_is_sent_as_one_message(
+def test_typed_text_is_sent_as_one_message(
     typist: Typist, typed: str, sent: str | None
 ) -> None:
     assert "sent" in typist.type(typed)
@@ -210,7 +210,9 @@ def test_retry_with_the_same_token_sends_once(typist: Typist) -> None:
     assert typist.texts("@bob") == ["hi"]
 
 
-def test_edit_react_and_delete_apply_to_the_last_message(typist: Typist) -> None:
+def test_edit_react_and_delete_commands_apply_to_the_last_message(
+    typist: Typist,
+) -> None:
     typist.type("one")
     typist.type("twp")
     typist.node.receive_message("lobby", "bob", "three")
@@ -281,7 +283,7 @@ def test_archived_room_leaves_the_list_until_it_is_restored(typist: Typist) -> N
         (["/help"], "/unarchive"),
     ],
 )
-def test_command_shows_its_result(
+def test_slash_command_returns_its_output_as_lines_of_text(
     typist: Typist, commands: list[str], expected: str
 ) -> None:
     for command in commands[:-1]:
@@ -317,7 +319,9 @@ def test_commands_are_listed_and_no_two_share_a_name(typist: Typist) -> None:
     assert typist.refused("/kick") == "usage: /kick NICK [REASON]"
 
 
-def test_who_lists_people_whose_node_is_unreachable_as_offline(typist: Typist) -> None:
+def test_who_command_lists_people_on_an_unreachable_node_as_offline(
+    typist: Typist,
+) -> None:
     typist.node.update_member(FakeNode.member("bob", Status.DEAD))
 
     assert typist.shown("/who") == "Online in #lobby: alice\nOffline: bob"

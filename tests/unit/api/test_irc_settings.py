@@ -17,7 +17,9 @@ def test_node_without_irc_explains_how_to_turn_it_on() -> None:
         describe_irc_settings(node, node.owner.person)
 
 
-def test_loopback_settings_need_no_tls_and_include_the_password() -> None:
+def test_irc_client_settings_for_loopback_need_no_tls_and_include_the_password() -> (
+    None
+):
     node = FakeNode()
     node.frontends["irc"] = "127.0.0.1:6667"
 
@@ -29,7 +31,7 @@ def test_loopback_settings_need_no_tls_and_include_the_password() -> None:
     assert "-sasl_username=alice -sasl_password=1a2b" in settings.text
 
 
-def test_network_settings_pin_the_certificate() -> None:
+def test_irc_client_settings_for_remote_access_pin_the_certificate() -> None:
     node = FakeNode()
     node.frontends["irc"] = "[2001:db8::1]:7000"
     path = node.settings.data / CERTIFICATE_FILE

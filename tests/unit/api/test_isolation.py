@@ -307,7 +307,9 @@ def test_every_request_has_a_handler_and_is_covered_by_the_privacy_test() -> Non
 
 
 @pytest.mark.parametrize("name", schema.REQUESTS)
-def test_every_field_that_names_a_conversation_or_message_is_probed(name: str) -> None:
+def test_privacy_test_covers_every_field_that_names_a_conversation_or_message(
+    name: str,
+) -> None:
     fields = set(schema.REQUESTS[name].request_type.__struct_fields__)
     for field in fields & AIMING_FIELDS:
         assert any(probe.get(field) in (ROOM, MESSAGE) for probe in PROBES[name])
@@ -340,7 +342,9 @@ def test_request_reveals_nothing_about_another_persons_private_conversations(
         *("join", "rooms", "room", "private_rooms"),
     ],
 )
-def test_privacy_probes_find_the_secrets_when_sent_by_a_participant(name: str) -> None:
+def test_privacy_test_requests_return_the_secrets_when_a_participant_sends_them(
+    name: str,
+) -> None:
     """Without this control, the probes could pass by looking for the wrong thing."""
     scene = Scene()
 
@@ -381,7 +385,9 @@ def test_private_activity_does_not_affect_another_persons_lists_or_streams(
     assert sum(conversation["mentions"] for conversation in before[0]) == 0
 
 
-def test_taking_a_former_nick_or_room_name_gives_no_access() -> None:
+def test_reusing_someones_former_nick_or_room_name_gives_no_access_to_their_data() -> (
+    None
+):
     scene = Scene()
     scene.victim.call("nick", nick="veronica")
     client = InMemoryClient(scene.node, person=scene.ivan)

@@ -25,7 +25,7 @@ def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
                 reply["quote"] = quote
 
 
-def test_timeline_that_follows_tail_always_equals_history() -> None:
+def test_client_timeline_built_from_the_tail_stream_always_equals_the_history() -> None:
     node = FakeNode()
     bob = InMemoryClient(node.remote("bob").node)
     alice = InMemoryClient(node)

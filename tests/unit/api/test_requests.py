@@ -250,7 +250,7 @@ def test_search_streams_the_matching_messages() -> None:
     assert end == {"id": 1, "end": True}
 
 
-def test_later_requests_in_a_chain_are_refused_after_a_rate_limit_error() -> None:
+def test_rate_limit_error_also_refuses_later_requests_with_the_same_chain_id() -> None:
     """
     Requests with the same ``chain`` number must take effect in order.
 
@@ -290,7 +290,7 @@ def test_node_error_is_reported_with_its_kind_and_text(
     assert response == {"id": 1, "error": {"kind": kind, "text": str(error)}}
 
 
-def test_leave_and_forget_are_passed_to_the_node() -> None:
+def test_leave_and_forget_requests_are_passed_to_the_node() -> None:
     node = FakeNode()
     client = InMemoryClient(node)
 

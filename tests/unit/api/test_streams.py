@@ -45,7 +45,7 @@ def test_tail_with_since_returns_all_later_messages_across_pages(count: int) -> 
     assert "end" in responses[-1]
 
 
-def test_listing_renders_each_item_only_when_it_is_requested() -> None:
+def test_streamed_list_renders_each_item_only_when_the_client_is_ready_for_it() -> None:
     """Rendering a thousand items in one go would block the reactor for 20 ms."""
     rendered: list[int] = []
 

@@ -40,7 +40,9 @@ def received(**fields: object) -> Attachment | None:
         ("é" * 200 + ".pdf", "é" * 125 + ".pdf"),
     ],
 )
-def test_remote_name_is_cleaned(name: str, cleaned: str) -> None:
+def test_attachment_name_from_another_node_is_sanitized(
+    name: str, cleaned: str
+) -> None:
     attachment = received(name=name)
 
     assert attachment is not None
@@ -48,7 +50,9 @@ def test_remote_name_is_cleaned(name: str, cleaned: str) -> None:
 
 
 @given(st.text(st.characters(), max_size=300))
-def test_any_name_becomes_a_single_visible_path_component(name: str) -> None:
+def test_any_attachment_name_becomes_a_single_file_name_that_is_not_hidden(
+    name: str,
+) -> None:
     cleaned = clean_file_name(name)
 
     assert 0 < len(cleaned.encode()) <= MAX_FILE_NAME_BYTES

@@ -109,7 +109,7 @@ def test_longest_text_fits_in_a_direct_message_with_all_optional_fields() -> Non
 
 
 @pytest.mark.parametrize("body", ROOM_ONLY_BODIES)
-def test_body_meant_for_rooms_is_neither_sent_nor_shown_as_a_direct_message(
+def test_room_only_message_type_is_neither_sent_nor_shown_as_a_direct_message(
     body: SendableBody,
 ) -> None:
     ann, bob = acquainted_nodes()
@@ -128,7 +128,7 @@ def test_person_cannot_write_to_a_conversation_between_other_people() -> None:
     assert "other people" in ann.rejection("hi", others)
 
 
-def test_copied_direct_message_is_not_shown_as_a_message_of_the_copier() -> None:
+def test_direct_message_copied_into_another_nodes_log_is_not_shown_as_theirs() -> None:
     ann, bob = acquainted_nodes()
     ann.feed(say("psst", ANN_AND_BOB))
     original = ann.published[-1].entries()[-1]
@@ -157,7 +157,7 @@ def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion
     assert not ann.rejection(Redaction(target=Reference(sent.id, sent.hlc)), with_zoe)
 
 
-def test_direct_message_to_a_changed_key_is_rejected_until_it_is_accepted() -> None:
+def test_direct_message_is_refused_until_the_recipients_new_key_is_accepted() -> None:
     ann, _ = acquainted_nodes()
     new_bob = FakeChatNode(CARL, name="bob").start()
     ann.catch_up(new_bob)
@@ -182,7 +182,7 @@ def test_ciphertext_reveals_only_the_approximate_length(
     assert encrypted_size(longest) < encrypted_size(longest + 1)
 
 
-def test_every_device_of_both_people_can_decrypt() -> None:
+def test_every_device_of_sender_and_recipient_can_decrypt_a_direct_message() -> None:
     body = ANN_CIPHER.encrypt(b"psst", [BOB_KEY, CARL_KEY])
     for cipher in (ANN_CIPHER, BOB_CIPHER, CARL_CIPHER):
         assert cipher.decrypt(ANN_KEY, body) == b"psst"
@@ -208,6 +208,6 @@ def test_node_can_encrypt_to_itself_but_not_to_a_small_order_key() -> None:
             ANN_CIPHER.encrypt(b"psst", [small])
 
 
-def test_room_envelope_cannot_be_opened_as_a_direct_message() -> None:
+def test_private_room_ciphertext_cannot_be_decrypted_as_a_direct_message() -> None:
     _, envelope = ANN_CIPHER.make_envelope(ANN_KEY + bytes(16), [BOB_KEY], b"psst")
     assert not BOB_CIPHER.decrypt(ANN_KEY, encode(envelope))

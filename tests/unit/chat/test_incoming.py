@@ -111,7 +111,7 @@ def reaction_to(author: bytes, epoch: int, seq: int, hlc: int) -> dict[str, obje
 
 
 @pytest.mark.parametrize("kind", [*EntryKind, "x-future"])
-def test_malformed_entry_is_stored_but_shows_nothing(kind: str) -> None:
+def test_malformed_entry_is_stored_but_not_shown(kind: str) -> None:
     ann = FakeChatNode()
     for epoch, body in enumerate(MALFORMED_BODIES, start=1):
         ann.receive(Author(BOB, epoch).compose([raw_entry(kind, body)]))
@@ -141,7 +141,7 @@ def test_malformed_entry_is_stored_but_shows_nothing(kind: str) -> None:
     ],
     ids=lambda fields: str(fields)[:60],
 )
-def test_invalid_message_is_skipped_but_takes_an_arrival_number(
+def test_invalid_message_is_not_shown_but_uses_up_an_arrival_number(
     fields: dict[str, object],
 ) -> None:
     ann = FakeChatNode()
@@ -163,7 +163,9 @@ def test_message_with_unknown_keys_is_shown_with_its_text_and_tags_cleaned() -> 
     assert [(message.text, message.tags) for message in ann.messages] == [("hi", "")]
 
 
-def test_sender_is_an_account_on_the_node_that_signed_the_message() -> None:
+def test_message_sender_is_always_a_person_on_the_node_that_signed_the_message() -> (
+    None
+):
     ann = FakeChatNode()
     packed = payload(account="12", sender=ann.owner)
 
@@ -173,7 +175,9 @@ def test_sender_is_an_account_on_the_node_that_signed_the_message() -> None:
 
 
 @pytest.mark.parametrize("text", ["**bold**", "[" * 200], ids=["formatted", "plain"])
-def test_batch_that_is_slow_to_parse_is_decoded_over_many_turns(text: str) -> None:
+def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
+    text: str,
+) -> None:
     """
     Parsing is slow even if it finds no formatting. Later batches wait their turn, and
     no receipt covers a batch that is still being decoded.
@@ -196,7 +200,9 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_turns(text: str) -> No
     assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
 
 
-def test_message_is_marked_with_a_gap_if_the_previous_batch_fails_to_persist() -> None:
+def test_message_is_flagged_as_missing_context_if_the_previous_batch_is_not_saved() -> (
+    None
+):
     """The write of the previous batch fails while this batch is being decoded."""
     ann = FakeChatNode()
     bob = Author(BOB, 9)
@@ -285,7 +291,7 @@ def test_newest_backfilled_messages_do_not_wait_for_older_history(count: int) ->
 @pytest.mark.parametrize(
     ("lost", "following"), [("question", "answer"), ("answer", "more")]
 )
-def test_message_is_flagged_with_a_gap_if_its_dependency_cannot_be_persisted(
+def test_message_is_flagged_as_missing_context_if_its_dependency_cannot_be_saved(
     lost: str, following: str
 ) -> None:
     ann = FakeChatNode(causal_wait=0)
@@ -321,7 +327,7 @@ def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> N
     assert ends == [ReceiptDatagram(feed, end) for end in (0, 0, 1)]
 
 
-def test_record_of_failed_writes_uses_bounded_memory() -> None:
+def test_tracking_of_failed_writes_uses_bounded_memory() -> None:
     ann = FakeChatNode(max_held_batches=2)
     for epoch in range(5):
         ann.fail_write(ann.begin_write(next_batch(Author(BOB, epoch), "hi")))
@@ -386,7 +392,9 @@ def test_timestamps_return_to_normal_after_a_fast_clock_is_corrected(
     assert next_timestamp_ms(ann) == WALL
 
 
-def test_long_chain_of_held_batches_is_released_over_several_turns_in_order() -> None:
+def test_long_chain_of_waiting_batches_is_delivered_in_order_over_several_turns() -> (
+    None
+):
     ann = FakeChatNode()
     bob = Author(BOB, 9)
     entries = [lobby_entry(Say(text="hi"))] * 10

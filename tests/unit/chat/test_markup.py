@@ -142,7 +142,9 @@ def test_text_that_only_resembles_markdown_is_unchanged(text: str) -> None:
         ("", "k", "\u202egpj.exe"),
     ],
 )
-def test_link_ends_where_a_reader_expects(before: str, path: str, after: str) -> None:
+def test_url_in_text_excludes_the_surrounding_punctuation(
+    before: str, path: str, after: str
+) -> None:
     assert urls_in(before + SITE + path + after) == [SITE + path]
 
 
@@ -199,7 +201,7 @@ def test_nick_inside_a_word_code_url_or_paste_is_not_a_mention(text: str) -> Non
     assert mentioned_people(parse(text)) == set()
 
 
-def test_here_and_nicks_with_a_suffix_are_mentions() -> None:
+def test_at_here_and_nicks_with_a_suffix_are_parsed_as_mentions() -> None:
     mention = Mention(person=OTHER_BERT, text="@bert~1a2b")
 
     assert parse("@here, @bert~1a2b") == (Here("@here"), Text(", "), mention)
@@ -247,7 +249,9 @@ def test_code_block_of_the_maximum_size_is_parsed_whole() -> None:
         *("- a\n", "a*\n\n", "`a` ", "\x02a", "https://a.b/ ", "@here ", "@anna "),
     ],
 )
-def test_maximum_size_message_gives_a_small_tree_and_loses_no_text(unit: str) -> None:
+def test_maximum_size_message_parses_to_a_small_span_tree_and_loses_no_text(
+    unit: str,
+) -> None:
     text = unit * (30_000 // len(unit)) + " the end"
 
     spans = parse(text)
@@ -256,7 +260,7 @@ def test_maximum_size_message_gives_a_small_tree_and_loses_no_text(unit: str) ->
     assert plain_text(spans).endswith("the end")
 
 
-def test_deeply_nested_emphasis_gives_a_shallow_tree() -> None:
+def test_deeply_nested_emphasis_parses_to_a_shallow_span_tree() -> None:
     encoded = json.encode(parse("*a " * 150 + "b* " * 150))
 
     assert encoded.count(b'"children"') < 20
@@ -273,7 +277,9 @@ def test_deeply_nested_emphasis_gives_a_shallow_tree() -> None:
         max_size=30,
     ).map("".join)
 )
-def test_any_text_gives_valid_spans_that_keep_its_words(text: str) -> None:
+def test_any_text_parses_to_valid_spans_that_contain_all_of_its_words(
+    text: str,
+) -> None:
     spans = parse(text)
 
     assert json.decode(json.encode(spans), type=Spans) == spans

@@ -214,7 +214,9 @@ def test_any_accepted_message_decodes_identically_on_another_node(
     ]
 
 
-def test_mention_is_resolved_on_the_senders_node_and_cannot_be_supplied() -> None:
+def test_mentions_are_resolved_by_the_senders_node_and_not_supplied_by_the_client() -> (
+    None
+):
     """Carl has never heard of Bob, but still learns whom the message mentions."""
     ann = FakeChatNode(name="ann").start()
     bob = FakeChatNode(BOB, name="bob").start()
@@ -251,7 +253,7 @@ def test_oversized_broadcast_is_rejected() -> None:
     assert "30001 bytes" in rejection.reason
 
 
-def test_remote_message_is_referenced_only_by_the_first_local_message_after_it() -> (
+def test_only_the_first_local_message_after_a_remote_one_lists_it_as_a_dependency() -> (
     None
 ):
     ann = FakeChatNode()
@@ -264,7 +266,7 @@ def test_remote_message_is_referenced_only_by_the_first_local_message_after_it()
 
 
 @pytest.mark.parametrize("position_of_reference", range(3))
-def test_new_message_omits_a_reference_that_a_received_batch_already_has(
+def test_new_message_omits_a_causal_reference_that_is_implied_by_another_one(
     position_of_reference: int,
 ) -> None:
     """
@@ -285,7 +287,9 @@ def test_new_message_omits_a_reference_that_a_received_batch_already_has(
     assert ann.published[-1].entries()[-1].after == (answers.feed.entry(3),)
 
 
-def test_first_message_after_restart_references_the_head_of_each_recent_feed() -> None:
+def test_first_message_after_a_restart_depends_on_the_last_entry_of_recent_feeds() -> (
+    None
+):
     """
     The authors may not have seen each other's messages.
 
@@ -312,7 +316,7 @@ def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:
     assert "too fast" in ann.rejection("hi")
 
 
-def test_new_node_publishes_its_introduction_together_with_its_owners_name() -> None:
+def test_new_node_publishes_its_first_log_entry_together_with_its_owners_name() -> None:
     (batch,) = FakeChatNode().start().published
     kinds = [entry.kind for entry in batch.entries()]
     assert kinds == [EntryKind.INTRODUCTION, EntryKind.PERSON]
@@ -335,7 +339,9 @@ def test_total_signing_rate_grows_with_square_root_of_author_count(
     assert signed / 30 == pytest.approx(rate, rel=0.15 if authors > 1 else 0.05)
 
 
-def test_sender_at_exactly_the_signing_rate_soon_stops_being_delayed() -> None:
+def test_messages_sent_at_exactly_the_signing_rate_limit_soon_stop_being_delayed() -> (
+    None
+):
     """Send 10 messages per second with 30 ms of jitter, starting with no tokens."""
     bucket = TokenBucket(20, INTERVAL)
     rng = Random(1)

@@ -163,7 +163,7 @@ def register_batch(author: Author, body: bytes) -> Batch:
     return author.compose([entry])
 
 
-def test_sessions_are_merged_into_one_presence_on_every_node(
+def test_persons_sessions_are_merged_into_one_online_status_on_every_node(
     ann: Node, bob: Node
 ) -> None:
     """
@@ -187,7 +187,7 @@ def test_sessions_are_merged_into_one_presence_on_every_node(
     assert bob.table.get(ann.owner) is None
 
 
-def test_local_changes_apply_immediately_but_are_published_once_a_second(
+def test_local_presence_changes_apply_immediately_but_are_published_once_a_second(
     ann: Node,
 ) -> None:
     ann.set_sessions(ann.owner, SessionState())
@@ -269,7 +269,7 @@ def test_restarted_node_clears_the_presence_of_its_previous_process(
     assert bob.online() == []
 
 
-def test_register_overwritten_by_a_clone_is_rewritten_only_after_a_delay(
+def test_presence_overwritten_by_a_clone_is_republished_only_after_a_delay(
     ann: Node,
 ) -> None:
     """Two hosts with the same identity must not flood the network with updates."""
@@ -287,7 +287,9 @@ def test_register_overwritten_by_a_clone_is_rewritten_only_after_a_delay(
     assert ann.published[-1].last > clone.published[-1].last
 
 
-def test_sender_without_a_session_is_listed_for_ten_minutes(ann: Node) -> None:
+def test_sender_without_a_session_is_listed_as_online_for_ten_minutes(
+    ann: Node,
+) -> None:
     cron = ann.add("cron")
     for _ in range(2):
         ann.advance(100)
@@ -343,7 +345,7 @@ def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
     assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 
 
-def test_guest_releases_their_handle_by_going_offline(ann: Node) -> None:
+def test_guests_handle_becomes_free_when_they_go_offline(ann: Node) -> None:
     guest = ann.add("zoe", PersonKind.GUEST)
     ann.set_sessions(guest, IN_LOBBY)
     assert ann.state.people.find_local("zoe")
@@ -378,7 +380,7 @@ def test_five_hundred_people_on_one_node_are_visible_on_another(
         ChatConfig(max_local_users=1025)
 
 
-def test_largest_valid_profile_fits_in_a_register_entry(ann: Node) -> None:
+def test_largest_valid_presence_profile_fits_in_one_entry(ann: Node) -> None:
     """Otherwise, a node could accept a session that it cannot publish."""
     person = ann.add("eve")
     rooms = tuple(RoomName(f"#{number:02}" + "☃" * 60) for number in range(4))
@@ -425,7 +427,7 @@ def test_remote_or_removed_person_cannot_open_a_session(ann: Node, bob: Node) ->
     ],
     ids=range(6),
 )
-def test_malformed_register_entry_adds_nobody_to_the_table(
+def test_malformed_presence_entry_lists_nobody_as_online(
     ann: Node, bob: Node, body: bytes
 ) -> None:
     """A member can sign arbitrary bytes in its own registers."""

@@ -83,7 +83,9 @@ def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
     assert not node.timers
 
 
-def test_member_is_counted_once_and_only_if_its_receipt_covers_the_entry() -> None:
+def test_delivery_count_includes_a_member_once_and_only_if_its_receipt_covers_it() -> (
+    None
+):
     node = node_in_cluster(3)
     node.feed(
         send("hi"),
@@ -94,7 +96,7 @@ def test_member_is_counted_once_and_only_if_its_receipt_covers_the_entry() -> No
     assert receipts(node) == ["0/3", "0 2/3"]
 
 
-def test_live_members_that_have_not_confirmed_are_queried_for_30_seconds() -> None:
+def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
     """
     Receipts can be lost, so the author asks for any that are missing.
 
@@ -109,7 +111,7 @@ def test_live_members_that_have_not_confirmed_are_queried_for_30_seconds() -> No
     assert not node.timers
 
 
-def test_total_includes_dead_members_but_not_members_that_left() -> None:
+def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None:
     node = node_in_cluster(3)
     dead = member(2, reachable=False)
     left = member(2, left=True)

@@ -59,7 +59,9 @@ def test_reply_waits_for_its_parent_even_if_newer_messages_are_concurrent() -> N
 
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 23 * HOUR_MS + 60_000])
-def test_reply_sorts_after_a_parent_from_a_fast_clock(ahead_ms: int) -> None:
+def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
+    ahead_ms: int,
+) -> None:
     """In the last case, the parent is dated too far ahead to advance Ann's clock."""
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
@@ -90,7 +92,7 @@ def test_reply_is_refused_if_it_would_move_the_clock_a_day_ahead() -> None:
         (Reference(PARENT_ID._replace(seq=2**64 - 1), 1), False),
     ],
 )
-def test_remote_reply_to_a_later_or_invalid_message_becomes_an_ordinary_message(
+def test_reply_to_an_invalid_or_later_dated_message_becomes_an_ordinary_message(
     reference: Reference, is_kept: bool
 ) -> None:
     ann = FakeChatNode()

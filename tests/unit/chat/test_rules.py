@@ -113,7 +113,7 @@ ARBITRARY_CHANGES = st.builds(
 
 
 @given(st.lists(RULE_CHANGES, max_size=12), st.randoms(use_true_random=False))
-def test_rules_are_the_same_for_any_arrival_order(
+def test_room_rules_are_the_same_for_any_arrival_order(
     bodies: list[RuleChange], rng: Random
 ) -> None:
     """Order independence lets the two sides of a partition merge their rules."""
@@ -154,7 +154,9 @@ def test_joining_requires_the_room_key_and_a_free_slot() -> None:
     assert rules.mode_blocking_join(ANN_ON_LAPTOP, "sesame", 1) == ""
 
 
-def test_flood_of_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -> None:
+def test_flood_of_room_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -> (
+    None
+):
     table = Rules([message(1, modes("+om ann"))])
     flooder = AuthorKey(b"f" * 32)
 
@@ -166,7 +168,7 @@ def test_flood_of_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -
     assert table.for_room(LOBBY.name).has("m")
 
 
-def test_one_message_changes_a_limited_number_of_rules() -> None:
+def test_one_mode_message_can_change_only_a_limited_number_of_room_rules() -> None:
     too_many = modes("+m").changes * (MAX_MODE_CHANGES + 1)
     payload = MessagePayload(body=ModeChanges(changes=too_many), room=LOBBY.name)
 
@@ -175,7 +177,7 @@ def test_one_message_changes_a_limited_number_of_rules() -> None:
         modes("+" + "m" * len(too_many))
 
 
-def test_number_of_masks_checked_is_bounded() -> None:
+def test_number_of_ban_masks_that_are_checked_is_bounded() -> None:
     """Every message is checked against the masks, and any node can add more."""
     rules = rules_after(*(modes(f"+b {number}") for number in range(10 * MAX_MASKS)))
 
@@ -185,7 +187,7 @@ def test_number_of_masks_checked_is_bounded() -> None:
 # --- Masks and mode commands ----------------------------------------------------------
 
 
-def test_masks_match_and_expand_as_on_irc() -> None:
+def test_ban_masks_match_and_expand_as_on_irc() -> None:
     for mask in ("*!*@*", "ANN!*@*", "an?!*@*.01010101"):
         assert matches(mask, ANN_ON_LAPTOP.mask)
     for mask in ("an!*@*", ""):
@@ -197,7 +199,9 @@ def test_masks_match_and_expand_as_on_irc() -> None:
 
 
 @given(st.text("ab*?", max_size=8), st.text("abA", max_size=8))
-def test_masks_match_like_shell_patterns_but_ignore_case(mask: str, text: str) -> None:
+def test_ban_masks_match_like_shell_patterns_but_ignore_case(
+    mask: str, text: str
+) -> None:
     assert matches(mask, text) == fnmatchcase(text.lower(), mask)
 
 
@@ -270,7 +274,7 @@ def node_with_lobby() -> Node:
         ("ann archive", "ben restore", "not an operator"),
     ],
 )
-def test_action_that_breaks_a_rule_is_refused(
+def test_action_that_breaks_a_room_rule_is_refused(
     setup: str, step: str, reason: str
 ) -> None:
     node = node_with_lobby()
@@ -293,7 +297,7 @@ def test_action_that_breaks_a_rule_is_refused(
         "ann archive; ann restore; ben say hello",
     ],
 )
-def test_actions_within_the_rules_are_carried_out(script: str) -> None:
+def test_actions_that_the_room_rules_allow_are_carried_out(script: str) -> None:
     node = node_with_lobby()
 
     play(script, node, room=LOBBY)
@@ -325,7 +329,7 @@ def test_banned_guest_cannot_return_under_the_same_nick() -> None:
         node.chat.moderation.check_join(second_visit, LOBBY, key=None)
 
 
-def test_removed_account_cannot_use_its_rank() -> None:
+def test_removed_account_cannot_use_its_operator_status() -> None:
     node = node_with_lobby()
     ben = node.person("ben")
     node.perform("mode", "+o ben", LOBBY)

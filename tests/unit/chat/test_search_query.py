@@ -26,7 +26,7 @@ def result_for(query: str, text: str) -> Spans:
     return mark_matches(message, parse_query(query).terms).spans
 
 
-def test_query_has_prefixes_exact_phrases_and_filters() -> None:
+def test_search_query_is_parsed_into_prefixes_exact_phrases_and_filters() -> None:
     assert parse_query('dep x "disk full" from:@anna - in:#ops') == SearchQuery(
         terms=(
             Term(text="dep", is_prefix=True),
@@ -41,7 +41,7 @@ def test_query_has_prefixes_exact_phrases_and_filters() -> None:
 @pytest.mark.parametrize(
     "query", ["", "?!", '""', "from: anna", "in:a in:b", "word " * 33]
 )
-def test_empty_or_malformed_query_is_rejected(query: str) -> None:
+def test_empty_or_malformed_search_query_is_rejected(query: str) -> None:
     with pytest.raises(UsageError):
         parse_query(query)
 

@@ -108,11 +108,13 @@ def test_shared_preference_merges_to_the_same_value_in_any_arrival_order() -> No
     assert results == {HeldItem(MUTE, frozenset([first, second]))}
 
 
-def test_key_does_not_appear_when_an_item_is_logged() -> None:
+def test_key_shared_between_devices_does_not_appear_in_log_output() -> None:
     assert repr(KEY)[2:-1] not in repr(HeldItem(KEYS[0], frozenset()))
 
 
-def test_shared_item_of_an_unknown_kind_is_skipped_and_the_others_are_decoded() -> None:
+def test_unknown_item_from_a_linked_device_is_skipped_and_the_others_are_decoded() -> (
+    None
+):
     note = {"items": [["sticker", b"name", b"value", 0], *KEYS], "later": True}
 
     assert decode_items(msgpack.encode(note)) == KEYS

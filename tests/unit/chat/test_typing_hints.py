@@ -26,7 +26,7 @@ def hint_to_bob(ann: FakeChatNode) -> SendDatagram:
     return sent
 
 
-def test_direct_hint_goes_only_to_the_other_person_and_is_not_stored() -> None:
+def test_typing_indicator_for_a_direct_message_goes_only_to_the_other_person() -> None:
     ann, bob, _ = acquainted_nodes(ANN, BOB, CARL)
 
     effects = ann.feed(LocalTyping(ann.owner, ANN_AND_BOB))
@@ -37,7 +37,7 @@ def test_direct_hint_goes_only_to_the_other_person_and_is_not_stored() -> None:
     assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == ANN_IS_TYPING
 
 
-def test_typing_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
+def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> None:
     """
     Carl has the cluster key and relays Ann's typing hint to Bob. He must not be able to
     decrypt the hint, change its sender or content, or send it back to Ann.
@@ -56,7 +56,7 @@ def test_typing_hint_cannot_be_read_redirected_reflected_or_altered() -> None:
         assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == []
 
 
-def test_modified_node_cannot_send_a_hint_for_someone_else() -> None:
+def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None:
     """
     Carl's node is modified to treat Ann as its owner, so it sends a hint in her name.
     """
@@ -69,7 +69,7 @@ def test_modified_node_cannot_send_a_hint_for_someone_else() -> None:
     assert bob.feed(DatagramMessage(carl.key, forged.datagram)) == []
 
 
-def test_hints_are_rate_limited_on_both_nodes_and_expire() -> None:
+def test_typing_indicators_expire_and_are_rate_limited_by_sender_and_receiver() -> None:
     ann, bob = acquainted_nodes(ANN, BOB)
     received = DatagramMessage(ann.key, hint_to_bob(ann).datagram)
 

@@ -140,7 +140,7 @@ async def test_forget_removes_a_dead_member(served: ServedNode) -> None:
 
 
 @pytest.mark.parametrize("name", ["leave", "stop"])
-async def test_leave_and_its_alias_make_the_node_leave(
+async def test_leave_and_stop_commands_make_the_node_leave(
     served: ServedNode, name: str
 ) -> None:
     command = await run_on(served, name)
@@ -223,7 +223,7 @@ async def test_keygen_reports_an_unwritable_path_in_one_line(tmp_path: Path) -> 
 # --- Events and queries ---------------------------------------------------------------
 
 
-async def test_event_sends_an_optional_payload(served: ServedNode) -> None:
+async def test_event_command_sends_an_optional_payload(served: ServedNode) -> None:
     (event,) = (await run_on(served, "event", "deploy", "grün", "--json")).rows
     assert list(event) == ["name", "payload", "ltime", "time"]
     assert base64.b64decode(event["payload"]).decode() == "grün"

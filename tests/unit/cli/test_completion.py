@@ -67,7 +67,9 @@ async def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_example_appears_in_the_help_and_is_a_valid_command_line(name: str) -> None:
+def test_each_example_appears_in_its_commands_help_and_is_a_valid_command_line(
+    name: str,
+) -> None:
     command = gossipchat.commands[name]
     example = EXAMPLES[name]
     assert example in (command.epilog or "")

@@ -16,7 +16,7 @@ ISO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{3}Z")
 
 
 @pytest.mark.parametrize("name", ["say", "send"])
-async def test_say_and_its_alias_send_a_message_and_print_a_confirmation(
+async def test_say_and_send_commands_send_a_message_and_print_a_confirmation(
     served: ServedNode, name: str
 ) -> None:
     command = await run_on(served, name, "lobby", "hello", "there")
@@ -295,7 +295,9 @@ async def test_users_command_prints_the_documented_fields(served: ServedNode) ->
     assert table.lines[1].split() == ["bob", "b", "#garden", "away:", "tea"]
 
 
-async def test_empty_list_prints_nothing_with_json(served: ServedNode) -> None:
+async def test_empty_list_prints_nothing_with_the_json_option(
+    served: ServedNode,
+) -> None:
     assert (await run_on(served, "users", "--json")).output == b""
 
 

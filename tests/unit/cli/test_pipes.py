@@ -118,7 +118,7 @@ async def test_say_rejects_an_overlong_line_without_waiting_for_the_newline(
 # --- Following and exiting early ------------------------------------------------------
 
 
-async def test_idle_follower_exits_silently_when_its_output_is_closed(
+async def test_idle_follow_command_exits_silently_when_its_output_is_closed(
     served: ServedNode,
 ) -> None:
     """``tail -f | head -1`` must return even if no further message arrives."""
@@ -158,7 +158,9 @@ async def test_command_exits_silently_when_it_writes_to_a_closed_pipe(
     assert command.errors == b""
 
 
-async def test_follower_exits_with_status_130_on_ctrl_c(served: ServedNode) -> None:
+async def test_follow_command_exits_with_status_130_on_ctrl_c(
+    served: ServedNode,
+) -> None:
     follower = start_on(served, "tail", "--since", "0", "--follow")
     served.node.receive_message("lobby", "bob", "hello")
     await follower.wait_for_lines(1)
@@ -167,7 +169,7 @@ async def test_follower_exits_with_status_130_on_ctrl_c(served: ServedNode) -> N
     assert follower.errors == b""
 
 
-async def test_follower_prints_stored_and_new_messages_exactly_once(
+async def test_follow_command_prints_stored_and_new_messages_exactly_once(
     served: ServedNode,
 ) -> None:
     for text in numbered_texts(300):
@@ -182,7 +184,7 @@ async def test_follower_prints_stored_and_new_messages_exactly_once(
     await follower.interrupt()
 
 
-async def test_follower_resumes_without_gaps_or_duplicates_after_a_node_restart(
+async def test_follow_command_resumes_without_gaps_or_duplicates_after_a_restart(
     served: ServedNode,
 ) -> None:
     follower = start_on(served, "tail", "--since", "0", "--follow", "--json")

@@ -73,7 +73,7 @@ async def request(served: ServedNode, sent: schema.SingleRequest[Any]) -> Any:
     return await deferToThread(blocking_request)
 
 
-async def test_request_returns_the_result_without_the_envelope(
+async def test_request_returns_only_the_result_field_of_the_response(
     served: ServedNode,
 ) -> None:
     result = await request(served, schema.SayRequest(room="lobby", text="grüße 🌍"))

@@ -192,7 +192,7 @@ def test_table_columns_are_aligned_by_display_width() -> None:
         (True, "relay", "dead", "relayed"),
     ],
 )
-def test_location_shows_how_a_member_is_reached(
+def test_address_column_shows_how_a_member_is_reached(
     relayed: bool, route: str, status: str, expected: str
 ) -> None:
     member = schema.MemberInfo(

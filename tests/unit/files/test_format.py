@@ -55,7 +55,7 @@ def test_stored_file_decrypts_to_its_plaintext(size: int) -> None:
     assert b"".join(chunks) == plaintext
 
 
-def test_chunk_is_rejected_at_another_position_or_with_another_key() -> None:
+def test_file_chunk_is_rejected_at_another_position_or_with_another_key() -> None:
     file, stored = encrypt(bytes(2 * CHUNK_BYTES))
     chunk = block_of(file, 0, stored)
     page = block_of(file, file.page_of(0), stored)
@@ -67,7 +67,7 @@ def test_chunk_is_rejected_at_another_position_or_with_another_key() -> None:
             decrypt_chunk(key, number, chunk)
 
 
-def test_corruption_invalidates_only_its_chunk_or_the_chunks_of_its_index_page() -> (
+def test_corruption_invalidates_only_the_affected_chunk_or_index_page_of_a_file() -> (
     None
 ):
     file, stored = encrypt(bytes((CHUNKS_PER_PAGE + 2) * CHUNK_BYTES))

@@ -86,7 +86,7 @@ class Port:
         ("127.0.0.2", "127.9.9.9", True),
     ],
 )
-def test_addresses_that_one_host_can_choose_freely_count_as_a_single_source(
+def test_addresses_that_one_host_can_choose_freely_share_one_connection_limit(
     first: str, second: str, is_same: bool
 ) -> None:
     sources = {source_of(transport_from(host)) for host in (first, second)}
@@ -182,7 +182,9 @@ def test_queued_password_guesses_barely_delay_a_login_from_the_same_address() ->
     assert port.is_served_within(1.2, port.connect(ATTACKER), "carl")
 
 
-def test_source_that_has_logged_in_before_overtakes_a_flood_of_new_sources() -> None:
+def test_address_that_has_logged_in_before_is_served_ahead_of_a_flood_of_new_ones() -> (
+    None
+):
     port = Port()
     assert port.is_served_within(10, port.connect(COLLEAGUE), "carl")
     port.log_in(port.connect(ATTACKER), "carl", is_correct=False)
@@ -236,7 +238,9 @@ def test_anonymous_connection_is_evicted_when_the_reactor_nears_its_socket_limit
     assert [each for each in transports if each.disconnecting] == [transports[1]]
 
 
-def test_flood_that_fills_the_reactor_leaves_other_ports_usable() -> None:
+def test_connection_flood_that_reaches_the_socket_limit_leaves_other_ports_usable() -> (
+    None
+):
     reactor: Any = MemoryReactorClock()
     for _ in range(CLUSTER_SOCKET_RESERVE):
         reactor.addReader(transport_from(ATTACKER))

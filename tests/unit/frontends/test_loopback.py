@@ -66,7 +66,7 @@ def say_hello(api_file: Path) -> schema.Sent:
         return client.request(schema.SayRequest(room="lobby", text="hello"))
 
 
-async def test_api_file_is_private_and_a_client_that_can_read_it_is_served(
+async def test_api_secret_file_is_private_and_a_client_that_can_read_it_is_served(
     api_file: Path,
 ) -> None:
     assert permissions(api_file) == 0o600

@@ -133,7 +133,7 @@ def test_missing_directory_raises_an_error_that_names_the_path(tmp_path: Path) -
         SocketFrontend(FakeNode(), tmp_path / "nowhere" / "api.sock").startService()
 
 
-async def test_response_to_leave_is_delivered_before_the_service_stops(
+async def test_response_to_a_leave_request_is_delivered_before_the_service_stops(
     served: ServedNode,
 ) -> None:
     stopping: list[Deferred[None]] = []
@@ -225,7 +225,7 @@ async def test_status_request_succeeds_at_the_connection_limit(
     assert "the node is running, but has reached its limit of 128 clients" in error_text
 
 
-async def test_follower_sees_no_gaps_or_duplicates_while_messages_keep_arriving(
+async def test_streaming_client_sees_no_gaps_or_duplicates_while_messages_arrive(
     served: ServedNode,
 ) -> None:
     for number in range(250):

@@ -41,7 +41,9 @@ def look_alike(first: str, second: str) -> bool:
         ("stra\xdfe", "STRASSE"),
     ],
 )
-def test_handles_that_look_alike_share_a_skeleton(first: str, second: str) -> None:
+def test_handles_that_look_alike_share_a_unicode_confusable_skeleton(
+    first: str, second: str
+) -> None:
     assert look_alike(first, second)
 
 
@@ -49,11 +51,13 @@ def test_handles_that_look_alike_share_a_skeleton(first: str, second: str) -> No
     ("first", "second"),
     [("ian", "lan"), ("ann", "anna"), ("zoe", "zo\xeb"), ("n1", "n2"), ("han", "nan")],
 )
-def test_distinct_handles_share_no_skeleton(first: str, second: str) -> None:
+def test_distinct_handles_have_different_unicode_confusable_skeletons(
+    first: str, second: str
+) -> None:
     assert not look_alike(first, second)
 
 
-def test_ascii_shortcut_agrees_with_the_full_table() -> None:
+def test_ascii_fast_path_for_look_alikes_agrees_with_the_full_unicode_table() -> None:
     """A Cyrillic letter makes the ASCII part of a handle take the slow path too."""
     for character in map(chr, range(33, 127)):
         slow = skeletons(character + "\N{CYRILLIC SMALL LETTER A}")
@@ -75,7 +79,7 @@ def test_every_unicode_confusable_is_detected_as_a_look_alike_of_its_prototype()
     assert missed == []
 
 
-def test_generated_table_is_up_to_date() -> None:
+def test_generated_table_of_confusable_characters_is_up_to_date() -> None:
     source = Path(confusables.__file__).read_text(encoding="ascii")
     assert source == confusables_table.render() + "\n"
 

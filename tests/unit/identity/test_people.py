@@ -125,7 +125,9 @@ def test_handle_recovered_from_the_log_replaces_only_a_default_handle(
     assert people.get(people.owner).handle == expected
 
 
-def test_node_stops_competing_with_a_clone_for_its_owners_handle(node: Node) -> None:
+def test_node_stops_republishing_its_owners_handle_when_a_clone_keeps_changing_it(
+    node: Node,
+) -> None:
     node.people.take_changes()
     replies = []
     for number in range(10, 200, 10):
@@ -135,7 +137,9 @@ def test_node_stops_competing_with_a_clone_for_its_owners_handle(node: Node) -> 
     assert len(replies) == MAX_RESTORATIONS
 
 
-def test_unknown_id_gets_a_placeholder_that_cannot_be_addressed(node: Node) -> None:
+def test_unknown_person_id_gets_a_placeholder_nick_that_cannot_be_addressed(
+    node: Node,
+) -> None:
     stranger = person_id(device(9), OWNER)
     assert node.nick(stranger).startswith("unknown~")
     assert node.people.devices_of(stranger) == ()
@@ -155,7 +159,7 @@ def test_unknown_id_gets_a_placeholder_that_cannot_be_addressed(node: Node) -> N
         {"number": -1},
     ],
 )
-def test_invalid_statement_is_ignored(fields: dict[str, object]) -> None:
+def test_invalid_name_announcement_is_ignored(fields: dict[str, object]) -> None:
     valid = {"number": 1, "handle": "boss"}
     assert NameStatement.decode(msgpack.encode(valid))
     assert NameStatement.decode(msgpack.encode(valid | fields)) is None
@@ -247,7 +251,7 @@ def test_bots_on_different_nodes_share_a_handle_without_a_warning(node: Node) ->
         node.create(BOT, "cron")
 
 
-def test_guests_handle_is_reserved_only_while_online_and_only_from_other_guests(
+def test_guests_handle_is_unavailable_only_to_other_guests_and_only_while_online(
     node: Node,
 ) -> None:
     guest = node.hear(1, "zoe", GUEST)
@@ -265,7 +269,9 @@ def test_guests_handle_is_reserved_only_while_online_and_only_from_other_guests(
     assert not node.is_flagged(account)
 
 
-def test_removed_account_releases_its_handle_and_keeps_its_name(node: Node) -> None:
+def test_removed_account_frees_its_handle_but_is_still_shown_with_its_name(
+    node: Node,
+) -> None:
     old = node.create(ACCOUNT, "cara")
     node.people.remove(old)
     new = node.create(ACCOUNT, "cara")
@@ -322,7 +328,7 @@ def test_nicks_are_unique_and_depend_on_arrival_order_only_if_a_key_changed(
 
 @pytest.mark.parametrize("handle", ["bert", "Bert", CYRILLIC_BERT])
 @pytest.mark.parametrize("kind", list(PersonKind))
-def test_second_key_for_a_handle_stays_untrusted_across_restarts(
+def test_second_key_that_uses_a_known_handle_stays_untrusted_across_restarts(
     node: Node, handle: str, kind: PersonKind
 ) -> None:
     bert = node.hear(1, "bert")
@@ -337,7 +343,7 @@ def test_second_key_for_a_handle_stays_untrusted_across_restarts(
 
 
 @pytest.mark.parametrize("kind", [PersonKind.OWNER, ACCOUNT, BOT])
-def test_new_key_does_not_take_over_a_known_nick_even_if_it_has_precedence(
+def test_new_key_does_not_take_over_a_known_nick_even_with_a_stronger_claim_to_it(
     node: Node, kind: PersonKind
 ) -> None:
     node.hear(1, "boss", kind, is_renamed=True)
@@ -349,7 +355,7 @@ def test_new_key_does_not_take_over_a_known_nick_even_if_it_has_precedence(
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
-def test_next_person_to_use_a_released_handle_is_flagged_as_a_changed_key(
+def test_person_who_takes_someones_former_handle_gets_a_changed_key_warning(
     node: Node, is_removed: bool
 ) -> None:
     node.hear(1, "cara", ACCOUNT)
@@ -358,7 +364,7 @@ def test_next_person_to_use_a_released_handle_is_flagged_as_a_changed_key(
     assert node.is_flagged(node.hear(2, "cara"))
 
 
-def test_impostor_who_renames_away_and_back_is_flagged_again_unlike_the_original(
+def test_renaming_away_and_back_causes_a_key_warning_only_for_an_impostor(
     node: Node,
 ) -> None:
     bert = node.hear(1, "bert")
@@ -372,7 +378,7 @@ def test_impostor_who_renames_away_and_back_is_flagged_again_unlike_the_original
     assert node.is_flagged(impostor)
 
 
-def test_bot_that_shares_a_handle_is_flagged_when_it_becomes_an_account(
+def test_bot_that_shares_a_handle_gets_a_key_warning_when_it_becomes_an_account(
     node: Node,
 ) -> None:
     node.hear(1, "cron", BOT)
@@ -381,7 +387,7 @@ def test_bot_that_shares_a_handle_is_flagged_when_it_becomes_an_account(
     assert node.is_flagged(impostor)
 
 
-def test_accepted_key_gets_the_handle_and_a_later_new_key_is_flagged(
+def test_accepted_key_gets_the_handle_and_a_later_new_key_gets_a_warning(
     node: Node,
 ) -> None:
     old = node.hear(1, "bert")
@@ -426,7 +432,7 @@ def test_accepting_a_key_by_handle_is_refused_if_the_handle_has_two_new_keys(
 
 
 @pytest.mark.parametrize("people_per_device", [1, 200, 10_000])
-def test_flood_of_people_is_bounded_and_displaces_no_established_person(
+def test_flood_of_invented_people_is_bounded_and_displaces_nobody_known_earlier(
     node: Node, people_per_device: int
 ) -> None:
     team = [node.hear(sender, f"owner{sender}") for sender in range(1, 200)]

@@ -114,7 +114,7 @@ def test_changes_of_role_and_devices_are_reported(team: TeamBuilder) -> None:
     assert anna.people.former_devices_of(bert.id) == (team.device("phone"),)
 
 
-def test_highest_numbered_name_statement_wins_across_a_persons_devices(
+def test_highest_numbered_rename_wins_across_a_persons_devices(
     team: TeamBuilder,
 ) -> None:
     anna = Device(team, "anna")
@@ -189,7 +189,7 @@ def test_entry_is_attributed_only_to_a_person_who_owns_its_device(
     assert sender_of(phone, OWNER, bert) == bert
 
 
-def test_person_field_cannot_impersonate_anyone_outside_a_team(
+def test_person_field_of_an_entry_cannot_be_used_for_impersonation_outside_a_team(
     team: TeamBuilder,
 ) -> None:
     people = People(team.device("anna"))
@@ -202,7 +202,7 @@ def test_person_field_cannot_impersonate_anyone_outside_a_team(
     assert people.sender_of(carl, OWNER, bert) == team.person("carl")
 
 
-def test_handle_from_the_roster_wins_over_an_earlier_self_declared_claim(
+def test_handle_assigned_by_the_roster_wins_over_an_earlier_self_chosen_one(
     team: TeamBuilder,
 ) -> None:
     """
@@ -231,7 +231,7 @@ def test_person_cannot_mark_themselves_as_removed(team: TeamBuilder) -> None:
 @pytest.mark.parametrize(
     ("handle", "nick"), [("bert~1a2b", "bert1a2b"), ("\x1b[2J a", "[2Ja"), ("", "user")]
 )
-def test_invalid_handle_in_the_roster_is_repaired(
+def test_invalid_handle_in_the_roster_is_converted_to_a_valid_one(
     team: TeamBuilder, handle: str, nick: str
 ) -> None:
     person = invite_as(team, "dora", handle)
@@ -260,7 +260,7 @@ def test_handle_of_a_removed_person_goes_to_the_next_one_who_is_invited_with_it(
     assert removed.nick.startswith("bert~")
 
 
-def test_member_who_takes_a_removed_persons_handle_is_flagged_as_a_changed_key(
+def test_member_who_takes_a_removed_persons_handle_gets_a_changed_key_warning(
     team: TeamBuilder,
 ) -> None:
     team.remove("bert")

@@ -49,7 +49,7 @@ def test_logical_counter_overflows_into_the_next_millisecond() -> None:
     assert clock.tick(5) == timestamp(6)
 
 
-def test_clock_correction_discards_a_faulty_wall_time_but_not_remote_timestamps() -> (
+def test_hybrid_clock_correction_discards_bad_wall_time_but_not_remote_timestamps() -> (
     None
 ):
     clock = HybridClock()
@@ -61,7 +61,9 @@ def test_clock_correction_discards_a_faulty_wall_time_but_not_remote_timestamps(
     assert clock.tick(NOW_MS) == timestamp(NOW_MS + 5, counter=1)
 
 
-def test_correction_discards_a_faulty_wall_time_from_before_a_restart() -> None:
+def test_hybrid_clock_correction_discards_a_bad_wall_time_from_before_a_restart() -> (
+    None
+):
     clock = HybridClock(timestamp(NOW_MS), local=timestamp(NOW_MS + 3 * DAY_MS))
 
     clock.correct(NOW_MS)
@@ -70,7 +72,7 @@ def test_correction_discards_a_faulty_wall_time_from_before_a_restart() -> None:
 
 
 @pytest.mark.parametrize("witnessed_ms", [NOW_MS, NOW_MS + 9 * DAY_MS])
-def test_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
+def test_hybrid_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
     witnessed_ms: int,
 ) -> None:
     clock = HybridClock(
@@ -84,7 +86,7 @@ def test_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
 
 
 @given(timestamps, timestamps, st.integers(0, MAX_WALL_MS))
-def test_rollback_undoes_a_tick_but_not_remote_timestamps_received_after_it(
+def test_hybrid_clock_rollback_undoes_a_tick_but_not_later_remote_timestamps(
     start: int, remote: int, wall_ms: int
 ) -> None:
     never_ticked = HybridClock(start)

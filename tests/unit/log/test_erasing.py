@@ -43,7 +43,7 @@ def test_erasable_and_erased_entries_match_the_documented_format() -> None:
     assert content_hash(erased) == content_hash(intact)
 
 
-def test_erased_batch_verifies_with_the_same_hashes_and_lacks_body_and_salt() -> None:
+def test_batch_with_an_erased_message_has_the_same_hashes_but_no_body_or_salt() -> None:
     other = replace(ERASABLE, body=b"stays", lock=bytes(16), salt=bytes(16))
     batch = compose(PERMANENT, ERASABLE, other)
 
@@ -57,7 +57,7 @@ def test_erased_batch_verifies_with_the_same_hashes_and_lacks_body_and_salt() ->
     assert erased.erase(KEYS) is erased
 
 
-def test_excerpt_erases_a_deleted_body_even_outside_its_range_of_entries() -> None:
+def test_partly_used_batch_erases_a_deleted_body_even_outside_the_part_in_use() -> None:
     excerpt = compose(ERASABLE, PERMANENT).excerpt(2, 2)
     assert PASSWORD in excerpt.encoded
 
@@ -70,7 +70,7 @@ def test_excerpt_erases_a_deleted_body_even_outside_its_range_of_entries() -> No
 
 @pytest.mark.parametrize("entry", [ERASABLE, PERMANENT], ids=["erasable", "permanent"])
 @pytest.mark.parametrize("key", [b"", b"x" * 16, lock_of(KEY), KEY + b"\0"])
-def test_body_cannot_be_withheld_without_its_deletion_key(
+def test_entry_body_cannot_be_omitted_from_a_batch_without_its_deletion_key(
     entry: Entry, key: bytes
 ) -> None:
     """
@@ -99,7 +99,7 @@ def test_erased_batch_with_any_flipped_bit_is_rejected() -> None:
             verify_batch(Batch.parse(forged))
 
 
-def test_batch_that_would_grow_too_large_when_erased_is_rejected() -> None:
+def test_batch_is_rejected_if_erasing_its_bodies_would_exceed_the_size_limit() -> None:
     """A node that erased it would be disconnected by every neighbor it sent it to."""
     large = [replace(PERMANENT, body=bytes(MAX_ENTRY_BYTES - 100))] * 5
     spare = MAX_BATCH_BYTES - len(compose(*large, ERASABLE, PERMANENT).encoded)

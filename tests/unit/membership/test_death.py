@@ -272,7 +272,7 @@ def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None
     assert spreads_suspicions_within(0.4)
 
 
-def test_sole_accuser_waits_for_a_second_accuser_before_declaring_death() -> None:
+def test_node_waits_for_a_second_members_suspicion_before_declaring_death() -> None:
     node = Verifier(accuser=ME)
     assert node.status_after(2, BOB) is Status.SUSPECT
 
@@ -303,7 +303,7 @@ def test_local_stall_restarts_the_verification_or_death_check_in_progress(
 @pytest.mark.parametrize(
     ("bob_responds", "expected"), [(False, Status.DEAD), (True, Status.SUSPECT)]
 )
-def test_verification_after_the_suspicion_timeout_needs_no_second_accuser(
+def test_death_needs_no_second_accuser_once_the_suspicion_timeout_has_expired(
     bob_responds: bool, expected: Status
 ) -> None:
     config = replace(VERIFIER_CONFIG, probe_interval=1, suspicion_max_mult=1)
@@ -378,7 +378,7 @@ def test_number_of_concurrent_verifications_is_limited() -> None:
     ]
 
 
-def test_verifier_contacts_only_a_limited_number_of_accusers() -> None:
+def test_node_that_verifies_a_suspicion_contacts_a_limited_number_of_accusers() -> None:
     """A malicious member can send suspicions in the name of every other member."""
     accusers = b.numbered_names(3 * MAX_ACCUSERS)
     node = Verifier(accuser=ME, others=accusers)
@@ -429,7 +429,7 @@ def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
     assert node.status_after(5, BOB) is Status.ALIVE
 
 
-def test_death_report_is_accepted_without_a_check_in_special_cases() -> None:
+def test_death_check_is_skipped_for_leaves_for_serf_agents_and_under_overload() -> None:
     """
     The check is skipped for a leave message, for a Serf agent, and when too many checks
     are already running.
@@ -546,7 +546,7 @@ def break_link_to_bob(
         (["gone", "gone", "no response"], 0.5),
     ],
 )
-def test_crash_confirmed_by_witnesses_is_announced_over_links_and_udp(
+def test_crash_confirmed_by_peers_is_announced_over_links_and_udp(
     reports: list[str], expected_seconds: float
 ) -> None:
     node = node_linked_to_bob_and(*OTHERS[: len(reports)])
@@ -572,7 +572,7 @@ def test_crash_confirmed_by_witnesses_is_announced_over_links_and_udp(
         pytest.param(["gone", "gone", "gone"], False, id="connection-not-refused"),
     ],
 )
-def test_crash_is_not_confirmed_unless_tcp_is_refused_and_witnesses_agree(
+def test_crash_is_not_confirmed_unless_tcp_is_refused_and_other_peers_agree(
     reports: list[str], refused: bool
 ) -> None:
     node = node_linked_to_bob_and(*OTHERS[: len(reports)])
@@ -638,7 +638,7 @@ def test_crash_check_starts_after_a_refused_tcp_ping_but_not_a_clean_close() -> 
 
 
 @pytest.mark.parametrize(("incarnation", "gone"), [(1, True), (2, False)])
-def test_witness_confirms_a_crash_only_for_the_incarnation_that_it_knows(
+def test_peer_confirms_a_crash_only_for_the_incarnation_that_it_knows(
     incarnation: int, gone: bool
 ) -> None:
     """A witness only reports its result. It does not declare the member dead itself."""
@@ -653,7 +653,7 @@ def test_witness_confirms_a_crash_only_for_the_incarnation_that_it_knows(
     assert response in node.effects
 
 
-def test_witness_does_not_report_an_ordinary_death_as_a_crash() -> None:
+def test_peer_asked_to_confirm_a_crash_does_not_confirm_an_ordinary_death() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     request = Verify(NONCE, BOB, incarnation=1)
 

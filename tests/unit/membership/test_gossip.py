@@ -90,7 +90,7 @@ def test_random_choice_of_members_is_uniform_and_respects_the_filter(
     assert sorted(member.name for member in chosen) == ["n0", "n2"]
 
 
-def test_queue_sends_the_least_transmitted_messages_first() -> None:
+def test_gossip_queue_sends_the_least_transmitted_messages_first() -> None:
     """Ties go to the longest message, and then to the newest."""
     queue = BroadcastQueue(limit=100)
     queue.put(b"sent before")
@@ -103,7 +103,9 @@ def test_queue_sends_the_least_transmitted_messages_first() -> None:
     assert [len(take(queue)) for _ in range(3)] == [4, 3, 0]
 
 
-def test_queue_skips_messages_that_do_not_fit_and_takes_shorter_ones() -> None:
+def test_gossip_queue_skips_messages_that_are_too_long_for_the_rest_of_the_packet() -> (
+    None
+):
     """Each message also needs two bytes for its length."""
     queue = BroadcastQueue(limit=100)
     for length in (50, 40, 30, 6):
@@ -124,7 +126,7 @@ def test_new_message_about_a_member_replaces_the_queued_one() -> None:
     assert take(queue) == [b"about eve", b"dead"]
 
 
-def test_full_queue_drops_the_message_that_was_sent_most_often() -> None:
+def test_full_gossip_queue_drops_the_message_that_was_sent_most_often() -> None:
     queue = BroadcastQueue(limit=2)
     for body in (b"sent twice", b"sent only once"):
         queue.put(body)
@@ -160,7 +162,7 @@ def test_packet_is_filled_from_the_queues_in_priority_order() -> None:
         ([3], [3] * 300, [3] * 126),  # memberlist up to 0.2.3 misreads over 127 parts.
     ],
 )
-def test_packet_is_filled_exactly_up_to_its_budget(
+def test_gossip_packet_is_filled_exactly_up_to_its_size_limit(
     first_lengths: list[int], queued_lengths: list[int], taken_lengths: list[int]
 ) -> None:
     broadcasts = empty_broadcasts()

@@ -123,7 +123,9 @@ def test_reaped_member_that_returns_and_then_leaves_is_no_longer_pinged() -> Non
     assert not node.advance(10).sent(Ping)
 
 
-def test_dead_member_that_acks_is_identified_before_it_is_asked_to_refute() -> None:
+def test_dead_member_that_acks_must_prove_its_key_before_it_is_asked_to_refute() -> (
+    None
+):
     """
     Another node may have taken over the address, so the node pings Bob by name before
     it sends him a suspicion and its own alive message. The node increments its

@@ -62,9 +62,7 @@ def test_members_are_returned_as_copies_sorted_by_name_including_this_node() -> 
     assert node.membership.member(NodeName("nobody")) is None
 
 
-def test_has_live_member_at_counts_this_node_and_suspects_but_not_dead_members() -> (
-    None
-):
+def test_lookup_of_live_members_by_address_includes_this_node_and_suspects() -> None:
     node = Harness().start("a", "b", "c")
     node.receive(suspect("a"), dead("b"))
     assert node.status("a") is Status.SUSPECT
@@ -91,7 +89,9 @@ def test_restarted_node_resumes_above_its_persisted_incarnation_and_clock() -> N
     assert {claim.incarnation for claim in claims if claim.node == ME} == {2}
 
 
-def test_counters_are_persisted_before_the_packets_that_use_them() -> None:
+def test_incarnation_and_clocks_are_persisted_before_the_packets_that_use_them() -> (
+    None
+):
     node = Harness(b.quiet_config()).start(BOB)
     ping = Ping(seq_no=1, node=ME, source=b.address_of(BOB), source_node=BOB)
 

@@ -275,9 +275,7 @@ def test_conflict_over_the_fallback_name_does_not_rename_the_node_again() -> Non
     assert node.membership.state.names.preferred_name == ME
 
 
-def test_newcomer_yields_to_a_responsive_rival_even_if_the_seed_lists_it_as_gone() -> (
-    None
-):
+def test_newcomer_yields_its_name_to_a_live_rival_that_the_seed_lists_as_gone() -> None:
     for rival_state in (State.SUSPECT, State.DEAD, State.LEFT):
         assert newcomer_with_rival(rival_state).membership.name == MY_FALLBACK_NAME
 

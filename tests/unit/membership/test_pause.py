@@ -46,7 +46,7 @@ def fail_tcp_pings(node: Harness, *, silent: bool) -> None:
 
 
 @bob_as_node_or_agent
-def test_silent_tcp_connection_delays_death_and_is_reported_once_as_a_pause(
+def test_accepted_but_unanswered_tcp_ping_delays_death_and_is_reported_as_a_pause(
     is_agent: bool,
 ) -> None:
     """
@@ -127,7 +127,7 @@ def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
     assert node.receive_frame(EVES_KEY, pause_report()) == []
 
 
-def test_refutation_of_a_paused_member_is_flooded_once() -> None:
+def test_paused_members_refutation_is_flooded_over_the_links_once() -> None:
     node = node_that_suspects_bob()
     fail_tcp_pings(node, silent=True)
     refutation = Claims(messages=(encode(b.signed_alive(BOB, incarnation=2)),))

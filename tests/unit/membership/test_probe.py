@@ -217,7 +217,7 @@ def test_node_stops_probing_when_all_other_members_are_dead() -> None:
     assert not node.advance(20).sent(Ping)
 
 
-def test_stall_cancels_the_probe_in_progress() -> None:
+def test_local_stall_cancels_the_probe_in_progress() -> None:
     """The node may have missed the ack while it was stalled."""
     node, _ = start_probing(BOB)
 
@@ -248,7 +248,9 @@ def test_node_does_not_ack_pings_that_are_addressed_to_other_members() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_pass_probes_every_member_once_even_if_the_list_changes(seed: int) -> None:
+def test_each_probe_round_reaches_every_member_once_even_if_the_list_changes(
+    seed: int,
+) -> None:
     """This bounds the time between probes of a member (SWIM, section 4.3)."""
     names = b.numbered_names(7)
     node = Harness(b.quiet_config(), seed=seed, auto_ack=True).start(*names)
@@ -272,7 +274,7 @@ def test_each_pass_probes_every_member_once_even_if_the_list_changes(seed: int) 
     ("ack_delay", "nack", "expected"),
     [(0.49, True, [Ack(77)]), (0.51, True, [Nack(77)]), (0.51, False, [])],
 )
-def test_helper_replies_at_most_once_with_the_requesters_sequence_number(
+def test_indirect_ping_gets_at_most_one_reply_with_the_requesters_sequence_number(
     reply_to: Address | None, ack_delay: float, nack: bool, expected: list[Message]
 ) -> None:
     """
@@ -353,7 +355,7 @@ def test_every_other_probe_goes_to_the_next_alive_member_on_the_ring(
     assert len(set(targets[1::2])) == 9
 
 
-def test_predecessor_that_stops_probing_us_is_probed_with_backoff() -> None:
+def test_ring_predecessor_that_stops_probing_us_is_probed_with_backoff() -> None:
     node = node_just_probed_by_predecessor()
 
     for interval in (2.1, 2.1, 4.2, 8.4, 8.4):
@@ -362,7 +364,7 @@ def test_predecessor_that_stops_probing_us_is_probed_with_backoff() -> None:
         assert pinged_within(node, 0.001) == [PREDECESSOR]
 
 
-def test_stall_restarts_the_wait_for_the_predecessors_probe() -> None:
+def test_local_stall_restarts_the_wait_for_the_ring_predecessors_probe() -> None:
     node = node_just_probed_by_predecessor()
     node.advance(1)
 
@@ -371,7 +373,9 @@ def test_stall_restarts_the_wait_for_the_predecessors_probe() -> None:
     assert len(pinged_within(node, 2)) == 2
 
 
-def test_node_watches_the_next_predecessor_once_the_current_one_is_suspected() -> None:
+def test_node_expects_probes_from_the_next_ring_predecessor_if_one_is_suspected() -> (
+    None
+):
     node = node_just_probed_by_predecessor()
 
     node.receive(suspect(PREDECESSOR))

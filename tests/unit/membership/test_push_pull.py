@@ -255,7 +255,7 @@ def test_push_pull_response_lists_the_members_as_they_were_before_the_merge(
         (State.LEFT, Status.LEFT),
     ],
 )
-def test_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
+def test_push_pull_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
     state: State, expected: Status
 ) -> None:
     """
@@ -520,7 +520,7 @@ def test_outdated_state_digests_have_no_effect_on_when_push_pulls_start() -> Non
         (suspect(EVE, by=BOB), False),
     ],
 )
-def test_digest_covers_live_members_their_incarnations_and_user_events(
+def test_state_digest_covers_live_members_their_incarnations_and_user_events(
     update: Message, changes_digest: bool
 ) -> None:
     """The two nodes learn of Bob and Eve in opposite orders, which must not matter."""

@@ -95,7 +95,9 @@ def test_probe_timeouts_adapt_to_the_round_trip_time_without_a_suspicion(
 
 
 @pytest.mark.parametrize("rtt", [SATELLITE, 1.5])
-def test_timeout_follows_a_path_that_becomes_slow_and_then_fast(rtt: float) -> None:
+def test_ack_timeout_adapts_when_a_path_becomes_slow_and_then_fast_again(
+    rtt: float,
+) -> None:
     """The first slow acks arrive after their probes have failed."""
     node = NodeWithPaths(bob=FAST)
     node.run(3)

@@ -73,7 +73,7 @@ def test_update_with_the_higher_incarnation_or_worse_state_wins(
 @pytest.mark.parametrize("current", State)
 @pytest.mark.parametrize("incarnation", [1, 5, 6])
 @pytest.mark.parametrize("host", ["10.9.9.9", f"::ffff:{b.address_of(BOB).host}"])
-def test_update_with_a_new_address_starts_a_name_check_instead_of_being_applied(
+def test_update_with_a_new_address_waits_until_the_old_address_has_been_checked(
     current: State, incarnation: int, host: str
 ) -> None:
     """The IPv4-mapped form of Bob's address counts as a different address."""

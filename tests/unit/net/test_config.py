@@ -39,7 +39,7 @@ def test_proxy_url_is_parsed_and_its_password_is_never_shown(
         "http://al:12#secret@proxy",
     ],
 )
-def test_unusable_url_is_an_error_unless_it_comes_from_the_environment(
+def test_unusable_proxy_url_is_an_error_unless_it_comes_from_the_environment(
     url: str,
 ) -> None:
     with pytest.raises(UsageError) as raised:
@@ -64,7 +64,7 @@ def test_unusable_url_is_an_error_unless_it_comes_from_the_environment(
         ("example.com", "counterexample.com", False),
     ],
 )
-def test_no_proxy_excludes_addresses_networks_and_domains(
+def test_no_proxy_variable_excludes_addresses_networks_and_domains(
     no_proxy: str, host: str, is_excluded: bool
 ) -> None:
     config = ProxyConfig.parse("proxy", {"NO_PROXY": no_proxy})

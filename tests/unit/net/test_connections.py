@@ -37,7 +37,7 @@ def surviving_connections(hosts: Iterable[str]) -> list[int]:
     ["198.51.100.7", "2001:db8:0:7::{:x}"],
     ids=["one IPv4 address", "one IPv6 network"],
 )
-def test_flood_from_one_site_evicts_only_its_own_connections(
+def test_connection_flood_from_one_address_evicts_only_its_own_connections(
     host_template: str,
 ) -> None:
     """
@@ -48,7 +48,7 @@ def test_flood_from_one_site_evicts_only_its_own_connections(
     assert surviving_connections([OTHER_HOST, *flood]) == [0, *range(985, 1000)]
 
 
-def test_flood_from_many_sites_does_not_evict_a_members_connections() -> None:
+def test_connection_flood_from_many_addresses_evicts_no_members_connections() -> None:
     """The member has two connections, which is more than any of the attacking hosts."""
     flood = [f"198.51.{number // 256}.{number % 256}" for number in range(998)]
 

@@ -102,7 +102,9 @@ def test_reply_does_not_quote_a_message_from_before_the_invitation() -> None:
 
 
 @pytest.mark.parametrize("in_room", [True, False])
-def test_hidden_history_does_not_shorten_a_page(in_room: bool) -> None:
+def test_messages_that_an_account_may_not_read_do_not_shorten_its_history_page(
+    in_room: bool,
+) -> None:
     """A client assumes that a page with fewer messages than requested is the last."""
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
@@ -151,7 +153,7 @@ def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     assert shared.texts_for(shared.eve) == {"new word"}
 
 
-def test_account_cannot_prevent_its_kick_by_using_up_the_membership_change_quota() -> (
+def test_account_cannot_avoid_a_kick_by_using_up_the_nodes_quota_of_room_changes() -> (
     None
 ):
     shared = SharedNode()

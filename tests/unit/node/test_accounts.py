@@ -116,7 +116,9 @@ async def test_secrets_are_stored_only_as_hashes_in_a_private_file(host: Host) -
     assert not [secret for secret in secrets if secret in path.read_text()]
 
 
-async def test_token_works_only_for_its_own_kind_of_client(host: Host) -> None:
+async def test_session_token_works_only_for_the_kind_of_client_it_was_issued_to(
+    host: Host,
+) -> None:
     """An IRC password is stored in plain configuration files, and has fewer rights."""
     browser_token, _ = await host.sign_in_browser(host.owner)
     irc_password = await host.accounts.create_irc_password(host.owner, "irssi")
@@ -222,7 +224,7 @@ async def test_password_session_is_listed_only_while_it_is_connected(
     assert host.accounts.sessions(carl.id) == []
 
 
-async def test_revoking_a_session_cancels_the_links_that_it_may_have_created(
+async def test_revoking_a_session_cancels_sign_in_links_that_it_may_have_created(
     host: Host,
 ) -> None:
     _, phone = await host.sign_in_browser(host.owner)
@@ -275,7 +277,7 @@ async def test_failing_disk_prevents_neither_signing_in_nor_signing_out(
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"version": 2}'])
-def test_unreadable_credentials_are_reported_and_left_alone(
+def test_unreadable_credentials_file_is_reported_and_left_unchanged(
     host: Host, content: str
 ) -> None:
     path = host.data_dir / CREDENTIALS_FILE

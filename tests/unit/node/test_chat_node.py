@@ -154,7 +154,7 @@ def test_history_page_without_gaps_takes_one_query_and_no_backfill(
         pytest.param((Gap(FEED, 201, 202), Gap(OTHER_FEED, 1, 3)), id="newer-gaps"),
     ],
 )
-def test_history_waits_for_its_initial_gaps_but_not_for_newer_ones(
+def test_history_request_waits_to_backfill_existing_gaps_but_not_ones_found_later(
     node: MockedNode,
     newer_gaps: tuple[Gap, ...],
 ) -> None:
@@ -212,7 +212,9 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     assert results[0].backfill == (7, len(feeds))
 
 
-def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None:
+def test_status_lists_dead_members_and_authors_that_are_no_longer_forwarded(
+    node: MockedNode,
+) -> None:
     counts = dict.fromkeys(Status, 0) | {Status.DEAD: 2}
     node.peer.membership.count_by_status = lambda: counts
     node.peer.membership.dead_names = lambda: ["amy", "zoe"]
@@ -225,7 +227,7 @@ def test_status_lists_dead_members_and_blocked_authors(node: MockedNode) -> None
     assert "too many copies of this node" in status.warnings[0].text
 
 
-def test_status_reports_retentions_deletions_and_any_excess_over_max_bytes(
+def test_status_reports_deletions_by_retention_and_any_excess_over_max_bytes(
     node: MockedNode,
 ) -> None:
     store: Any = node.store
@@ -299,7 +301,7 @@ def test_each_member_change_is_reported_once_and_suspicions_are_not_reported(
     assert changes == expected_changes.split()
 
 
-def test_burst_of_messages_causes_one_unread_count_query_or_none_if_unwatched(
+def test_burst_of_messages_causes_one_unread_recount_or_none_if_no_client_watches(
     node: MockedNode,
 ) -> None:
     (message,) = stored_batch(make_author().compose([make_entry()])).messages

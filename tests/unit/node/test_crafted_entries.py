@@ -94,7 +94,9 @@ def test_oversized_emoji_or_reason_is_ignored(body: SendableBody) -> None:
     ],
     ids=lambda body: body.kind,
 )
-def test_page_limit_covers_the_fields_that_are_not_text(body: SendableBody) -> None:
+def test_page_size_limit_also_counts_message_fields_other_than_the_text(
+    body: SendableBody,
+) -> None:
     node = FakeNode()
     for epoch in range(100, 130):
         node.receive_batch(crafted(node, *[body] * 4, epoch=epoch))
@@ -130,7 +132,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
     return node, Reference(id=signed.entry(1), hlc=entry.hlc)
 
 
-def test_reaction_to_an_ambiguous_id_does_not_end_the_stream_of_messages() -> None:
+def test_reaction_to_an_id_shared_by_forked_messages_does_not_end_the_stream() -> None:
     node, target = node_with_an_ambiguous_target()
     node.receive_batch(crafted(node, Reaction(target=target, emoji="x"), epoch=51))
     renderer = MessageRenderer(node.owner, node.people)
@@ -142,7 +144,7 @@ def test_reaction_to_an_ambiguous_id_does_not_end_the_stream_of_messages() -> No
     assert rendered.updated is None
 
 
-def test_edit_of_an_ambiguous_id_does_not_make_searches_fail() -> None:
+def test_edit_of_an_id_shared_by_forked_messages_does_not_make_searches_fail() -> None:
     node, target = node_with_an_ambiguous_target()
     node.receive_batch(crafted(node, Edit(target=target, text="lunch"), epoch=51))
     node.receive_message("#lobby", "bob", "lunch at noon?")

@@ -105,7 +105,7 @@ def test_invalid_keyring_error_explains_the_format_without_quoting_the_file(
 
 
 @pytest.mark.parametrize("make_link", [os.symlink, os.link])
-def test_replace_file_does_not_follow_a_link_planted_by_an_attacker(
+def test_replacing_a_file_does_not_follow_a_symlink_planted_by_an_attacker(
     tmp_path: Path, make_link: Any
 ) -> None:
     attackers_file = tmp_path / "attacker"

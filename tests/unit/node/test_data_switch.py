@@ -35,7 +35,7 @@ def contents(directory: Path) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("moves_before_crash", range(MOVE_COUNT + 1))
-def test_committed_change_of_team_is_completed_after_a_crash_at_any_step(
+def test_committed_team_join_or_leave_is_completed_after_a_crash_at_any_step(
     tmp_path: Path, moves_before_crash: int
 ) -> None:
     write(tmp_path, OLD | UNAFFECTED)
@@ -53,7 +53,9 @@ def test_committed_change_of_team_is_completed_after_a_crash_at_any_step(
     assert not is_switch_pending(tmp_path)
 
 
-def test_failure_before_the_commit_changes_nothing(tmp_path: Path) -> None:
+def test_failure_before_a_change_of_team_is_committed_changes_nothing(
+    tmp_path: Path,
+) -> None:
     write(tmp_path, OLD)
 
     with (
@@ -67,7 +69,9 @@ def test_failure_before_the_commit_changes_nothing(tmp_path: Path) -> None:
     assert contents(tmp_path) == OLD
 
 
-def test_files_staged_before_a_crash_are_never_used(tmp_path: Path) -> None:
+def test_files_staged_for_a_change_of_team_before_a_crash_are_never_used(
+    tmp_path: Path,
+) -> None:
     write(tmp_path, {"identity.json": "old key", "switch.new/identity.json": "partial"})
 
     finish_switch(tmp_path)

@@ -126,7 +126,7 @@ def test_failure_to_handle_or_send_a_frame_closes_only_its_link() -> None:
     }
 
 
-def test_failed_effect_crashes_the_node_only_if_it_is_essential() -> None:
+def test_failed_effect_crashes_the_node_only_if_the_effect_is_essential() -> None:
     """Repeated failures of a best-effort effect are counted, but logged only once."""
     harness = Harness()
     packet = SendPacket(to=Address("127.0.0.1", 1), parts=())

@@ -240,7 +240,7 @@ def test_file_without_a_log_entry_is_refused(devices: Devices) -> None:
     assert count_files(devices.bert) == 0
 
 
-def test_hidden_file_of_a_removed_device_is_withdrawn_and_later_deleted(
+def test_file_invalidated_by_a_device_removal_is_not_served_and_is_later_deleted(
     devices: Devices,
 ) -> None:
     """

@@ -76,7 +76,9 @@ def test_photo_arrives_upright_and_without_its_location(
     assert len(stored_files(node.settings.data)) == 2
 
 
-def test_original_is_sent_unchanged_with_an_upright_thumbnail(node: FakeNode) -> None:
+def test_image_sent_as_an_original_is_unchanged_but_gets_an_upright_thumbnail(
+    node: FakeNode,
+) -> None:
     sent = result_of(send_file(node.owner, LOBBY, photo(), original=True))
 
     thumbnail = result_of(read_file(node.owner, sent, thumbnail=True))

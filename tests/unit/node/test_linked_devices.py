@@ -175,7 +175,7 @@ def test_key_transfer_to_a_new_device_is_retried_after_a_failed_write(
     assert phone.texts(direct) == ["hello"]
 
 
-def test_second_device_passes_keys_on_to_a_third(team: Devices) -> None:
+def test_second_linked_device_passes_message_keys_on_to_a_third(team: Devices) -> None:
     laptop = team.laptop
     direct = laptop.direct(team.bert)
     first = laptop.say(direct, "before both")
@@ -220,7 +220,7 @@ def test_linked_device_gets_no_keys_for_a_hosted_accounts_messages(
 # --- Editing and deleting -------------------------------------------------------------
 
 
-def test_other_device_edits_unreacts_and_erases_while_the_sender_is_offline(
+def test_linked_device_can_edit_unreact_and_delete_while_the_sender_is_offline(
     team: Devices,
 ) -> None:
     laptop, bert = team.laptop, team.bert
@@ -264,7 +264,7 @@ def test_deletion_erases_an_edit_from_another_device_that_arrives_later(
     assert phone.entry(edit).is_erased
 
 
-def test_deletion_is_refused_until_the_senders_secret_has_arrived(
+def test_linked_device_cannot_delete_a_message_until_it_has_the_deletion_secret(
     team: Devices,
 ) -> None:
     """
@@ -387,7 +387,9 @@ def test_deletion_secret_is_not_reused_after_a_device_removal_is_undone(
 # --- Conversation state ---------------------------------------------------------------
 
 
-def test_reading_clears_exactly_the_messages_that_were_read(team: Devices) -> None:
+def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_others(
+    team: Devices,
+) -> None:
     """
     Anna reads a room on her laptop. Her phone marks the same messages as read, but not
     an older message that the laptop has never received.
@@ -493,7 +495,9 @@ def test_latest_preference_wins_on_both_devices_and_survives_a_crash(
     assert phone.owner.muted() == []
 
 
-def test_reading_a_busy_room_writes_few_entries(team: Devices) -> None:
+def test_reading_a_busy_room_writes_few_log_entries_to_sync_read_markers(
+    team: Devices,
+) -> None:
     laptop = team.laptop
     phone = team.link("phone")
     laptop.settle()

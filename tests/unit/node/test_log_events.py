@@ -181,7 +181,7 @@ def test_status_warning_is_listed_for_as_long_as_it_applies(
 
 
 @pytest.mark.parametrize(("is_offline", "line_count"), [(True, 14), (False, 150)])
-def test_losing_every_member_is_summarized_only_if_this_node_is_offline(
+def test_loss_of_all_members_is_logged_as_a_summary_only_if_this_node_is_offline(
     is_offline: bool, line_count: int
 ) -> None:
     """A laptop goes offline twice. Its 50 members become suspect, die and return."""

@@ -72,7 +72,7 @@ class Harness(Reactor):
         pytest.param(StoreError("disk error"), ["disk error"], id="fails"),
     ],
 )
-def test_check_runs_once_in_steps_and_reports_corrupt_batches(
+def test_database_check_runs_once_in_small_steps_and_reports_corrupt_batches(
     last_step: object, expected_warnings: list[str]
 ) -> None:
     harness = Harness([CORRUPTION], last_step, "never read")
@@ -138,7 +138,9 @@ def test_salvage_retries_missing_batches_for_a_limited_number_of_rounds(
     assert harness.fed == [*offers * expected_rounds, "salvage ended"]
 
 
-def test_salvage_offers_a_batch_from_another_branch_of_a_fork() -> None:
+def test_salvage_of_a_corrupt_database_recovers_a_batch_from_another_fork_branch() -> (
+    None
+):
     """The node already has a different batch with the same sequence numbers."""
     forked_batch = make_author().compose([make_entry("different text")])
     harness = Harness(BATCHES, [forked_batch], None)

@@ -29,7 +29,7 @@ def test_foreground_startup_failure_prints_the_error_and_exits_with_1() -> None:
     assert run("raise reporter.failed('disk is full')") == (1, b"", b"disk is full\n")
 
 
-def test_parent_prints_a_daemons_startup_error_even_if_it_is_not_utf8() -> None:
+def test_parent_process_prints_a_daemons_startup_error_even_if_it_is_not_utf8() -> None:
     code = r"""
         if os.fork() == 0:
             os.close(2)
@@ -38,7 +38,7 @@ def test_parent_prints_a_daemons_startup_error_even_if_it_is_not_utf8() -> None:
     assert run(code) == (1, b"", b"/\xe9\n")
 
 
-def test_parent_continues_once_the_daemon_has_started() -> None:
+def test_parent_process_continues_once_the_daemon_has_started() -> None:
     code = """
         if os.fork() == 0:
             reporter.succeeded()
@@ -47,7 +47,7 @@ def test_parent_continues_once_the_daemon_has_started() -> None:
     assert run(code) == (0, b"continued\n", b"")
 
 
-def test_parent_prints_a_daemons_output_and_warnings() -> None:
+def test_parent_process_prints_a_daemons_output_and_warnings() -> None:
     code = """
         if os.fork() == 0:
             reporter.succeeded(stdout=['up'], stderr=['first', 'second'])
@@ -56,7 +56,9 @@ def test_parent_prints_a_daemons_output_and_warnings() -> None:
     assert run(code) == (0, b"up\ncontinued\n", b"first\nsecond\n")
 
 
-def test_parent_fails_if_the_daemon_exits_without_reporting() -> None:
+def test_parent_process_fails_if_the_daemon_exits_without_reporting_its_status() -> (
+    None
+):
     code = """
         if os.fork() == 0:
             os._exit(9)

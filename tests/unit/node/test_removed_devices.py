@@ -122,7 +122,7 @@ def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     assert anna.closed_links == []
 
 
-def test_thief_cannot_displace_the_history_that_a_newcomer_is_fetching(
+def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_removal(
     team: InlineTeam,
 ) -> None:
     epoch = team["carl"].author.feed.epoch
@@ -195,7 +195,7 @@ def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
     assert team["bert"].texts() == ["hello", *kept]
 
 
-def test_nodes_with_different_amounts_of_hidden_entries_stop_exchanging_frames(
+def test_sync_ends_even_if_nodes_store_different_entries_of_a_removed_device(
     team: InlineTeam,
 ) -> None:
     remove_carl_unnoticed(team)
@@ -423,7 +423,7 @@ def test_node_that_stopped_before_applying_a_removal_hides_entries_at_startup(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_hidden_entries_reappear_when_their_authors_removal_is_overruled(
+def test_hidden_entries_reappear_when_their_authors_removal_is_undone(
     vandalized: InlineTeam, restarts: bool
 ) -> None:
     """
@@ -447,7 +447,7 @@ def test_hidden_entries_reappear_when_their_authors_removal_is_overruled(
     assert erik.texts() == bert.texts()
 
 
-def test_person_and_messages_are_hidden_if_their_invitation_is_overruled(
+def test_person_and_their_messages_are_hidden_if_their_invitation_is_undone(
     team: InlineTeam,
 ) -> None:
     team.disconnect("anna")
@@ -538,7 +538,7 @@ def test_removed_devices_flood_of_messages_is_hidden_in_small_steps(
     assert team["bert"].texts() == ["hello"]
 
 
-def test_forged_room_record_is_hidden_but_the_real_one_with_its_id_is_not(
+def test_forged_private_room_entry_is_hidden_but_the_real_one_with_its_id_is_not(
     team: InlineTeam,
 ) -> None:
     writers = [team.thief("carl"), team.thief("carl")]
@@ -560,7 +560,7 @@ def test_forged_room_record_is_hidden_but_the_real_one_with_its_id_is_not(
 
 
 @pytest.mark.parametrize(("number", "is_kept"), [(9, False), (2**53, True)])
-def test_name_from_a_stolen_linked_device_is_undone_for_the_other_devices(
+def test_rename_by_a_stolen_linked_device_is_undone_when_the_device_is_removed(
     number: int, is_kept: bool
 ) -> None:
     """

@@ -8,7 +8,7 @@ START_MS = 1_800_000_000_000
 YEAR_MS = 365 * 24 * 3600 * 1000
 
 
-def test_jump_ahead_takes_effect_only_after_it_has_lasted_for_a_day() -> None:
+def test_retention_ignores_a_forward_clock_jump_until_it_has_lasted_for_a_day() -> None:
     monotonic = Clock()
     offset_ms = START_MS
     clock = RetentionClock(

@@ -14,7 +14,7 @@ def text_on_owners_node(team: TeamBuilder, **device_names: str) -> RosterText:
     return RosterText(team.roster, node.people)
 
 
-def test_device_name_cannot_pose_as_part_of_the_sentence() -> None:
+def test_device_name_cannot_forge_text_in_the_description_of_a_roster_change() -> None:
     team = TeamBuilder.of("anna", "bert", admins=["bert"])
     invitation = team.invite("carl", by="bert")
     text = text_on_owners_node(team, bert="pc (0123), removed dora." + " " * 100)
@@ -40,7 +40,7 @@ def test_description_of_a_request_to_leave_names_the_devices_that_it_lists() -> 
     assert "planted" in text_on_owners_node(team).statement(request)
 
 
-def test_report_warns_that_a_device_may_have_signed_after_its_removal() -> None:
+def test_undone_change_warns_that_its_device_may_have_signed_it_after_removal() -> None:
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = team.roster
     team.remove("bert")

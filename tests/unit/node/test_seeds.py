@@ -169,7 +169,7 @@ def test_seed_with_several_addresses_causes_no_warning_if_one_is_live() -> None:
         ),
     ],
 )
-def test_first_attempt_ends_once_every_address_of_a_seed_has_a_result(
+def test_first_join_attempt_ends_once_every_address_of_a_seed_has_a_result(
     results: dict[Address, str | None], expected_errors: list[str]
 ) -> None:
     harness = Harness([A, B])
@@ -183,7 +183,7 @@ def test_first_attempt_ends_once_every_address_of_a_seed_has_a_result(
     assert errors == [expected_errors]
 
 
-def test_first_attempt_reports_a_seed_that_does_not_respond_in_time() -> None:
+def test_first_join_attempt_reports_a_seed_that_does_not_respond_in_time() -> None:
     harness = Harness([A])
     errors = outcome(Deferred.fromCoroutine(harness.seeds.first_attempt_errors(5)))
 

@@ -68,7 +68,7 @@ def test_empty_configuration_uses_serfs_defaults_but_opens_no_rpc_port(
     assert settings.lacks_key
 
 
-def test_keys_without_an_effect_are_reported(tmp_path: Path) -> None:
+def test_unsupported_serf_configuration_keys_are_reported(tmp_path: Path) -> None:
     config = {
         "statsd_addr": "127.0.0.1:8125",
         "leave_on_terminate": False,

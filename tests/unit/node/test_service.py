@@ -5,7 +5,7 @@ from twisted.internet.task import Clock
 from gossipchat.node.service import wait_until_idle
 
 
-def test_idle_timeout_restarts_whenever_a_user_is_logged_in() -> None:
+def test_idle_shutdown_timer_restarts_whenever_a_user_is_logged_in() -> None:
     clock = Clock()
     sessions: list[str] = []
     idle = wait_until_idle(clock, lambda: bool(sessions), seconds=30)

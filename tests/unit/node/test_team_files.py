@@ -45,7 +45,7 @@ def test_saving_team_state_fails_after_the_node_has_left_the_team(
     ("content", "error"),
     [(b"", "is corrupt"), (msgpack.encode({"version": 2}), "has format 2")],
 )
-def test_unreadable_state_is_refused_and_left_alone(
+def test_unreadable_team_state_file_is_refused_and_left_unchanged(
     tmp_path: Path, content: bytes, error: str
 ) -> None:
     path = tmp_path / "team" / "state.msgpack"

@@ -28,7 +28,7 @@ def load(data_dir: Path, clock: Clock | None = None, last_n: int = 100) -> Prefe
     return PreferenceFiles(clock or Clock(), data_dir, last_n).of(ANNA, is_guest=False)
 
 
-def test_bookmarks_are_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
+def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     clock = Clock()
     preferences = load(tmp_path, clock)
     bookmark = Bookmark(is_open=True, read_marker=49, read_until_ms=7)
@@ -59,7 +59,7 @@ def test_read_markers_from_a_replaced_database_are_permanently_reset(
     assert load(tmp_path, last_n=100).bookmark(LOBBY) == Bookmark(closed_at=0)
 
 
-def test_oldest_bookmark_that_is_not_open_is_evicted_at_the_limit(
+def test_state_of_the_oldest_closed_conversation_is_evicted_at_the_limit(
     tmp_path: Path,
 ) -> None:
     preferences = load(tmp_path)
@@ -75,7 +75,9 @@ def test_oldest_bookmark_that_is_not_open_is_evicted_at_the_limit(
 @pytest.mark.parametrize(
     "content", ["", "null", "[1]", '{"bookmarks": 1}', "[" * 9999], ids=range(5)
 )
-def test_invalid_file_is_treated_as_empty(tmp_path: Path, content: str) -> None:
+def test_invalid_preferences_file_is_treated_as_empty(
+    tmp_path: Path, content: str
+) -> None:
     load(tmp_path).set_muted(BERT, is_muted=True)
     (tmp_path / "conversations" / f"{ANNA}.json").write_text(content)
 

@@ -340,12 +340,14 @@ FLOODS: dict[str, Flood] = {
 }
 
 
-def test_every_kind_of_message_has_a_flood() -> None:
+def test_memory_flood_test_covers_every_kind_of_message() -> None:
     assert set(ROOM_BODIES) == set(bodies.MessageKind) - {bodies.MessageKind.VOID}
 
 
 @pytest.mark.parametrize("kind", FLOODS)
-def test_memory_that_a_flood_takes_is_counted_by_the_budgets(kind: str) -> None:
+def test_memory_budgets_account_for_the_memory_that_a_flood_really_uses(
+    kind: str,
+) -> None:
     target = Target()
 
     def run(steps: range) -> tuple[int, int]:
@@ -382,7 +384,7 @@ def test_ordinary_member_can_join_after_a_flood_of_members_with_many_tags() -> N
     assert gossip.used <= gossip.limit
 
 
-def test_documented_limits_match_the_budgets() -> None:
+def test_documented_memory_limits_match_the_budgets_in_the_code() -> None:
     page = Path(__file__).parents[3] / "docs/explanation/memory.md"
     rows = re.findall(r"^\| `(\w+)` \| (\d+) \|", page.read_text(), re.MULTILINE)
     documented = {name: int(size) * MIB for name, size in rows}

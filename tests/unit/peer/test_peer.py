@@ -134,7 +134,7 @@ def test_packet_is_split_among_state_machines_and_unknown_parts_are_counted() ->
     assert node.replication.received[1:] == [valid]
 
 
-def test_key_of_a_renamed_node_resolves_to_its_live_name() -> None:
+def test_identity_key_of_a_renamed_node_resolves_to_its_current_name() -> None:
     """The old name dies and is later forgotten, which must not affect the new name."""
     node = PeerHarness()
     renamed = replace(BEN, name=NodeName("ben2"), address=OTHER_ADDRESS, incarnation=2)

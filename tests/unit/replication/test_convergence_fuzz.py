@@ -275,7 +275,7 @@ def test_nodes_store_each_entry_once_and_under_the_same_id(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [*SEEDS, *RETENTION_REGRESSION_SEEDS])
-def test_retention_neither_repeats_entries_nor_loses_any_above_the_floor(
+def test_retention_neither_repeats_entries_nor_loses_any_that_it_has_not_deleted(
     seed: int,
 ) -> None:
     fuzzer = Fuzzer(seed, has_retention=True)

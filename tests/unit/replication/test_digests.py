@@ -79,7 +79,7 @@ feed_lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3
 
 
 @given(feed_lengths, feed_lengths, feed_lengths)
-def test_each_side_discovers_every_entry_that_it_lacks(
+def test_digest_exchange_lets_each_side_discover_every_entry_that_it_lacks(
     shared: FeedLengths, only_left: FeedLengths, only_right: FeedLengths
 ) -> None:
     left_feeds = shared | only_left
@@ -144,7 +144,9 @@ def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
     assert frames == []
 
 
-def test_persistent_mismatch_eventually_causes_unchanged_feeds_to_be_listed() -> None:
+def test_persistent_digest_mismatch_makes_a_node_also_list_its_unchanged_feeds() -> (
+    None
+):
     """
     Two nodes' digests keep differing. The node advertises even its unchanged feeds
     periodically, and once more when its other feeds stop changing.

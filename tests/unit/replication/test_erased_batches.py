@@ -31,7 +31,7 @@ def accepted_batches(node: ReplicationHarness) -> list[Batch]:
 
 
 @pytest.mark.parametrize(("first", "second"), [(INTACT, ERASED), (ERASED, INTACT)])
-def test_erased_and_intact_copies_are_duplicates_and_not_a_fork(
+def test_erased_and_intact_copies_of_a_batch_are_treated_as_duplicates_not_a_fork(
     first: Batch, second: Batch
 ) -> None:
     node = ReplicationHarness(1, 2)
@@ -44,7 +44,9 @@ def test_erased_and_intact_copies_are_duplicates_and_not_a_fork(
     assert not node.effects_of(EndLink)
 
 
-def test_peer_that_withholds_a_body_is_disconnected_and_another_supplies_it() -> None:
+def test_peer_that_omits_a_message_body_is_disconnected_and_another_supplies_it() -> (
+    None
+):
     node = ReplicationHarness(1, 2)
     node.receive(1, have(1, 1))
     node.receive(2, have(1, 1))

@@ -174,7 +174,9 @@ def test_neighbor_cannot_make_a_node_store_an_honest_batch_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("offset", [1, 40, 48, 49, PREV_OFFSET, -1])
-def test_excerpt_with_an_altered_header_or_batch_is_invalid(offset: int) -> None:
+def test_partial_batch_excerpt_with_an_altered_header_or_content_is_invalid(
+    offset: int,
+) -> None:
     encoded = bytearray(LEFT.excerpt(3, 5).encoded)
     assert verify_batch(Batch.parse(bytes(encoded))) == LEFT.hash_at(5)
 
@@ -184,7 +186,7 @@ def test_excerpt_with_an_altered_header_or_batch_is_invalid(offset: int) -> None
         verify_batch(Batch.parse(bytes(encoded)))
 
 
-def test_corrupt_batch_is_repaired_from_copies_with_other_boundaries() -> None:
+def test_corrupt_batch_is_repaired_from_copies_that_were_batched_differently() -> None:
     node = ReplicationHarness(1)
     deliver(node, LEFT)
     node.handle(CorruptionFound(FEED, Segment.of(LEFT)))
@@ -207,7 +209,7 @@ def test_entries_after_a_gap_are_not_merged_with_another_branch() -> None:
 # --- Retries --------------------------------------------------------------------------
 
 
-def test_fork_search_is_repeated_until_the_neighbor_responds() -> None:
+def test_request_to_find_a_fork_point_is_repeated_until_the_neighbor_responds() -> None:
     node = ReplicationHarness(1)
     deliver(node, LEFT, right(8, 8))
     assert take_wants(node) == [want(1, 7)]
@@ -262,7 +264,7 @@ def test_branch_that_forks_in_expired_history_has_its_newer_entries_accepted() -
     assert accepted == hashes_of(right(6, 8))
 
 
-def test_floor_of_one_branch_does_not_hide_the_entries_of_another() -> None:
+def test_retention_in_one_fork_branch_does_not_hide_the_entries_of_another() -> None:
     node = ReplicationHarness(1)
     deliver(node, LEFT, right(4, 4))
     node.handle(FloorRaised(LEFT_ID, floor=8, tip=LEFT.tip))
@@ -272,9 +274,7 @@ def test_floor_of_one_branch_does_not_hide_the_entries_of_another() -> None:
     assert accepted == hashes_of(right(5, 8))
 
 
-def test_floor_applies_to_entries_that_moved_to_a_branch_during_their_deletion() -> (
-    None
-):
+def test_retention_also_deletes_entries_that_have_just_moved_to_a_fork_branch() -> None:
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8), right(4, 4))
 
@@ -327,9 +327,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
 
-def test_branch_over_the_branch_limit_is_not_fetched_again_until_there_is_room() -> (
-    None
-):
+def test_rejected_excess_fork_branch_is_not_fetched_again_until_there_is_room() -> None:
     chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
     tree = EntryTree(chains)
     *stored, refused = [tree.sign(chain.tip, 3, 3) for chain in chains]
@@ -363,7 +361,9 @@ def test_comparisons_with_large_batches_are_spread_over_several_events() -> None
     assert max(counts) * 256 <= 2 * 32 * MAX_WORK_PER_EVENT
 
 
-def test_prepending_entries_to_a_long_branch_does_not_rename_it_each_time() -> None:
+def test_fetching_older_entries_of_a_long_branch_does_not_change_its_id_each_time() -> (
+    None
+):
     ours, theirs = make_chains(shared=0, length=200)
     tree = EntryTree([theirs])
     node = ReplicationHarness(1)

@@ -94,7 +94,9 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
     assert bool(node.core.behind()) == (reason == "busy")
 
 
-def test_member_is_accepted_even_if_the_limit_on_unknown_authors_is_reached() -> None:
+def test_members_log_is_accepted_even_if_the_limit_on_unknown_authors_is_reached() -> (
+    None
+):
     node = node_with(ONE_PER_AUTHOR, max_unknown_authors=2)
 
     node.update_members(ONE_PER_AUTHOR[4].feed.author)
@@ -104,7 +106,7 @@ def test_member_is_accepted_even_if_the_limit_on_unknown_authors_is_reached() ->
     assert entry_counts == [1, 1, 0, 0, 1]
 
 
-def test_entries_below_the_retention_floor_are_neither_served_nor_fetched() -> None:
+def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
     """The node also advertises the floor to its neighbors."""
     node = node_with(BATCHES)
     node.handle(FloorRaised(FEED, floor=3, tip=BATCHES[2].tip))
@@ -126,7 +128,7 @@ def test_entries_below_the_retention_floor_are_neither_served_nor_fetched() -> N
     assert digest(node) != digest(node_with(BATCHES[3:]))
 
 
-def test_entries_below_a_neighbors_floor_are_not_requested_from_it() -> None:
+def test_entries_that_a_neighbor_has_deleted_are_not_requested_from_it() -> None:
     node = node_with([])
     before_retention = FeedRanges.of(FEED, ((1, 4),))
     after_retention = FeedRanges.of(FEED, ((4, 4),), floor=3)
@@ -218,7 +220,9 @@ def test_last_entry_is_requested_if_a_neighbor_has_a_different_hash_for_it() -> 
     assert node.frames_sent(1) == [want(6, 6)]
 
 
-def test_author_with_too_many_branches_is_stored_but_not_forwarded() -> None:
+def test_entries_of_an_author_with_too_many_forks_are_stored_but_not_forwarded() -> (
+    None
+):
     _trunk, *branches = make_fork(0, *[1] * (MAX_BRANCHES + 3))
     node = ReplicationHarness(1, 2)
 
@@ -273,7 +277,9 @@ def test_feed_whose_id_collides_with_a_branch_id_is_not_merged_with_the_branch(
     assert node.core.state.inventory[contested_id].ranges == ((1, 1),)
 
 
-def test_batch_below_the_floor_of_its_branch_is_dropped_as_a_duplicate() -> None:
+def test_batch_that_retention_deleted_from_its_branch_is_dropped_as_a_duplicate() -> (
+    None
+):
     _trunk, (ours,), (theirs,) = make_fork(0, 1, 1)
     node = node_with([ours, theirs])
     node.handle(BatchesPersisted((ours, theirs)))

@@ -52,7 +52,7 @@ def test_batch_is_not_pushed_to_its_sender_its_announcer_or_its_author() -> None
     assert not any(isinstance(frame, Batches) for _link, frame in node.drain_all())
 
 
-def test_link_gets_its_next_flush_only_after_it_has_drained() -> None:
+def test_next_frames_are_written_to_a_link_only_after_its_buffer_has_drained() -> None:
     """The batches are not on disk yet, so they stay in memory despite a tiny cache."""
     node = ReplicationHarness(1, 2, cache_bytes=1)
     for batch in BATCHES:

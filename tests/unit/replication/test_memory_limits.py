@@ -124,7 +124,7 @@ def test_advertised_ranges_of_unknown_authors_are_evicted_before_those_of_member
     assert neighbor.known_range_count <= SMALL_LIMITS["max_link_ranges"]
 
 
-def test_state_stays_bounded_when_many_members_join_and_die() -> None:
+def test_replication_state_stays_bounded_when_many_members_join_and_die() -> None:
     """Anyone with the cluster key can invent any number of members."""
     node = ReplicationHarness(**SMALL_LIMITS)
 

@@ -177,7 +177,9 @@ def add_relayed_members(node: ReplicationHarness, numbers: range) -> None:
         node.handle(MemberIdentified(NodeName("n"), key(number), address))
 
 
-def test_relayed_members_are_not_dialed_and_do_not_count_toward_the_target() -> None:
+def test_relayed_members_are_not_dialed_and_do_not_count_toward_the_link_target() -> (
+    None
+):
     node = node_with_members(110)
     add_relayed_members(node, range(120, 160))
     for number in range(120, 140):
@@ -270,7 +272,7 @@ def test_link_to_our_own_key_is_closed_immediately() -> None:
     assert node.effects_of(EndLink) == [EndLink(1, "self")]
 
 
-def test_established_author_displaces_a_newcomer_when_inbound_slots_are_full() -> None:
+def test_long_known_author_displaces_newer_authors_at_the_inbound_link_limit() -> None:
     """Fake members can write entries too, but their entries will be more recent."""
     node = ReplicationHarness(1)
     genuine, *invented = (make_batches(number, 1)[0] for number in range(1, 50))

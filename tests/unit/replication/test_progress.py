@@ -31,7 +31,7 @@ def node_with_newest_entries() -> ReplicationHarness:
     return node
 
 
-def test_progress_follows_the_entries_that_arrive() -> None:
+def test_backfill_progress_advances_as_entries_arrive() -> None:
     node = node_with_newest_entries()
     assert progress_of(node) == (70, 930)
 
@@ -43,7 +43,7 @@ def test_progress_follows_the_entries_that_arrive() -> None:
     assert progress_of(node) == (1000, 0)
 
 
-def test_progress_ignores_entries_advertised_by_a_neighbor_that_delivers_none() -> None:
+def test_backfill_progress_ignores_entries_from_a_neighbor_that_delivers_none() -> None:
     node = node_with_newest_entries()
 
     node.receive(LIAR, have(1, INVENTED_LENGTH))
@@ -53,7 +53,9 @@ def test_progress_ignores_entries_advertised_by_a_neighbor_that_delivers_none() 
     assert progress_of(node) == (70, 930)
 
 
-def test_progress_includes_at_most_one_requests_worth_of_unverified_entries() -> None:
+def test_backfill_estimate_includes_only_a_limited_number_of_unverified_entries() -> (
+    None
+):
     """
     A lying neighbor delivers real entries, so that the estimate trusts it. It then
     advertises a huge range beyond the highest entry that the node has verified.

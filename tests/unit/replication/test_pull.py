@@ -74,7 +74,9 @@ def test_newest_entries_are_requested_before_older_ones() -> None:
     assert take_wants(node) == [(1, want(1, 90))]
 
 
-def test_backfill_request_makes_the_newest_missing_entries_urgent_only_once() -> None:
+def test_repeated_history_request_asks_urgently_for_the_newest_entries_only_once() -> (
+    None
+):
     node = node_with_offers(100, newest_first=5)
     node.receive_batches(1, BATCHES[-1])
     node.drain_all()
@@ -110,7 +112,7 @@ def test_long_history_is_split_across_a_limited_number_of_neighbors() -> None:
     ]
 
 
-def test_more_entries_are_requested_once_half_of_the_window_is_free() -> None:
+def test_more_entries_are_requested_once_half_of_the_request_window_is_free() -> None:
     node = node_with_offers(1000, links=1, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
     node.drain_all()
 

@@ -56,7 +56,7 @@ def requests_after(node: ReplicationHarness, seconds: float) -> SentFrames:
 # --- Pruning --------------------------------------------------------------------------
 
 
-def test_parent_is_not_pruned_for_sending_a_duplicate() -> None:
+def test_broadcast_tree_parent_is_not_pruned_for_sending_a_duplicate() -> None:
     node = node_in_tree()
 
     node.receive_batches(1, BATCHES[0])
@@ -64,7 +64,7 @@ def test_parent_is_not_pruned_for_sending_a_duplicate() -> None:
     assert take_requests(node) == []
 
 
-def test_pruned_neighbor_that_delivers_first_replaces_the_parent() -> None:
+def test_pruned_neighbor_that_delivers_a_batch_first_becomes_the_tree_parent() -> None:
     """Otherwise two nodes could each end up waiting for the other."""
     node = node_in_tree()
 
@@ -84,7 +84,9 @@ def test_duplicate_of_a_backfilled_batch_does_not_prune_any_link() -> None:
     assert take_requests(node) == [(1, want(1, 1))]
 
 
-def test_new_link_is_pruned_unless_it_leads_to_the_author() -> None:
+def test_new_link_is_pruned_from_an_authors_tree_unless_it_leads_to_that_author() -> (
+    None
+):
     node = node_in_tree()
 
     node.handle(LinkOpened(4, peer=key(4), dialed=True))
@@ -100,7 +102,7 @@ def test_new_link_is_pruned_unless_it_leads_to_the_author() -> None:
         pytest.param(2 * HOP_DELAY, 9, id="much-slower"),
     ],
 )
-def test_author_replaces_the_parent_unless_the_direct_link_is_much_slower(
+def test_author_becomes_the_tree_parent_unless_the_direct_link_is_much_slower(
     delay: float, pruned_link: int
 ) -> None:
     node = node_in_tree()
@@ -219,7 +221,7 @@ def test_next_announcer_is_grafted_if_the_first_graft_delivers_nothing() -> None
     assert requests_after(node, GRAFT_TIMEOUT) == [(3, want(2, 2)), (3, GRAFT)]
 
 
-def test_slow_parent_postpones_the_graft_only_up_to_the_maximum_delay() -> None:
+def test_slow_tree_parent_postpones_a_graft_only_up_to_the_maximum_delay() -> None:
     node = node_in_tree()
     node.receive(2, have(1, 40, fresh=True))
     step = CONFIG.max_graft_delay / 30
@@ -241,7 +243,7 @@ def test_local_stall_does_not_cause_a_graft() -> None:
     assert requests_after(node, HOP_DELAY) == []
 
 
-def test_batch_announced_by_the_parent_is_requested_immediately() -> None:
+def test_batch_announced_by_the_tree_parent_is_requested_immediately() -> None:
     """The parent has not acted on our graft, so the graft is repeated as well."""
     node = node_in_tree()
 
@@ -272,7 +274,7 @@ def test_announcer_is_not_grafted_for_entries_that_are_being_backfilled() -> Non
     ("closed_link", "grafted_links"),
     [pytest.param(1, [2, 3], id="parent"), pytest.param(2, [], id="pruned-link")],
 )
-def test_all_links_are_grafted_only_when_the_link_to_the_parent_closes(
+def test_all_links_are_grafted_only_when_the_link_to_the_tree_parent_closes(
     closed_link: int, grafted_links: list[int]
 ) -> None:
     node = node_in_tree()

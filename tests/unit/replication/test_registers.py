@@ -32,7 +32,7 @@ ENTRY_BYTES = register_size(OLD_VALUES[0])
 
 
 @given(st.permutations(OLD_VALUES + TIED_VALUES))
-def test_latest_register_value_wins_regardless_of_arrival_order(
+def test_latest_presence_value_wins_regardless_of_arrival_order(
     values: list[Batch],
 ) -> None:
     """Register values are kept only in memory and are not written to disk."""
@@ -50,7 +50,7 @@ def test_latest_register_value_wins_regardless_of_arrival_order(
     assert node.frames_sent(1) == [batches_frame(latest)]
 
 
-def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -> None:
+def test_presence_is_requested_once_per_neighbor_even_while_the_disk_is_full() -> None:
     node = ReplicationHarness(1, 2)
     node.handle(BatchesNotPersisted(()))
 
@@ -68,7 +68,7 @@ def test_register_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
         assert links == expected_links
 
 
-def test_only_members_can_cause_registers_to_be_evicted() -> None:
+def test_only_members_can_cause_presence_data_to_be_evicted() -> None:
     """A member's register can displace a non-member's, but not vice versa."""
     member, stranger, other_stranger = 1, 2, 3
     node = ReplicationHarness(1, max_register_bytes=2 * ENTRY_BYTES + ACCOUNT_BYTES)
@@ -89,7 +89,7 @@ def test_only_members_can_cause_registers_to_be_evicted() -> None:
     assert node.core.registers_of(author(stranger).feed.author) == []
 
 
-def test_registers_of_dead_members_are_evicted_before_those_of_live_members() -> None:
+def test_presence_of_dead_members_is_evicted_before_that_of_live_members() -> None:
     node = ReplicationHarness(1, max_register_bytes=5 * ENTRY_BYTES + 2 * ACCOUNT_BYTES)
     small = register_value(1, first=2)
     large = register_value(2, first=2, entries=4)
@@ -126,7 +126,7 @@ updates = st.tuples(
 
 
 @given(st.lists(updates, max_size=30))
-def test_change_notifications_match_the_stored_registers_and_respect_the_limit(
+def test_presence_notifications_match_the_stored_values_within_the_size_limit(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:
     node = ReplicationHarness(1, max_register_bytes=6 * ENTRY_BYTES)

@@ -241,7 +241,7 @@ def test_reachable_node_that_has_moved_ignores_packets_for_its_previous_address(
     [(R2.address, "r1", True), (R1.address, "r1", False), (R2.address, "bob", False)],
     ids=["confirmed", "wrong-address", "confirmed-by-a-non-relay"],
 )
-def test_node_that_cannot_connect_to_a_new_address_relies_on_its_relays(
+def test_relayed_node_relies_on_its_relays_to_verify_a_members_new_address(
     address: Address, responder: str, found: bool
 ) -> None:
     node = laptop()
@@ -369,7 +369,7 @@ def test_relay_asks_the_relayed_member_to_start_the_push_pull() -> None:
     assert node.receive("r1", StartPushPull()) == []
 
 
-def test_seed_on_the_lan_counts_as_joined_although_it_advertises_another_address() -> (
+def test_join_through_a_lan_seed_succeeds_although_it_advertises_another_address() -> (
     None
 ):
     node = laptop()

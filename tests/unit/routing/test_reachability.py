@@ -91,7 +91,7 @@ def test_node_behind_nat_changes_address_and_links_to_the_seed_before_joining() 
     assert node.link("seed").of(JoinClusterRequest) == [JOIN]
 
 
-def test_restarted_node_is_relayed_from_the_start() -> None:
+def test_relayed_node_uses_relays_immediately_after_a_restart() -> None:
     node = RoutingHarness()
     node.answer_test(request_join(node), "seed", connects=False)
     stored = {item.what: item.value for item in node.advance(1).of(PersistCounter)}
@@ -122,7 +122,9 @@ def test_node_with_no_sign_of_nat_uses_relays_only_after_three_failed_tests(
     assert node.routing.is_relayed is not last_attempt_succeeds
 
 
-def test_late_test_connection_makes_a_relayed_node_reachable_again() -> None:
+def test_late_reachability_test_connection_makes_a_relayed_node_reachable_again() -> (
+    None
+):
     node = RoutingHarness()
     request = request_join(node)
     assert isinstance(request.message, Ping)
@@ -156,7 +158,9 @@ def test_partition_does_not_make_a_node_relayed() -> None:
     assert not node.routing.is_relayed
 
 
-def test_node_uses_relays_if_a_seed_too_busy_to_test_it_sees_a_nat_address() -> None:
+def test_node_uses_relays_if_a_busy_seed_skips_the_test_but_reports_a_nat_address() -> (
+    None
+):
     node = RoutingHarness()
 
     node.answer_test(request_join(node), "seed", connects=False, is_busy=True)
@@ -248,14 +252,14 @@ def test_only_a_reachable_node_can_join_through_a_serf_agent(
         assert "Serf agent" in str(output.of(Notify))
 
 
-def test_node_that_is_declared_reachable_joins_without_a_test() -> None:
+def test_node_configured_as_reachable_joins_without_a_reachability_test() -> None:
     assert RoutingHarness(Reachable.YES).handle(JOIN) == [PassUp(JOIN)]
 
 
 @pytest.mark.parametrize(
     ("host", "is_believed"), [("203.0.113.1", True), ("10.9.9.9", False)]
 )
-def test_reachable_node_believes_a_failed_test_only_from_a_public_address(
+def test_reachable_node_trusts_a_failed_reachability_test_only_from_a_public_host(
     host: str, is_believed: bool
 ) -> None:
     """Otherwise one broken or malicious member could make a whole LAN use relays."""
@@ -283,7 +287,9 @@ def test_reachability_test_is_retried_if_the_first_member_outside_the_lan_is_bus
     assert retry.to == SEED.address
 
 
-def test_only_the_member_whose_test_failed_can_prove_the_node_reachable_again() -> None:
+def test_only_the_member_that_failed_to_connect_can_prove_a_node_reachable_again() -> (
+    None
+):
     node = node_at_home()
     node.learn(COLLEAGUE)
     node.answer_test(request_join(node, COLLEAGUE.address), "colleague", connects=True)

@@ -36,7 +36,7 @@ def count_failing_dials(node: RoutingHarness, seconds: int) -> int:
     return total
 
 
-def test_node_prefers_relays_that_have_chat_and_that_others_use() -> None:
+def test_node_prefers_relays_that_run_chat_and_that_other_members_already_use() -> None:
     node = RoutingHarness(Reachable.NO)
     node.learn(reachable("a", has_chat=False), reachable("b"), reachable("c"))
     node.learn(reachable("d"), relayed("other", "d"))

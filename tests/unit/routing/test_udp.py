@@ -77,7 +77,9 @@ def test_relay_whose_peers_are_all_relayed_does_not_expect_udp() -> None:
     assert not receive_tcp_pings(node, 20, relayed("anna", "me")).of(Notify)
 
 
-def test_reachable_member_that_names_relays_is_sent_packets_through_them() -> None:
+def test_packets_for_a_reachable_member_that_advertises_relays_go_through_them() -> (
+    None
+):
     node = node_linked_to_bob()
 
     node.learn(replace(EVE, tags={"gc-route": VIA_BOB}))

@@ -154,7 +154,9 @@ def can_switch_user() -> bool:
 
 @pytest.mark.skipif(not can_switch_user(), reason="switching users requires root")
 @pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
-def test_open_fails_without_write_permission(file_mode: int | None) -> None:
+def test_opening_the_store_fails_without_write_permission(
+    file_mode: int | None,
+) -> None:
     """Root can write anywhere, so the test opens the store as the user ``nobody``."""
     # Other users cannot enter pytest's temporary directories.
     with TemporaryDirectory() as directory:

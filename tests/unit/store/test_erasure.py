@@ -210,7 +210,7 @@ def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
 
 
 @pytest.mark.parametrize("is_redaction_first", [False, True])
-def test_node_that_never_had_the_body_shows_a_placeholder(
+def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
     store: BlockingStore, is_redaction_first: bool
 ) -> None:
     ann = Sender()
@@ -243,7 +243,7 @@ def test_future_dated_message_is_erased_before_it_is_due(store: BlockingStore) -
     assert store.reveal(DUE).messages == ()
 
 
-def test_body_is_erased_from_both_excerpts_of_a_forked_batch(
+def test_deleted_body_is_erased_from_both_stored_parts_of_a_forked_batch(
     store: BlockingStore,
 ) -> None:
     """Each excerpt contains the whole batch, including the entries of the other."""
@@ -305,7 +305,7 @@ def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
     assert stored_batches(store, message.feed) == [message]
 
 
-def test_deletion_spares_another_branchs_message_with_the_same_id(
+def test_deletion_does_not_erase_a_message_with_the_same_id_in_another_branch(
     store: BlockingStore,
 ) -> None:
     original = Sender()

@@ -215,7 +215,9 @@ def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> Non
     assert disk.counts() == {ANNA: 2}
 
 
-def test_draft_counts_toward_the_quota_and_is_deleted_after_a_crash(disk: Disk) -> None:
+def test_unfinished_upload_counts_toward_the_quota_and_is_deleted_after_a_crash(
+    disk: Disk,
+) -> None:
     draft = disk.store.new_draft(10 * MIN_CHARGE)
     draft.write(bytes(CHUNK_BYTES))
     with pytest.raises(RefusedError):

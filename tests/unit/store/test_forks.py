@@ -139,7 +139,7 @@ def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
     "feed", [FEED, branch_id(LEFT), branch_id(RIGHT)], ids=["trunk", "left", "right"]
 )
 @pytest.mark.parametrize("hlc", [2, 3])
-def test_reference_is_resolved_by_sequence_number_and_hlc(
+def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_hlc(
     store: BlockingStore, feed: FeedId, hlc: int
 ) -> None:
     """
@@ -211,7 +211,7 @@ def test_fork_at_a_corrupt_batch_shows_each_message_once(
     assert replication.core.entries == 2 + len(incoming)
 
 
-def test_fork_inside_a_stored_batch_splits_it_into_valid_excerpts(
+def test_fork_inside_a_stored_batch_splits_it_into_parts_that_still_verify(
     store: BlockingStore,
 ) -> None:
     contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents

@@ -176,7 +176,7 @@ def test_message_is_encrypted_for_the_members_at_the_time_of_sending() -> None:
     assert cat.texts() == ["one", "two"]
 
 
-def test_removed_member_with_history_keys_cannot_read_later_messages() -> None:
+def test_removed_member_who_has_the_rooms_old_keys_cannot_read_later_messages() -> None:
     nodes = family("bob say one; sync; ann invite dan history")
     *_, dan, _ = nodes
     play("ann kick dan; sync; bob say two; sync", *nodes)
@@ -330,7 +330,7 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         assert node.texts() == HONEST
 
 
-def test_removal_keeps_the_same_messages_however_they_were_batched() -> None:
+def test_kick_leaves_the_same_messages_valid_however_they_were_batched() -> None:
     """
     Ann removes Bob after his first message. Cat has that message and Bob's second one
     in a single batch.
@@ -440,7 +440,9 @@ def test_member_cannot_keep_writing_after_leaving() -> None:
     assert ann.texts() == []
 
 
-def test_leave_received_out_of_order_does_not_invalidate_earlier_actions() -> None:
+def test_departure_received_out_of_order_leaves_the_members_earlier_actions_valid() -> (
+    None
+):
     ann, bob, *_ = family(
         "ann mode +o bob; sync; bob invite dan; bob say goodbye; bob leave"
     )
@@ -677,7 +679,9 @@ def latest_statement(node: Node) -> RoomStatement:
 
 
 @pytest.mark.parametrize("script", ["cat join", "ann mode +o bob; sync; ann kick bob"])
-def test_second_invitation_cannot_impose_rules_on_a_member(script: str) -> None:
+def test_second_invitation_cannot_change_the_room_rules_on_a_members_node(
+    script: str,
+) -> None:
     """
     An invitation carries the room's rules. Bob, an ordinary member or a removed
     operator, tries to impose a ban by inviting existing members again.
@@ -700,7 +704,7 @@ def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
     play("ann mode -b *!*@*; sync; dan say hello", ann, dan)
 
 
-def test_invalid_second_invitation_does_not_silence_a_member() -> None:
+def test_forged_second_invitation_does_not_hide_an_existing_members_messages() -> None:
     ann, bob, _, dan, _ = family("ann mode +o bob; ann invite dan; sync; dan join")
     ann.perform("kick", "bob")
     dan.receive([bob.forge(bob.change(dan, MEMBER))])
@@ -772,7 +776,7 @@ def test_operator_cannot_hide_the_founders_messages_with_a_removal() -> None:
     assert cat.texts() == ["hello"]
 
 
-def test_operator_cannot_make_their_own_removal_too_large() -> None:
+def test_operator_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> None:
     """
     An operator's removal lists which of their changes stay valid, so Bob floods the
     room with changes. Ann can still kick him, and his earlier invitation of Dan stays
@@ -1064,7 +1068,9 @@ def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() 
         bob.perform("say", "a secret")
 
 
-def test_joined_rooms_together_can_be_larger_than_the_limit_for_one_room() -> None:
+def test_joined_rooms_together_can_use_more_memory_than_the_limit_for_one_room() -> (
+    None
+):
     ann, bob, *_ = family("bob join; sync")
     rooms = [ROOM, WORK, PrivateRoom(RoomName("&choir"))]
     for room in rooms[1:]:
@@ -1100,7 +1106,9 @@ def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_key_that_is_in_use_is_read_again_after_it_was_evicted(restarts: bool) -> None:
+def test_evicted_room_key_is_read_from_disk_again_when_a_message_needs_it(
+    restarts: bool,
+) -> None:
     ann, bob, *_ = family("bob say first; sync")
     publish_keys_of_many_restarts(bob, ann)
     if restarts:
@@ -1132,7 +1140,9 @@ def test_kick_preserves_earlier_messages_even_if_their_keys_were_evicted() -> No
     assert cat.texts() == ["first"]
 
 
-def test_rules_from_an_invitation_survive_a_restart_despite_many_inviter_keys() -> None:
+def test_room_rules_from_an_invitation_survive_a_restart_despite_many_room_keys() -> (
+    None
+):
     ann, _, _, dan, _ = family("ann mode +m; ann invite dan; sync")
     publish_keys_of_many_restarts(ann, dan)
 

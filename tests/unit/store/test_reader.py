@@ -95,7 +95,7 @@ def test_corrupt_row_is_reported_as_corruption(
         store.read(lambda reader: reader.messages(None, since=0, limit=1))
 
 
-def test_readable_scope_excludes_other_peoples_conversations(
+def test_queries_for_one_person_exclude_other_peoples_conversations(
     store: BlockingStore,
 ) -> None:
     """
@@ -217,7 +217,7 @@ def test_history_cursor_works_even_if_its_message_is_not_stored(
     assert store.reader.gaps_in([first], missing, 5, gaps) == gaps
 
 
-def test_gaps_in_returns_only_the_gaps_that_overlap_the_page(
+def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
     store: BlockingStore,
 ) -> None:
     batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 8)]
@@ -239,7 +239,7 @@ def test_failing_query_reports_its_error_to_the_caller(store: BlockingStore) -> 
         store.fetch_value("DELETE FROM entries")
 
 
-def test_entry_that_is_not_a_message_takes_an_arrival_number_but_has_no_row(
+def test_non_message_entry_uses_up_an_arrival_number_but_has_no_database_row(
     store: BlockingStore,
 ) -> None:
     store.write(Entry(1, 1, (), "open", b"\x80"), "hi")
@@ -248,7 +248,7 @@ def test_entry_that_is_not_a_message_takes_an_arrival_number_but_has_no_row(
     assert store.reader.message(FIRST_ID) is None
 
 
-def test_summary_has_the_latest_topic_and_the_last_message_with_text(
+def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
     store: BlockingStore,
 ) -> None:
     for room, kind, text, wall_ms in [
@@ -276,7 +276,9 @@ def test_batch_of_maximum_length_is_found_by_its_last_entry(
     assert store.reader.batches(batch.feed, 260, 260, 10**9) == [batch]
 
 
-def test_token_finds_the_first_local_message_that_used_it(store: BlockingStore) -> None:
+def test_idempotency_token_finds_the_first_local_message_that_used_it(
+    store: BlockingStore,
+) -> None:
     """
     The lookup covers all of this node's epochs, but ignores other people's tokens.
 
@@ -338,7 +340,7 @@ def test_edit_replaces_the_formatting_and_mentions_too(store: BlockingStore) -> 
     assert message.formatting is None
 
 
-def test_amendments_from_another_account_node_or_room_are_ignored(
+def test_edits_and_deletions_from_another_account_node_or_room_are_ignored(
     store: BlockingStore,
 ) -> None:
     store.write("mine")
@@ -415,7 +417,7 @@ def test_reactions_are_grouped_by_emoji_and_can_be_withdrawn(
     assert store.message(FIRST_ID).reactions == (("+", (BOB_ID,)),)
 
 
-def test_number_of_amendments_loaded_per_message_is_limited(
+def test_number_of_edits_and_reactions_loaded_per_message_is_limited(
     store: BlockingStore,
 ) -> None:
     """Without a limit, a malicious member could make a page take seconds to load."""
@@ -493,7 +495,7 @@ def test_search_with_no_words_or_too_many_is_rejected(
         store.search(words)
 
 
-def test_messages_beyond_the_size_limit_of_a_page_are_elided(
+def test_text_of_messages_beyond_the_size_limit_of_a_page_is_omitted(
     store: BlockingStore,
 ) -> None:
     text = "word 🙂" + "x" * 8000

@@ -102,7 +102,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
-def test_fair_share_cuts_authors_just_enough_to_free_the_excess_bytes(
+def test_retention_trims_the_largest_authors_just_enough_to_free_the_excess_bytes(
     sizes: list[int], excess: int
 ) -> None:
     """
@@ -172,7 +172,7 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_quota(
     assert store.texts()[0] == "earlier"
 
 
-def test_local_messages_are_counted_but_exempt_from_the_quota(
+def test_local_messages_are_counted_but_exempt_from_the_daily_quota(
     store: BlockingStore,
 ) -> None:
     """Other nodes still enforce the quota, so the count is needed to warn the user."""
@@ -191,7 +191,7 @@ def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     assert store.trim(max_age=DAY) == [FloorRaised(feed=old.feed, floor=1, tip=old.tip)]
 
 
-def test_daily_totals_are_updated_on_commit_and_limited_in_number(
+def test_daily_byte_totals_are_updated_on_commit_and_kept_for_limited_authors(
     store: BlockingStore,
 ) -> None:
     retention = Retention(store.reader.database)

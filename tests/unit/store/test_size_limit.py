@@ -219,7 +219,7 @@ def files_containing(directory: Path, text: str) -> list[str]:
 # --- Accounting -----------------------------------------------------------------------
 
 
-def test_every_table_is_accounted_for(store: BlockingStore) -> None:
+def test_size_accounting_covers_every_database_table(store: BlockingStore) -> None:
     """A new table must be charged to authors, or its size must be bounded otherwise."""
     query = "SELECT name FROM sqlite_schema WHERE type = 'table'"
     names = store.read(lambda reader: reader.database.execute(query).fetchall())
@@ -233,7 +233,7 @@ def test_every_table_is_accounted_for(store: BlockingStore) -> None:
 @pytest.mark.parametrize(
     "flood", [*FLOODS.values(), FORMATTING_FLOOD], ids=[*FLOODS, "formatting"]
 )
-def test_usage_recorded_for_a_flood_is_over_half_of_the_space_that_it_takes(
+def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
     store: BlockingStore, flood: Flood
 ) -> None:
     """
@@ -254,7 +254,7 @@ def test_usage_recorded_for_a_flood_is_over_half_of_the_space_that_it_takes(
 
 
 @pytest.mark.parametrize("kind", FLOODS)
-def test_flood_from_many_identities_deletes_only_its_own_data(
+def test_flood_from_many_identities_causes_only_the_flooders_data_to_be_deleted(
     store: BlockingStore, kind: str
 ) -> None:
     """``trim`` is never called, so the limit must hold without it."""
@@ -278,7 +278,7 @@ def test_flood_from_many_identities_deletes_only_its_own_data(
     assert_usage_matches_rows(store)
 
 
-def test_flood_spares_a_history_that_is_larger_than_each_flooders_share(
+def test_flood_does_not_evict_an_honest_author_who_stores_more_than_each_flooder(
     store: BlockingStore,
 ) -> None:
     """Ann has more data stored than any one flooder, but none of it is recent."""
@@ -292,7 +292,7 @@ def test_flood_spares_a_history_that_is_larger_than_each_flooders_share(
     assert len(store.texts()) == 20
 
 
-def test_flood_from_identities_that_start_together_spares_a_busy_author(
+def test_flood_from_identities_that_start_together_does_not_evict_a_busy_author(
     store: BlockingStore,
 ) -> None:
     """When the database fills up, Ann has sent more today than any of the flooders."""
@@ -320,7 +320,7 @@ def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
     assert {floor.feed for floor in floors} == {store.ann.feed}
 
 
-def test_old_room_keys_are_deleted_before_membership_changes_and_feed_floors(
+def test_retention_deletes_old_room_keys_before_membership_changes_and_feeds(
     store: BlockingStore,
 ) -> None:
     """
@@ -455,7 +455,7 @@ def test_fork_of_a_feed_that_fills_the_database_first_frees_space_for_the_wal(
     assert store.messages()[-1].id.feed == branch
 
 
-def test_large_future_messages_are_revealed_a_few_at_a_time(
+def test_large_future_dated_messages_become_visible_a_few_at_a_time(
     store: BlockingStore,
 ) -> None:
     flood_with(store, future_messages, identities=1, writes=50)
@@ -466,7 +466,7 @@ def test_large_future_messages_are_revealed_a_few_at_a_time(
     assert revealed.next_due_ms == DUE
 
 
-def test_limit_that_is_too_small_for_one_batch_is_rejected() -> None:
+def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None:
     with pytest.raises(ConfigError, match="at least 4000000"):
         StoreConfig(max_bytes=MIN_MAX_BYTES - 1)
 
@@ -505,7 +505,7 @@ def test_room_removals_and_bans_survive_floods_by_their_author_and_by_others(
     assert store.raw.counts["refused.statements"] > 0
 
 
-def test_full_statement_budget_refuses_new_room_rules_and_keeps_the_old_ones(
+def test_new_room_rules_are_not_protected_from_retention_once_their_space_is_full(
     store: BlockingStore,
 ) -> None:
     store.write(make_entry("+m", kind="mode", wall_ms=1000))
@@ -537,7 +537,9 @@ def test_signers_newest_room_rules_are_retained_in_any_order_of_arrival(
     assert [int(mode_text(rule)[3:]) for rule in rules] == list(range(13, 20))
 
 
-def test_protected_rules_survive_a_database_rebuild(store: BlockingStore) -> None:
+def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
+    store: BlockingStore,
+) -> None:
     store.write(make_entry("+m", kind="mode", wall_ms=1000))
     store.trim(max_age=DAY)
 
@@ -574,7 +576,9 @@ def test_member_cannot_delete_their_removal_by_republishing_it_and_flooding(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_deleted_text_leaves_every_file(store: BlockingStore, restarts: bool) -> None:
+def test_text_deleted_by_retention_is_erased_from_every_file(
+    store: BlockingStore, restarts: bool
+) -> None:
     """The deleted and the remaining messages share pages and search index shards."""
     bob = make_author(BOB)
     batches = []
@@ -599,7 +603,9 @@ def test_deleted_text_leaves_every_file(store: BlockingStore, restarts: bool) ->
     assert len(store.search("public", limit=9999)) == 3000
 
 
-def test_scrub_leaves_a_page_with_a_corrupt_header_alone(tmp_path: Path) -> None:
+def test_zeroing_of_unused_space_skips_a_database_page_with_a_corrupt_header(
+    tmp_path: Path,
+) -> None:
     """The header claims that the rows are unused space, but they can be salvaged."""
     path = tmp_path / "corrupt.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:

@@ -103,7 +103,7 @@ def test_latest_messages_of_each_room_are_restored_in_display_order(
         pytest.param(DAY_MS, 0, True, id="our clock was reset"),
     ],
 )
-def test_remote_entry_within_the_skew_margin_does_not_advance_the_clock(
+def test_remote_entry_dated_almost_a_day_ahead_does_not_advance_the_hybrid_clock(
     store: BlockingStore, ahead_ms: int, restart_ms: int, advances_clock: bool
 ) -> None:
     """A local entry's timestamp, by contrast, is always passed to the clock."""
@@ -125,7 +125,7 @@ def test_remote_entry_within_the_skew_margin_does_not_advance_the_clock(
         pytest.param("'unknown'", ARRIVAL_NUMBER_JUMP, id="unknown boot"),
     ],
 )
-def test_arrival_numbers_jump_only_if_the_host_may_have_lost_power(
+def test_arrival_numbers_skip_ahead_only_if_the_host_may_have_lost_power(
     store: BlockingStore, boot_id_sql: str, jump: int
 ) -> None:
     """A backup of an open store looks like a store that was not closed cleanly."""
@@ -141,7 +141,7 @@ def test_arrival_numbers_jump_only_if_the_host_may_have_lost_power(
         assert restored.state.last_n == 2 + jump
 
 
-def test_arrival_numbers_resume_after_the_maximum_sequence_number(
+def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence(
     store: BlockingStore,
 ) -> None:
     """SQLite converts an integer sum to a float if it overflows."""
@@ -164,7 +164,7 @@ def test_listed_and_loaded_rooms_are_limited_in_number(
     assert list(store.restart().conversations) == names[256:]
 
 
-def test_clock_resumes_after_a_local_entry_that_is_not_a_message(
+def test_hybrid_clock_is_restored_from_a_local_entry_that_is_not_a_message(
     store: BlockingStore,
 ) -> None:
     store.write(make_entry(hlc=5), Entry(9, 1, (), "person", b""), is_local=True)
@@ -215,7 +215,7 @@ def test_flood_of_new_members_does_not_displace_the_members_known_longest(
     ],
     ids=["newer schema", "other application", "not SQLite", "invalid header"],
 )
-def test_newer_or_foreign_file_is_rejected_and_left_unchanged(
+def test_newer_or_foreign_database_file_is_rejected_and_left_unchanged(
     store: BlockingStore, offset: int, replacement: bytes, message: str
 ) -> None:
     store.raw.close()

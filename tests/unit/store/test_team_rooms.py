@@ -167,7 +167,7 @@ def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> 
     assert office["cat"].texts() == []
 
 
-def test_keys_change_when_a_device_is_removed_from_the_team() -> None:
+def test_private_room_keys_change_when_a_device_is_removed_from_the_team() -> None:
     """
     Bob never encrypts his room key for Ann's phone, but the phone gets it from Ann's
     other device. Bob must therefore replace his key when the phone is removed.
@@ -355,7 +355,9 @@ def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> 
         assert not office[name].access.known(ROOM).roster.lapsed_endings
 
 
-def test_member_cannot_return_by_unlinking_the_device_that_signed_their_leave() -> None:
+def test_member_cannot_rejoin_a_room_by_unlinking_the_device_they_left_it_with() -> (
+    None
+):
     office = Office()
     office.link("phone", to="bob")
     office.play("sync; sync")
@@ -426,7 +428,7 @@ def test_kicked_operator_cannot_forge_room_details_for_anothers_invitation() -> 
 
 
 @pytest.mark.parametrize("victim", ["ann", "cat"])
-def test_non_operator_cannot_vouch_for_a_forged_invitation(
+def test_non_operator_cannot_make_a_new_member_accept_a_forged_invitation(
     victim: str,
 ) -> None:
     """

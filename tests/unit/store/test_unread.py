@@ -76,7 +76,7 @@ def test_only_unread_messages_from_other_unmuted_people_count(
     assert unread.mentions == (3,)
 
 
-def test_unread_count_is_exact_with_more_authors_than_a_read_position_holds(
+def test_unread_count_is_exact_with_more_authors_than_a_read_marker_can_list(
     store: BlockingStore,
 ) -> None:
     """
@@ -105,7 +105,7 @@ def test_unread_count_is_exact_with_more_authors_than_a_read_position_holds(
         assert len(position.authors) <= MAX_AUTHORS
 
 
-def test_every_direct_message_is_a_mention(store: BlockingStore) -> None:
+def test_every_unread_direct_message_counts_as_a_mention(store: BlockingStore) -> None:
     direct = DirectConversation.between(ANN_ID, BOB_ID)
     store.write(make_entry(room=direct.id))
 
@@ -123,7 +123,7 @@ def test_unread_mention_is_counted_however_many_messages_follow_it(
     assert unread.mentions == (1,)
 
 
-def test_capped_unread_count_includes_an_older_message_when_one_is_hidden(
+def test_unread_count_stays_at_its_cap_when_one_of_the_counted_messages_is_hidden(
     store: BlockingStore,
 ) -> None:
     store.write(*["hello"] * (MAX_COUNT + 1))

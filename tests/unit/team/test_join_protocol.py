@@ -56,7 +56,9 @@ def flipped(data: bytes, index: int) -> bytes:
 # --- Codes ----------------------------------------------------------------------------
 
 
-def test_code_survives_wrapping_quotes_capitals_and_look_alike_letters() -> None:
+def test_invite_code_is_parsed_despite_line_wraps_quotes_capitals_and_look_alikes() -> (
+    None
+):
     code = replace(CODE, addresses=(Address("2001:db8::1", 443), *CODE.addresses))
     retyped = code.format().replace("0", "O").replace("1", "l").upper()
 
@@ -64,7 +66,7 @@ def test_code_survives_wrapping_quotes_capitals_and_look_alike_letters() -> None
     assert len(CODE.format()) == 82
 
 
-def test_substitution_omission_or_truncation_at_any_position_is_detected() -> None:
+def test_typo_omission_or_truncation_anywhere_in_an_invite_code_is_detected() -> None:
     text = CODE.format()
     for index in range(len(CODE_PREFIX), len(text)):
         start = text[:index]
@@ -91,7 +93,9 @@ def test_recovery_key_is_read_with_or_without_comments_and_has_a_checksum() -> N
         parse_recovery_key(last_line[:-1])
 
 
-def test_device_key_is_deterministic_but_differs_by_invite_and_by_node() -> None:
+def test_joining_devices_key_is_deterministic_but_differs_by_invite_and_by_node() -> (
+    None
+):
     identity = new_key()
     other_code = replace(CODE, secret=random_bytes(16))
     key = public_key_of(derive_device_key(identity, CODE))
@@ -126,7 +130,7 @@ def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -
 # --- What a forwarding member can do --------------------------------------------------
 
 
-def test_forwarder_can_neither_read_nor_alter_a_request_or_its_response() -> None:
+def test_member_that_forwards_a_join_can_neither_read_nor_alter_it() -> None:
     exchange = JoinExchange(CODE, random_bytes)
     encoded = exchange.encrypt(INQUIRY)
     request = EncryptedJoinRequest.parse(encoded)
@@ -145,7 +149,7 @@ def test_forwarder_can_neither_read_nor_alter_a_request_or_its_response() -> Non
             exchange.decrypt(flipped(response, index))
 
 
-def test_someone_who_has_seen_the_code_cannot_pose_as_the_inviter() -> None:
+def test_someone_who_has_seen_an_invite_code_cannot_pose_as_the_inviter() -> None:
     exchange = JoinExchange(CODE, random_bytes)
     request = EncryptedJoinRequest.parse(exchange.encrypt(INQUIRY))
 
@@ -153,7 +157,7 @@ def test_someone_who_has_seen_the_code_cannot_pose_as_the_inviter() -> None:
         exchange.decrypt(request.respond(DENIAL, new_key(), random_bytes))
 
 
-def test_denial_of_a_corrupted_request_does_not_count_for_the_real_one() -> None:
+def test_denial_of_a_corrupted_join_request_does_not_abort_the_real_one() -> None:
     """
     A member who forwards a join request could corrupt it to provoke a denial from the
     inviter. The joiner must reject that denial instead of giving up.
@@ -238,7 +242,7 @@ def test_handle_is_refused_while_it_or_a_look_alike_is_in_use() -> None:
     assert isinstance(admit(team, "bill"), RosterStatement)
 
 
-def test_invite_cannot_readmit_or_replace_a_known_key() -> None:
+def test_invite_cannot_readmit_or_replace_a_device_key_that_the_roster_knows() -> None:
     team = TeamBuilder.of("anna", "bert", "cleo")
     team.link("stolen", to="bert")
     team.unlink("stolen", by="bert")

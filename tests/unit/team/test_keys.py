@@ -51,7 +51,7 @@ def key_recipients(device: Device) -> set[bytes]:
     }
 
 
-def test_new_key_is_never_sent_to_the_removed_device() -> None:
+def test_new_cluster_key_is_never_sent_to_the_removed_device() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)
     (old_key,) = anna.machine.keys
@@ -103,7 +103,7 @@ def test_new_cluster_key_is_accepted_immediately_and_old_one_for_10_more_seconds
     assert bert.machine.keys == (new_key,)
 
 
-def test_key_received_before_the_removal_that_prompted_it_is_adopted() -> None:
+def test_new_cluster_key_is_adopted_even_if_it_arrives_before_the_removal() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network = TeamNetwork(team)
     anna = network.start("anna")
@@ -144,7 +144,7 @@ def test_cluster_key_that_a_removed_device_could_know_is_ignored(
     assert anna.machine.keys == keys
 
 
-def test_key_is_bound_to_its_team_and_cannot_be_altered() -> None:
+def test_signed_cluster_key_is_valid_only_in_its_team_and_cannot_be_altered() -> None:
     team = TeamBuilder()
     encoded = team.cluster_key().encoded
 
@@ -157,7 +157,7 @@ def test_key_is_bound_to_its_team_and_cannot_be_altered() -> None:
             ClusterKey.parse(team.team, bytes(altered))
 
 
-def test_flood_of_keys_with_decreasing_hashes_causes_limited_work() -> None:
+def test_flood_of_ever_higher_priority_cluster_keys_causes_limited_work() -> None:
     """
     The cluster key with the lowest hash wins, so each of the 1,000 keys that arrive
     within one second beats the previous key. Disk writes, frames and timers must stay

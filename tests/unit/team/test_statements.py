@@ -88,7 +88,7 @@ def linked_pair(team: TeamBuilder) -> tuple[TeamNetwork, Device, Device]:
 # --- Local changes --------------------------------------------------------------------
 
 
-def test_local_statement_is_on_disk_before_it_takes_effect_or_is_sent() -> None:
+def test_local_roster_change_is_on_disk_before_it_takes_effect_or_is_sent() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
     invitation = team.invite("carl")
@@ -105,7 +105,7 @@ def test_local_statement_is_on_disk_before_it_takes_effect_or_is_sent() -> None:
     assert anna.machine.is_shared(invitation.id)
 
 
-def test_local_statement_that_cannot_be_written_changes_nothing() -> None:
+def test_local_roster_change_that_cannot_be_written_has_no_effect() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
     removal = team.remove("bert")
@@ -145,7 +145,9 @@ def test_received_removal_takes_effect_despite_a_full_disk_and_is_written_later(
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_devices_converge_however_the_statements_are_scattered(seed: int) -> None:
+def test_devices_converge_however_the_roster_statements_are_spread_among_them(
+    seed: int,
+) -> None:
     """
     Each device starts with the roster statements that admit the four devices, and a
     random subset of the later ones. All must end up with the same roster and key.
@@ -192,7 +194,7 @@ def test_statement_of_unknown_signer_is_fetched_once_the_signer_is_admitted() ->
     assert bert.has(invitation)
 
 
-def test_roster_larger_than_a_query_is_transferred_in_bounded_pages() -> None:
+def test_roster_too_large_for_one_request_is_transferred_in_bounded_pages() -> None:
     team = TeamBuilder.of("anna", "bert")
     shared = list(team.statements)
     team.invite("admin", TeamRank.ADMIN)
@@ -258,7 +260,7 @@ def test_device_can_prove_membership_after_inviter_is_removed_and_owner_changes(
     assert len(evidence) <= 6
 
 
-def test_device_learns_from_a_peer_that_its_invitation_was_overruled() -> None:
+def test_device_learns_from_a_peer_that_its_invitation_was_undone() -> None:
     team = TeamBuilder.of("anna", "admin", admins=["admin"])
     before = team.roster
     team.invite("carl", by="admin")
@@ -438,7 +440,7 @@ def test_removed_admins_statements_do_not_use_up_the_admins_memory_budget() -> N
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_devices_with_different_parts_of_a_flood_converge_within_memory_limits(
+def test_devices_that_got_different_parts_of_a_roster_flood_still_converge(
     seed: int,
 ) -> None:
     team = TeamBuilder.of("anna", "bert", "carl", "dora", admins=["bert", "carl"])
@@ -471,7 +473,9 @@ def test_local_statement_that_exceeds_the_memory_budget_is_rejected() -> None:
     assert "no room" in str(anna.outcomes[request])
 
 
-def test_local_statement_is_rejected_if_it_would_evict_the_signers_others() -> None:
+def test_roster_change_is_rejected_if_it_would_evict_its_signers_earlier_changes() -> (
+    None
+):
     """
     The memory budget for the owner's statements is full. Storing her new removal would
     evict one of her invitations, so the removal is rejected instead.

@@ -37,7 +37,7 @@ def test_typing_indicator_shows_in_its_room_until_a_message_or_timeout() -> None
     assert ui.session.hint(0, before) == ""
 
 
-def test_typing_is_reported_for_a_message_but_not_for_a_command() -> None:
+def test_typing_indicator_is_sent_for_a_message_but_not_for_a_command() -> None:
     ui, bob = ui_and_bob()
     bob.request(1, do="watch_typing")
 
@@ -47,7 +47,7 @@ def test_typing_is_reported_for_a_message_but_not_for_a_command() -> None:
     assert [hint["conversation"] for hint in items(bob.receive())] == ["#lobby"]
 
 
-def test_typing_hint_is_resent_only_after_an_interval_or_a_room_change() -> None:
+def test_typing_indicator_is_resent_only_after_an_interval_or_a_room_change() -> None:
     typists = Typists()
     lobby = ConversationId("#lobby")
 

@@ -29,7 +29,7 @@ from tests.unit.tui.session_driver import SessionDriver
         (b"\xff", [], "\ufffd"),
     ],
 )
-def test_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
+def test_line_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
     keys: bytes, submitted_lines: list[str], remaining_text: str
 ) -> None:
     for chunks in ([keys], [bytes([key]) for key in keys]):
@@ -45,7 +45,7 @@ def test_editing_keys_work_whether_input_arrives_at_once_or_byte_by_byte(
         assert sent == submitted_lines
 
 
-def test_keys_that_follow_a_command_wait_for_its_result() -> None:
+def test_keystrokes_that_follow_a_command_are_buffered_until_it_finishes() -> None:
     chat = SessionDriver()
     editor = LineEditor(chat.session)
 

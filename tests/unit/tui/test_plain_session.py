@@ -228,7 +228,7 @@ def test_prompt_shows_the_delivery_count_of_the_last_message(
     assert chat.session.prompt == "#lobby 2/3 of 90> "
 
 
-def test_receipt_covers_earlier_messages_except_in_private_rooms(
+def test_receipt_also_marks_earlier_messages_as_delivered_except_in_private_rooms(
     chat: SessionDriver,
 ) -> None:
     deliveries = chat.session.deliveries

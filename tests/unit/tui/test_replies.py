@@ -36,7 +36,9 @@ def test_reply_quotes_the_chosen_message_and_reflects_later_changes_to_it() -> N
     assert "hunter" not in "".join(ui.rows)
 
 
-def test_reply_target_stays_with_its_conversation_until_it_is_canceled() -> None:
+def test_message_selected_for_a_reply_stays_with_its_conversation_until_canceled() -> (
+    None
+):
     ui = ScreenDriver()
     ui.node.receive_message("lobby", "bob", "public")
     ui.type("/join ops")

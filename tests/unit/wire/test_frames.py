@@ -110,7 +110,7 @@ def test_unknown_frame_types_and_extra_or_omitted_fields_are_tolerated() -> None
     assert decode_frame(shorter_hello) == frames.Hello(1, HASH, ANN)
 
 
-def test_have_frames_at_the_limits_round_trip() -> None:
+def test_largest_allowed_inventory_frames_round_trip() -> None:
     no_ranges = have()
     max_ranges = have(*((seq, seq) for seq in range(1, 2 * frames.MAX_RANGES, 2)))
     max_feeds = Have(have((1, 2**63 - 1)).feeds * frames.MAX_FEEDS_PER_FRAME)

@@ -22,7 +22,9 @@ def test_compressed_data_round_trips_and_trailing_bytes_are_ignored(
         assert lzw_decompress(lzw_compress(plain) + b"trailing", limit=size) == plain
 
 
-def test_compressor_may_clear_the_table_at_any_time_or_never() -> None:
+def test_lzw_data_decodes_whether_and_whenever_the_compressor_clears_its_table() -> (
+    None
+):
     cleared_early = pack_lzw_codes([A, 258, CLEAR, CLEAR, B, END])
     never_cleared = pack_lzw_codes([CLEAR, *[A] * 4200, 4095, END])
 
@@ -33,7 +35,9 @@ def test_compressor_may_clear_the_table_at_any_time_or_never() -> None:
 @pytest.mark.parametrize(
     "codes", [[], [CLEAR, A], [258, END], [A, 259, END], [A, CLEAR, 258, END]]
 )
-def test_missing_end_code_or_undefined_code_is_rejected(codes: list[int]) -> None:
+def test_lzw_data_with_a_missing_end_code_or_an_undefined_code_is_rejected(
+    codes: list[int],
+) -> None:
     with pytest.raises(DecodeError):
         lzw_decompress(pack_lzw_codes(codes), limit=99)
 

@@ -31,7 +31,7 @@ FOUR_LAYERS = compressed_message(join_parts([compressed_message(join_parts([ACK]
     is_compressed=st.booleans(),
     crc=st.booleans(),
 )
-def test_messages_round_trip_through_any_combination_of_layers(
+def test_messages_round_trip_through_any_combination_of_packet_layers(
     messages: list[Message],
     label: bytes,
     is_encrypted: bool,

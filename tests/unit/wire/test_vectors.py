@@ -97,7 +97,7 @@ def test_lzw_codec_matches_the_go_implementation(name: str) -> None:
 
 
 @for_captures("ml-hascrc")
-def test_checksum_matches_the_captured_one(name: str) -> None:
+def test_packet_checksum_matches_the_one_captured_from_serf(name: str) -> None:
     (alive,) = PacketCodec().unpack(RAW[name]).messages
 
     assert PacketCodec().pack([encode(alive)], crc=True) == RAW[name]
@@ -240,6 +240,6 @@ def test_captured_stream_decodes_in_chunks_and_reencodes_exactly(
         )
 
 
-def test_all_60_captures_are_covered_by_a_test() -> None:
+def test_all_60_messages_captured_from_serf_are_covered_by_a_test() -> None:
     assert len(VECTORS) == 60
     assert untested_captures == set()

@@ -65,7 +65,7 @@ def test_client_does_not_time_out_while_waiting_for_the_rate_limit(
     assert server.stored_texts[-3:] == ["a", "b", "c"]
 
 
-def test_response_carries_the_label_of_its_command(server: Server) -> None:
+def test_irc_response_carries_the_label_tag_of_its_command(server: Server) -> None:
     """
     Several replies are sent as a labeled batch, and a single reply carries the label
     itself. A command without replies gets a labeled ACK.

@@ -153,7 +153,9 @@ def test_messages_sent_to_a_dead_connection_are_replayed_after_reconnecting(
     assert texts(server.sign_in("anna").welcome) == ["unseen"]
 
 
-def test_truncated_replay_starts_with_a_notice(server: Server) -> None:
+def test_truncated_replay_of_missed_messages_starts_with_a_notice(
+    server: Server,
+) -> None:
     server.sign_in("anna").send("JOIN #lobby", "QUIT")
     for number in range(MAX_REPLAYED + 1):
         server.receive_remote("bert", str(number))

@@ -61,7 +61,7 @@ def flood(server: Server, messages: list[str]) -> None:
     tag_size=st.sampled_from([0, 200, 4000]),
     kind=st.sampled_from(["say", "emote", "edit"]),
 )
-def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
+def test_one_message_expands_to_a_bounded_number_of_irc_lines_and_bytes(
     piece: str, offsets: list[int], size: int, tag_size: int, kind: str
 ) -> None:
     text = piece * (size // len(piece.encode()))
@@ -86,7 +86,7 @@ def test_message_expands_to_a_bounded_number_of_lines_and_bytes(
         assert sent.count("é") == text.count("é")
 
 
-def test_lines_beyond_the_limit_are_joined_so_that_no_text_is_lost(
+def test_message_with_too_many_lines_has_the_rest_joined_so_that_no_text_is_lost(
     server: Server,
 ) -> None:
     anna = in_lobby(server, "anna")
@@ -259,7 +259,7 @@ def test_long_response_is_produced_only_as_the_client_reads(
         assert closing == f":irc.test BATCH -{opening.split()[3][1:]}"
 
 
-def test_names_omits_a_user_who_left_while_the_client_was_not_reading(
+def test_names_reply_omits_a_user_who_left_while_the_client_was_not_reading(
     server: Server,
 ) -> None:
     users = [
@@ -347,7 +347,9 @@ def test_full_user_directory_drops_only_users_of_the_node_that_flooded_it(
     assert usage.used <= MAX_DIRECTORY_BYTES
 
 
-def test_full_position_table_evicts_from_the_reader_with_the_most_entries() -> None:
+def test_full_replay_position_table_evicts_from_the_user_with_the_most_entries() -> (
+    None
+):
     table = PositionTable(Budget("test", 100_000), max_readers=3, saved={})
     table.put("anna", "#lobby", 7)
 

@@ -126,7 +126,7 @@ def private_messages(server: Server, secrets: Secrets) -> list[EntryId]:
     ]
 
 
-def test_privacy_probes_find_the_secrets_when_sent_by_a_participant(
+def test_privacy_test_requests_return_the_secrets_when_a_participant_sends_them(
     server: Server,
 ) -> None:
     """Without this control, the probes could pass by looking for the wrong thing."""

@@ -74,7 +74,7 @@ def test_split_text_respects_the_size_limit_and_loses_nothing(
 
 
 @given(st.text(), st.text())
-def test_reply_always_encodes_to_one_line_within_the_length_limit(
+def test_irc_server_reply_always_encodes_to_one_line_within_the_length_limit(
     nick: str, text: str
 ) -> None:
     reply = Reply("anna!a@b", "PRIVMSG", [nick, text], {"time": "x"})
@@ -86,7 +86,7 @@ def test_reply_always_encodes_to_one_line_within_the_length_limit(
     assert set(line[:-2]).isdisjoint(b"\r\n\0")
 
 
-def test_reply_includes_only_the_tags_that_the_client_negotiated() -> None:
+def test_irc_server_reply_includes_only_the_tags_that_the_client_negotiated() -> None:
     reply = Reply("", "TAGMSG", ["#a"], {"time": "x", "msgid": "7", "+a": "b"})
 
     assert reply.encode(frozenset()) == b"TAGMSG #a\r\n"

@@ -84,7 +84,7 @@ def test_wrong_password_does_not_admit_the_client_as_a_guest(server: Server) -> 
 
 
 @pytest.mark.parametrize("nick", ["ANNA", "alice", "carl", "bert", "carI", "b\u0435rt"])
-def test_nick_of_anyone_else_is_refused_even_while_they_are_offline(
+def test_another_persons_nick_is_refused_even_while_they_are_offline(
     server: Server, nick: str
 ) -> None:
     """The holders are a guest, the owner, an account and a remote person."""
@@ -98,7 +98,7 @@ def test_nick_of_anyone_else_is_refused_even_while_they_are_offline(
     assert commands(guest.send(f"NICK {nick}")) == ["433"]
 
 
-def test_account_can_take_the_nick_of_a_guest_but_of_nobody_else(
+def test_account_can_take_a_guests_nick_but_nobody_elses(
     server: Server,
 ) -> None:
     guest = server.register("eve")
@@ -129,7 +129,9 @@ def test_guest_is_labeled_in_whois_and_is_removed_when_they_quit(
     assert server.node.people.resolve("eve").id != person.id
 
 
-def test_nick_renames_the_person_in_all_of_their_clients(server: Server) -> None:
+def test_nick_command_renames_the_person_in_all_of_their_clients(
+    server: Server,
+) -> None:
     phone = server.sign_in("anna", device="phone")
     desk = server.sign_in("anna", device="desk")
     anna = server.account("anna")

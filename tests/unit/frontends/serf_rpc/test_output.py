@@ -14,7 +14,7 @@ def stalled_output() -> tuple[RpcOutput, StringTransport]:
     return output, transport
 
 
-def test_stream_records_are_queued_until_a_long_response_is_written() -> None:
+def test_rpc_stream_records_are_queued_until_a_long_response_is_written() -> None:
     output, transport = stalled_output()
     written = output.respond([b"first ", b"second "])
     output.send_record(b"record")
@@ -26,7 +26,7 @@ def test_stream_records_are_queued_until_a_long_response_is_written() -> None:
     assert transport.value() == b"first second record"
 
 
-def test_records_beyond_the_limit_are_dropped_until_the_client_reads() -> None:
+def test_rpc_stream_records_are_dropped_while_the_clients_queue_is_full() -> None:
     output, transport = stalled_output()
     for _ in range(MAX_QUEUED_RECORD_BYTES // 1024 + 100):
         output.send_record(bytes(1024))
@@ -37,7 +37,9 @@ def test_records_beyond_the_limit_are_dropped_until_the_client_reads() -> None:
     assert transport.value() == bytes(MAX_QUEUED_RECORD_BYTES) + b"later"
 
 
-def test_closing_the_queue_releases_a_waiting_request_without_writing() -> None:
+def test_closing_the_rpc_output_queue_unblocks_a_waiting_request_without_writing() -> (
+    None
+):
     output, transport = stalled_output()
     written = output.respond([b"response"])
 

@@ -291,7 +291,7 @@ async def test_network_access_to_the_web_ui_persists_across_restarts_until_disab
     assert web.node.web_url == web.node.frontends["web"]
 
 
-async def test_port_opened_by_a_node_option_cannot_be_closed(
+async def test_web_port_opened_by_a_node_option_cannot_be_closed_from_the_web_ui(
     web: WebServer, lan_address: str
 ) -> None:
     assert web.node.web_access is not None

@@ -89,7 +89,7 @@ def sign_with_nonce(seed: bytes, signer: bytes, message: bytes, nonce: bytes) ->
     return commitment + bindings.crypto_core_ed25519_scalar_add(scalar, product)
 
 
-def test_member_cannot_validate_later_entries_of_the_owners_removed_phone(
+def test_member_cannot_make_later_entries_of_the_owners_removed_phone_valid(
     team: FakeTeam,
 ) -> None:
     member = team.invite(team.owner, MEMBER)
@@ -157,7 +157,9 @@ def test_admin_cannot_bring_back_a_removed_member_with_a_new_device(
         team.forge(first.device, replace(body, admission=1))
 
 
-def test_operator_cannot_undo_a_future_removal_from_a_room(team: FakeTeam) -> None:
+def test_operator_cannot_cancel_a_room_members_removal_in_advance(
+    team: FakeTeam,
+) -> None:
     """
     The operator predicts the ID of a member's removal, and signs a grant that
     replaces it. The grant stays valid after the operator's kick, but must not cancel
@@ -208,7 +210,7 @@ def test_recovery_key_restores_an_admins_changes_that_a_thief_invalidated(
     assert set(team.roster().people) == {successor.person, colleague.person}
 
 
-def test_recovery_key_does_not_reapply_a_forged_device_removal_that_it_discards(
+def test_recovery_discards_a_forged_device_removal_instead_of_reapplying_it(
     team: FakeTeam,
 ) -> None:
     member = team.invite(team.owner, MEMBER)
@@ -220,7 +222,7 @@ def test_recovery_key_does_not_reapply_a_forged_device_removal_that_it_discards(
     assert cutoff_tips(team, member) == team.tips[member.device]
 
 
-def test_admins_invitation_that_arrives_after_the_review_is_undone_by_removal(
+def test_removing_an_admin_undoes_an_invitation_that_the_owner_had_not_yet_seen(
     team: FakeTeam,
 ) -> None:
     """
@@ -244,7 +246,9 @@ def test_admins_invitation_that_arrives_after_the_review_is_undone_by_removal(
     assert set(team.roster().people) == {team.owner.person, member.person}
 
 
-def test_order_of_two_signatures_on_one_body_does_not_matter(team: FakeTeam) -> None:
+def test_roster_does_not_depend_on_the_order_of_two_differently_signed_copies(
+    team: FakeTeam,
+) -> None:
     team.invite(team.owner, MEMBER)
     original = team.statements[-1]
     payload = msgpack.encode(original.body)
@@ -258,7 +262,9 @@ def test_order_of_two_signatures_on_one_body_does_not_matter(team: FakeTeam) -> 
 
 
 @pytest.mark.parametrize("depth", [1, 500, 100_000])
-def test_unknown_field_is_rejected_at_any_depth(team: FakeTeam, depth: int) -> None:
+def test_roster_statement_with_an_unknown_field_at_any_depth_is_rejected(
+    team: FakeTeam, depth: int
+) -> None:
     """Otherwise, a node's recursion limit would decide whether a statement is valid."""
     team.invite(team.owner, MEMBER)
     signer = team.owner.device
@@ -298,7 +304,7 @@ def test_known_weakness_admin_can_block_a_demotion_but_not_a_removal(
     assert victim.person not in team.roster().people
 
 
-def test_known_weakness_owner_can_validate_a_grant_with_the_wrong_signer(
+def test_known_weakness_owner_can_approve_a_role_change_with_a_forged_signer(
     team: FakeTeam,
 ) -> None:
     """
@@ -316,7 +322,7 @@ def test_known_weakness_owner_can_validate_a_grant_with_the_wrong_signer(
     assert team.roster().people[intruder.person].grant == forgery.id
 
 
-def test_known_weakness_admins_flood_undoes_their_earlier_removal_of_a_member(
+def test_known_weakness_admin_can_undo_their_removal_of_a_member_by_flooding(
     team: FakeTeam,
 ) -> None:
     """The member returns even if the owner discards the flood of statements."""
@@ -335,7 +341,7 @@ def test_known_weakness_admins_flood_undoes_their_earlier_removal_of_a_member(
 
 
 @pytest.mark.parametrize("role", [MEMBER, ADMIN])
-def test_only_an_admin_can_hide_history_by_claiming_a_removed_persons_device(
+def test_only_an_admin_can_hide_a_removed_persons_history_by_linking_their_device(
     role: TeamRank,
 ) -> None:
     """
@@ -373,7 +379,7 @@ def test_only_an_admin_can_hide_history_by_claiming_a_removed_persons_device(
     assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
 
 
-def test_removing_a_member_who_claimed_anothers_device_restores_its_history() -> None:
+def test_removing_a_member_who_linked_a_stolen_device_restores_its_messages() -> None:
     team = TeamBuilder.of("anna", "bert", "mallory")
     team.link("phone", to="bert")
     phone = team.device("phone")

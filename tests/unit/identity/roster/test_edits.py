@@ -67,7 +67,7 @@ def unlinking(device: DeviceProof) -> RosterEdit:
     return RosterEdit(person=device.person, unlink=frozenset([device.device]))
 
 
-def test_removing_a_member_needs_no_review_and_keeps_their_messages(
+def test_removing_a_member_needs_no_confirmation_and_leaves_their_messages_valid(
     team: FakeTeam,
 ) -> None:
     member = team.invite(team.owner, TeamRank.MEMBER)
@@ -83,7 +83,9 @@ def test_removing_a_member_needs_no_review_and_keeps_their_messages(
         assert list(former.tips) == team.tips[proof.device]
 
 
-def test_removing_an_admin_keeps_only_the_approved_invitations(team: FakeTeam) -> None:
+def test_removing_an_admin_undoes_their_invitations_except_the_approved_ones(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
     colleague = team.invite(admin, TeamRank.MEMBER)
     team.invite(admin, TeamRank.MEMBER)
@@ -103,7 +105,9 @@ def test_person_removes_their_own_lost_device_without_an_admin(team: FakeTeam) -
     assert roster.people[member.person].devices == (member,)
 
 
-def test_removing_a_primary_device_promotes_the_next_one(team: FakeTeam) -> None:
+def test_removing_a_primary_device_makes_the_persons_next_device_primary(
+    team: FakeTeam,
+) -> None:
     laptop = team.invite(team.owner, TeamRank.MEMBER)
     desktop = link(team, laptop)
     link(team, laptop)
@@ -134,7 +138,7 @@ def test_role_change_keeps_linked_devices(team: FakeTeam) -> None:
     assert roster.people[member.person].devices == (member, desktop)
 
 
-def test_edit_by_too_low_a_rank_raises_an_error_with_the_required_rank(
+def test_roster_change_by_too_low_a_rank_raises_an_error_naming_the_required_rank(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
@@ -281,7 +285,7 @@ def test_claiming_ownership_with_the_recovery_key_removes_the_old_owner(
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
-def test_thief_cannot_survive_a_takeover_by_stepping_down_in_advance(
+def test_thief_cannot_evade_removal_by_the_recovery_key_by_demoting_themselves(
     team: FakeTeam,
 ) -> None:
     """
@@ -335,7 +339,7 @@ def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
     assert unmet_intent(roster, void.statement) is None
 
 
-def test_overruled_removal_is_listed_near_the_top_despite_other_signers_floods(
+def test_undone_removal_is_reported_prominently_despite_other_signers_floods(
     team: FakeTeam,
 ) -> None:
     """

@@ -113,13 +113,15 @@ def check_seeds(seeds: range, build: Callable[[int], Trial]) -> None:
             raise
 
 
-def test_invariant_holds_in_random_histories() -> None:
+def test_roster_matches_the_reference_implementation_in_random_histories() -> None:
     check_seeds(range(CI_HISTORIES), cached_trial)
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize("first_seed", range(0, 10_000, 100))
-def test_invariant_holds_in_ten_thousand_random_histories(first_seed: int) -> None:
+def test_roster_matches_the_reference_implementation_in_10000_random_histories(
+    first_seed: int,
+) -> None:
     check_seeds(range(first_seed, first_seed + 100), build_trial)
 
 
@@ -170,7 +172,7 @@ PLANTED_BUGS = {
 
 
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
-def test_random_histories_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
+def test_random_roster_histories_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
     """The bug is planted in a private copy of the module."""
     correct, wrong = PLANTED_BUGS[bug]
     source = inspect.getsource(evaluation)

@@ -40,7 +40,7 @@ def void_of(team: FakeTeam) -> dict[StatementId, VoidReason]:
     return {void.statement.id: void.reason for void in team.roster().void}
 
 
-def test_no_roster_change_is_overruled_if_the_changes_are_made_in_sequence(
+def test_no_roster_change_is_undone_if_the_changes_are_made_in_sequence(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -61,7 +61,7 @@ def test_no_roster_change_is_overruled_if_the_changes_are_made_in_sequence(
     assert not roster.void
 
 
-def test_removal_is_reported_as_overruled_if_its_signer_was_removed_meanwhile(
+def test_removal_is_reported_as_undone_if_its_signer_was_removed_meanwhile(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -74,7 +74,9 @@ def test_removal_is_reported_as_overruled_if_its_signer_was_removed_meanwhile(
     assert void_of(team) == {removal.id: VoidReason.NO_AUTHORITY}
 
 
-def test_two_admins_remove_different_devices_concurrently(team: FakeTeam) -> None:
+def test_concurrent_removals_of_different_devices_by_two_admins_both_apply(
+    team: FakeTeam,
+) -> None:
     admins = [team.invite(team.owner, ADMIN) for _ in range(2)]
     laptop = team.invite(team.owner, MEMBER)
     phone = team.new_device(laptop)
@@ -124,7 +126,7 @@ def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
     assert not roster.former_devices[accomplice.person, accomplice.device].is_removed
 
 
-def test_thief_cannot_validate_a_withheld_forgery_through_an_approved_grant(
+def test_thief_cannot_make_a_withheld_forgery_valid_through_an_approved_change(
     team: FakeTeam,
 ) -> None:
     """
@@ -177,7 +179,9 @@ def test_reinvited_devices_newer_entries_stay_valid_after_it_is_removed(
     ] == [2]
 
 
-def test_admin_cannot_pass_off_a_key_as_a_members_device(team: FakeTeam) -> None:
+def test_admin_cannot_pass_off_an_arbitrary_key_as_a_members_device(
+    team: FakeTeam,
+) -> None:
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(admin, MEMBER)
     impostor = replace(admin, first=member.first)
@@ -190,7 +194,9 @@ def test_admin_cannot_pass_off_a_key_as_a_members_device(team: FakeTeam) -> None
             team.grant(admin, member.person, MEMBER, [proof])
 
 
-def test_member_cannot_claim_a_device_without_its_consent(team: FakeTeam) -> None:
+def test_member_cannot_link_a_device_without_that_devices_consent(
+    team: FakeTeam,
+) -> None:
     member = team.invite(team.owner, MEMBER)
     claimed = replace(
         team.endorse(member, team.owner.device), consent=team.owner.consent
@@ -211,7 +217,9 @@ def test_device_linked_to_two_people_belongs_to_the_one_with_the_higher_role(
     assert team.roster().people[member.person].devices == (member,)
 
 
-def test_statement_is_valid_only_unchanged_and_in_its_own_team(team: FakeTeam) -> None:
+def test_roster_statement_is_invalid_if_altered_or_used_in_another_team(
+    team: FakeTeam,
+) -> None:
     encoded = team.statements[0].encoded
     other = FakeTeam(seed=1)
     with pytest.raises(DecodeError):
@@ -239,7 +247,9 @@ def test_statement_is_valid_only_unchanged_and_in_its_own_team(team: FakeTeam) -
         {"ratified": (bytes(32),) * (limits.MAX_RATIFIED + 1)},
     ],
 )
-def test_malformed_grant_is_rejected(team: FakeTeam, fields: dict[str, object]) -> None:
+def test_malformed_role_assignment_is_rejected(
+    team: FakeTeam, fields: dict[str, object]
+) -> None:
     team.invite(team.owner, MEMBER)
     with pytest.raises(UsageError):
         team.forge(team.owner.device, replace(team.statements[-1].body, **fields))

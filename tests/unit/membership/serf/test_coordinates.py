@@ -45,7 +45,7 @@ def test_new_node_reports_serfs_initial_coordinate_in_its_acks() -> None:
     assert decode_as(Coordinate, ack.payload or b"") == ORIGIN
 
 
-def test_distance_includes_heights_and_adjustments_but_stays_positive() -> None:
+def test_vivaldi_distance_includes_heights_and_adjustments_but_stays_positive() -> None:
     coordinate = Coordinate(vector(0.003, 0.004), height=0.001)
     adjusted = replace(coordinate, adjustment=0.01)
     overadjusted = replace(coordinate, adjustment=-1.0)

@@ -16,7 +16,7 @@ def matches(expression: str, value: str) -> bool:
     return is_match
 
 
-def test_expressions_use_gos_syntax_and_match_in_linear_time() -> None:
+def test_tag_filter_regexes_use_go_syntax_and_match_in_linear_time() -> None:
     expressions = ["", "ß", r"^\pL+-\d{2,3}$", "(?i)GRÖ", "[[:upper:]]", r"\Q-\E.*\z"]
     for expression in expressions:
         assert matches(expression, "Größe-17")
@@ -40,21 +40,21 @@ TOO_EXPENSIVE = [
     INVALID_IN_GO + TOO_EXPENSIVE,
     ids=lambda expression: ascii(expression[:20]),
 )
-def test_invalid_or_expensive_expression_is_rejected(expression: str) -> None:
+def test_invalid_or_expensive_tag_filter_regex_is_rejected(expression: str) -> None:
     with pytest.raises(UsageError):
         search_regex(expression, "a" * 512)
 
 
 @example("a$", "a\n")
 @given(st.text("aé.^$|]}", max_size=8), st.text("aé]\n\udcff", max_size=5))
-def test_simple_expression_gives_the_same_result_with_and_without_re2(
+def test_simple_tag_filter_regex_gives_the_same_result_with_and_without_re2(
     expression: str, value: str
 ) -> None:
     """Adding parentheses forces the expression to be evaluated by RE2."""
     assert matches(expression, value) == matches(f"({expression})", value)
 
 
-def test_only_simple_expressions_work_if_re2_is_not_installed(
+def test_only_simple_tag_filter_regexes_work_if_re2_is_not_installed(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Any other expression raises an error that names the missing package."""
@@ -67,7 +67,7 @@ def test_only_simple_expressions_work_if_re2_is_not_installed(
 
 
 @given(st.text(r"aCp1é\()[]{},*?^", max_size=9), st.text(max_size=20))
-def test_arbitrary_expression_raises_nothing_but_usage_error(
+def test_arbitrary_tag_filter_regex_raises_nothing_but_usage_error(
     expression: str, value: str
 ) -> None:
     with suppress(UsageError):

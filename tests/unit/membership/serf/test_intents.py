@@ -93,7 +93,9 @@ def test_intent_about_an_unknown_member_is_buffered_for_five_minutes(
     assert node.status(EVE) is Status.DEAD
 
 
-def test_intent_is_not_gossiped_if_buffering_it_evicts_an_unexpired_intent() -> None:
+def test_intent_is_not_gossiped_if_buffering_it_evicts_another_unexpired_intent() -> (
+    None
+):
     """Otherwise, intents that no longer fit in any buffer would circulate forever."""
     config = b.quiet_config(b.LAN_CONFIG, max_intents=3)
     node = Harness(config, auto_ack=True).start(BOB)

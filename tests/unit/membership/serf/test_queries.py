@@ -244,7 +244,7 @@ def test_node_still_answers_queries_after_an_attacker_advances_its_lamport_clock
     assert replies_to(node, make_query(ltime=2))
 
 
-def test_local_response_is_sent_only_once_and_only_before_the_deadline() -> None:
+def test_local_query_response_is_sent_only_once_and_only_before_the_deadline() -> None:
     node = b.idle_node(BOB)
 
     effects = node.receive(b.serf(make_query(id=7, name="load", payload=b"?")))
@@ -505,7 +505,7 @@ def test_key_list_limits_the_number_and_length_of_keys_and_error_messages() -> N
 
 
 @pytest.mark.parametrize("operation", ["install", "use", "remove"])
-def test_key_query_is_delegated_to_the_driver_and_its_result_is_sent_once(
+def test_keyring_query_is_delegated_to_the_driver_and_its_result_is_sent_once(
     operation: str,
 ) -> None:
     origin = b.idle_node(BOB)
@@ -524,7 +524,7 @@ def test_key_query_is_delegated_to_the_driver_and_its_result_is_sent_once(
     assert not node.handle(events.KeyTaskDone(task.task, ok=True))
 
 
-def test_number_of_pending_key_tasks_is_limited() -> None:
+def test_number_of_pending_keyring_operations_is_limited() -> None:
     queries = [
         make_query(ltime=ltime, name="_serf_list-keys") for ltime in range(1, 100)
     ]
@@ -617,7 +617,7 @@ def test_node_switches_to_its_fallback_name_if_it_loses_a_name_conflict_vote(
     assert node.membership.state.leave_phase is LeavePhase.STAYING
 
 
-def test_name_vote_starts_at_most_once_a_minute_and_only_if_the_rival_responds() -> (
+def test_name_conflict_vote_starts_at_most_once_a_minute_and_needs_a_live_rival() -> (
     None
 ):
     assert not votes_started(established_node_with_rival(rival_responds=False))
