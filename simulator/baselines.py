@@ -751,7 +751,7 @@ def _initial_claims(harness: Harness) -> dict[str, Claim]:
 
 
 def _precedence(claim: Claim) -> tuple[int, bool]:
-    """Order claims by incarnation. On a tie, a suspicion overrides an alive claim."""
+    """Order membership messages by incarnation. On a tie, suspect overrides alive."""
     return claim.incarnation, claim.status is SUSPECT
 
 

@@ -159,7 +159,7 @@ class Observer(Protocol):
         """Observe a node's rejection of a request."""
 
     def notified(self, node: SimulatedNode, event: object) -> None:
-        """Observe the event in a ``Notify`` effect."""
+        """Observe a notification that a node's state machines have emitted."""
 
 
 class SimulatedCluster:
@@ -409,12 +409,14 @@ class SimulatedCluster:
         node.call_later(ADDRESS_CHECK_DELAY, node.check_address)
 
     def set_uplink(self, site: Site, *, is_online: bool) -> None:
-        """Disconnect a site from the rest of the network, or reconnect it."""
+        """
+        Disconnect a private network from the rest of the network, or reconnect it.
+        """
         self.record_action("uplink", site.name, "up" if is_online else "down")
         site.is_online = is_online
 
     def forget_mappings(self, site: Site) -> None:
-        """Make a site's router forget all connections, without notifying anyone."""
+        """Make a NAT router drop all of its mappings, without notifying anyone."""
         self.record_action("forget_mappings", site.name)
         site.forget_mappings(self.scheduler.now)
 

@@ -74,7 +74,9 @@ class Violation:
 
 
 class CausalReply(NamedTuple):
-    """A message that was sent after its sender had delivered another one."""
+    """
+    A message whose sender had already seen another message, and so must sort after it.
+    """
 
     parent: EntryId
     """The message that was delivered first."""
@@ -157,7 +159,7 @@ class InvariantChecker:
     def send_refused(
         self, node: SimulatedNode, request_id: Hashable, reason: str
     ) -> None:
-        """Check that a message was only refused because of an actual disk error."""
+        """Check that a node refused a message only if its disk really had an error."""
         if reason != node.disk.write_error:
             self._report(
                 Guarantee.HONEST_STATUS,
@@ -266,7 +268,9 @@ class InvariantChecker:
     # --- Faults that the scenario reports ---------------------------------------------
 
     def disk_replaced(self, node: SimulatedNode) -> None:
-        """Record that a node has a different disk, so it may deliver anything again."""
+        """
+        Record that a node has a new disk, and may therefore deliver messages again.
+        """
         self._members_that_lost_data.add(node.name)
         self.delivered[node.hostname] = {}
         self.loaded_at_startup[node.hostname] = set()

@@ -403,7 +403,9 @@ class SimulatedLinks:
     # --- Partitions -------------------------------------------------------------------
 
     def _start_timeouts(self) -> None:
-        """Start a timeout on every link that crosses a partition."""
+        """
+        Start the unacknowledged-data timeout on every link that crosses a partition.
+        """
         for end in self._ends.values():
             if self._is_partitioned(end):
                 time_out = partial(self._break_if_still_partitioned, end)

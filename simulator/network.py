@@ -129,11 +129,13 @@ class Network:
     # --- Sites ------------------------------------------------------------------------
 
     def site_of(self, hostname: str) -> Site | None:
-        """Return the site of a host, or None if the host has a public address."""
+        """Return a host's private network, or None if the host has a public address."""
         return self._sites.get(hostname)
 
     def attach(self, hostname: str, site: Site | None) -> None:
-        """Put a host at a site or on the public network, which ends its connections."""
+        """
+        Move a host to a private network or the public one, which ends its connections.
+        """
         self._moved_at[hostname] = self.scheduler.now
         if site is None:
             self._sites.pop(hostname, None)
@@ -142,9 +144,10 @@ class Network:
 
     def router_between(self, source: str, target: str) -> Site | None:
         """
-        Return the source's private network, or None if the target is on it too.
+        Return the private network that a packet must leave to reach its target.
 
-        The result is also None if the source has a public address.
+        The result is None if both hosts are on the same private network, or if the
+        source has a public address.
         """
         site = self._sites.get(source)
         return None if site is self._sites.get(target) else site

@@ -289,7 +289,9 @@ class FaultScenario:
         duration: float = 0.0,
         until_healed: bool = False,
     ) -> None:
-        """Tell the checker that the links of these hosts may end without a reason."""
+        """
+        Tell the checker that these hosts' links may end without a ``Close`` frame.
+        """
         deadline = inf if until_healed else self._now + duration + LINK_DROP_GRACE
         deadlines = self.checker.links_may_drop_until
         for hostname in hostnames:

@@ -56,7 +56,7 @@ class Site:
         return self._leases[hostname]
 
     def forget_mappings(self, now: float) -> None:
-        """Discard every mapping, as a router does when it restarts."""
+        """Discard every NAT mapping, as a router does when it restarts."""
         self.forgot_at = now
         self._udp_mappings.clear()
         self._public_addresses.clear()
@@ -76,7 +76,9 @@ class Site:
     def send_datagram(
         self, private: Address, remote: Address, now: float
     ) -> Address | None:
-        """Map an outbound datagram, and return its new source or None to drop it."""
+        """
+        Apply NAT to an outbound datagram. Return its new source, or None to drop it.
+        """
         if not self.allows_udp:
             return None
         public = self.public_address_of(private)

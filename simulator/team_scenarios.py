@@ -64,7 +64,9 @@ class TeamChecker(InvariantChecker):
         ]
 
     def notified(self, node: SimulatedNode, event: object) -> None:
-        """Check that a node never has a link to a device that is off its roster."""
+        """
+        Check that a node never has a link to a device that is not on the node's roster.
+        """
         # A removed device stops responding, and gets no responses either.
         is_expected_verdict = isinstance(event, MemberChanged) and bool(
             self.removed & {node.hostname, event.member.name}
@@ -161,8 +163,8 @@ class TeamScenario(FaultScenario):
         """
         Choose a running primary device whose person has at least the given rank.
 
-        Each device is judged by its own copy of the roster. The result is None if no
-        device qualifies.
+        Each device's rank is taken from its own copy of the roster. The result is None
+        if no device qualifies.
         """
         candidates = []
         for node in self.cluster.running_nodes:

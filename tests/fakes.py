@@ -300,7 +300,9 @@ class FakeNode(ChatNode):
 
     @property
     def owner(self) -> PersonView:
-        """The view of the person who runs the node."""
+        """
+        The ``PersonView`` through which the node's owner reads and sends messages.
+        """
         return self.view(self.people.owner)
 
     @property
@@ -578,7 +580,9 @@ class RemotePerson:
 
     @property
     def view(self) -> PersonView:
-        """The person's view, for editing, deleting and using private rooms."""
+        """
+        The person's ``PersonView``, for editing, deleting and using private rooms.
+        """
         self.node.wall_ms = self._observer.wall_ms
         return self.node.view(self.id)
 
@@ -606,7 +610,7 @@ class RemotePerson:
     def set_presence(
         self, *rooms: str, away: str | None = None, reason: str | None = None
     ) -> None:
-        """Be online in exactly the given rooms."""
+        """Report this person as online in exactly the given rooms."""
         session = SessionState(rooms=tuple(map(room_name, rooms)), away=away)
         self._set_sessions([session], reason)
 

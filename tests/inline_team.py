@@ -135,7 +135,7 @@ class TeamNode(FakeNode):
         self.driver.feed(change)
 
     def restart(self, nick: str | None = None) -> None:
-        """Start again from the database and the roster, without any links."""
+        """Restart the node from its database and roster, without any links."""
         self._inline_team.disconnect(self.name)
         self._nick = nick
         self.driver.stop()

@@ -67,7 +67,9 @@ def macos_getsockopt(self: socket.socket, level: int, option: int, *size: int) -
 
 
 def enforce_limits(event: str, args: tuple[Any, ...]) -> None:
-    """Fail the operations that fail on macOS. This is an audit hook."""
+    """
+    Act as an audit hook that raises an error for operations that would fail on macOS.
+    """
     if event in ("open", "os.listdir", "os.scandir"):
         if str(args[0]).startswith(("/proc/", "/sys/")):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), args[0])

@@ -42,7 +42,7 @@ from tests.compat.releases import Release
 
 
 class Capture(Struct, kw_only=True, omit_defaults=True):
-    """The bytes of one message, and what they meant to the release that wrote them."""
+    """The bytes of one protocol message, and the values that a past release decoded."""
 
     format: str
     """A key of ``DECODERS``."""

@@ -31,7 +31,9 @@ class Release:
         return self.directory / "captures.jsonl"
 
     def contents(self) -> Any:
-        """Return the time of the recording, its secrets and what each node showed."""
+        """
+        Return when the fixtures were recorded, their secrets and what each node showed.
+        """
         return json.loads(self.contents_path.read_bytes())
 
     def unpack(self, node: str, parent: Path) -> Path:
@@ -55,7 +57,7 @@ RELEASES = [Release(path) for path in sorted(FIXTURES.iterdir()) if path.is_dir(
 
 def project(actual: Any, recorded: Any) -> Any:
     """
-    Remove the keys from a JSON value that a recorded value does not have.
+    Return a JSON value with only the keys that the recorded value also has.
 
     A later version may add fields, so compare the result with the recorded value.
     """

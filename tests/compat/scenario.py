@@ -31,7 +31,9 @@ RELAYED = ("--reachable", "no")
 
 
 def run_team(lab: Lab) -> dict[str, str]:
-    """Create a team and use it. Return the secrets that it has given to its users."""
+    """
+    Create a team, exercise its features, and return the credentials that it issued.
+    """
     anna = found_team(lab, "anna", "--nick", "anna", *FRONTENDS)
     bert = _join(anna, "bert", "--nick", "bert", *RELAYED)
     cara = _join(anna, "cara", "--nick", "cara")

@@ -117,7 +117,9 @@ def run_out_of_space(database: sqlite3.Connection) -> None:
 
 
 def run_script(database: sqlite3.Connection) -> None:
-    """Act as a faulty migration whose ``executescript`` would commit earlier ones."""
+    """
+    Act as a faulty migration that calls ``executescript``, which commits implicitly.
+    """
     database.executescript("DROP TABLE previews;")
 
 

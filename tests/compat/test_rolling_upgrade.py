@@ -33,7 +33,7 @@ TIMEOUT = 90.0
 
 
 class Team:
-    """A hub, which owns the team, and two members behind different NATs."""
+    """A team with the owner's node (the hub) and two members behind different NATs."""
 
     def __init__(self, lab: NatLab) -> None:
         self.lab = lab

@@ -14,7 +14,7 @@ from tests.e2e.harness.nat import NatLab, nat_unavailable_reason
 
 @pytest.fixture
 def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
-    """Provide a lab for one test, then stop its processes and check their logs."""
+    """Provide a ``Lab`` of test processes, then stop them and check their logs."""
     lab = Lab(noter(request))
     yield lab
     assert_clean(lab)

@@ -13,7 +13,10 @@ from tests.integration.support import reactor
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Add markers here, so that the test modules do not have to import pytest."""
+    """
+    Add pytest markers to the integration tests, so that the test modules do not have to
+    import pytest.
+    """
     for item in items:
         if item.path.parent != Path(__file__).parent:
             continue

@@ -199,7 +199,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
 
 class WebStrangerTests(FrontendTestCase):
-    """The tests connect through an external address, like another device."""
+    """Tests of anonymous web clients, which connect through a non-loopback address."""
 
     def setUp(self) -> None:
         super().setUp()

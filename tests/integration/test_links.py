@@ -471,12 +471,17 @@ class CloseTests(LinkTestCase):
 
 
 class AckTests(LinkTestCase):
-    """Links of a node that cannot see TCP's acknowledgments, as on macOS or Windows."""
+    """
+    Tests of links on a node that cannot see TCP's acknowledgments, as on macOS or
+    Windows.
+    """
 
     def link_pair(
         self, *, peer_has_tcp_info: bool = True
     ) -> tuple[RecordingTransport, int, links.Link]:
-        """Return a transport that relies on acks, its link and the link's other end."""
+        """
+        Return a transport that uses ``LinkAck`` frames, and both ends of its link.
+        """
         alice = self.start_transport()
         alice.has_tcp_info = False
         bob = self.start_transport()

@@ -359,7 +359,9 @@ def calls_about(
 
 
 def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
-    """Return a callable for each view method that ``calls_about`` does not cover."""
+    """
+    Return a callable for each ``PersonView`` method that ``calls_about`` leaves out.
+    """
     reaction = ChatMessage(
         id=target,
         hlc=0,

@@ -18,14 +18,14 @@ from tests.integration.harness import KEY, RecordingTransport, TransportTestCase
 
 
 class LoopbackProxy(Proxy):
-    """Treats loopback addresses like public ones."""
+    """Proxy settings that also apply to loopback addresses, as if those were public."""
 
     def applies_to(self, address: Address) -> bool:
         return True
 
 
 class ScriptedServer(Protocol, ServerFactory):
-    """Responds to a request with fixed bytes, and then closes the connection."""
+    """A server that responds to a request with fixed bytes, and then disconnects."""
 
     transport: Any
 

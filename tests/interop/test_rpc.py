@@ -33,7 +33,11 @@ HANDSHAKE = msgpack.packb({"Command": "handshake", "Seq": 0}) + msgpack.packb(
 
 
 class TwinCluster:
-    """One of the two clusters. ``first`` serves RPC, and has not joined ``second``."""
+    """
+    A cluster of either nodes or Serf agents, for comparing their RPC responses.
+
+    The member ``first`` serves RPC, and has not yet joined the member ``second``.
+    """
 
     def __init__(self, lab: Lab, *, has_node: bool) -> None:
         self.lab = lab
@@ -111,7 +115,7 @@ def twins(lab: Lab) -> Iterator[Twins]:
 
 
 def same(twins: Twins, observe: Callable[[TwinCluster], Any]) -> Any:
-    """Check that both clusters give the same result, and return it."""
+    """Check that the nodes and the Serf agents give the same result, and return it."""
     with_agent, with_node = map(observe, twins)
     assert with_node == with_agent
     return with_node

@@ -87,7 +87,9 @@ class Recording:
         self._fired: set[str] = set()
 
     def record(self, minutes: int, action: Callable[[], object] = lambda: None) -> None:
-        """Record several rounds, calling `action` before scraping the running nodes."""
+        """
+        Scrape the running nodes' metrics several times, calling `action` before each.
+        """
         for _ in range(minutes):
             deadline = time.monotonic() + self._minute
             action()

@@ -14,7 +14,7 @@ from tests.e2e.harness.output import Row
 
 class JsonClient:
     """
-    A wrapper of the typed client, so that tests see the names that scripts see.
+    An API client that uses raw JSON field names, as a user's script would.
 
     Attributes:
         typed: The underlying client.

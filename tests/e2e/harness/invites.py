@@ -62,7 +62,9 @@ def found_team(lab: Lab, owner: str, *options: str) -> UnconfiguredNode:
 def invite(
     inviter: NodeProcess, name: str, *options: str, device: bool = False
 ) -> UnconfiguredNode:
-    """Start a node, let it join with an invite, and wait until the two have met."""
+    """
+    Start a node, join it to a team, and wait until it and its inviter are in contact.
+    """
     node = start_alone(inviter.lab, name, *options)
     node.accept(inviter.request("invite", device=device)["code"])
     inviter.lab.wait_for_all_alive([inviter, node])

@@ -67,7 +67,7 @@ class IrcClientProcess(ABC):
             )
 
     def _suggested_commands(self, client_name: str) -> list[str]:
-        """Return the commands that the node tells the users of a client to type."""
+        """Return the setup commands that the node recommends for an IRC client."""
         section = self.settings["text"].partition(f"{client_name}:\n")[2]
         return list(section.partition("\n\n")[0].splitlines())
 
@@ -200,7 +200,9 @@ class Irssi(IrcClientProcess):
 
 
 class Framework(IrcClientProcess):
-    """The irc-framework library, which Kiwi IRC and many bots are built on."""
+    """
+    An IRC client built on irc-framework, the library behind Kiwi IRC and many bots.
+    """
 
     required_programs = ("node",)
 

@@ -44,7 +44,9 @@ def nat_unavailable_reason() -> str:
 
 
 class NatLab(NamespaceLab):
-    """A lab in which a host is public unless ``place`` has put it behind a router."""
+    """
+    A test network in which hosts are public unless ``place`` puts them behind NAT.
+    """
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
         super().__init__(record_timing, network=PUBLIC_NETWORK)
@@ -132,7 +134,7 @@ class NatLab(NamespaceLab):
         ip("netns", "exec", self._namespace(name), "nft", script)
 
     def unsilence(self, name: str) -> None:
-        """Undo ``silence``."""
+        """Let a host's traffic through again after ``silence`` has blocked it."""
         ip("netns", "exec", self._namespace(name), "nft", "delete table inet silence")
 
     def _create_host(self, name: str) -> None:

@@ -47,7 +47,5 @@ class Follower:
         return [row["text"] for row in self.rows]
 
     def names(self, status: str) -> list[str]:
-        """
-        Return the name from each member update with this status, including repeats.
-        """
+        """Return the member's name from every printed update that has this status."""
         return [row["name"] for row in self.rows if row["status"] == status]

@@ -12,7 +12,7 @@ def remove(remover: NodeProcess, team: TeamBuilder, name: str) -> None:
 
 
 def key_of(node: NodeProcess) -> str:
-    """Return the fingerprint of the key that a node encrypts with."""
+    """Return the fingerprint of the cluster key that a node encrypts with."""
     return str(node.status()["team"]["key"])
 
 

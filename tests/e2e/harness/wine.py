@@ -128,7 +128,9 @@ class WindowsHost:
         self.lab.wait_for(lambda: not self.processes())
 
     def processes(self) -> dict[int, str]:
-        """Return the command line of each process that uses this host's prefix."""
+        """
+        Return the command line of each process that runs in this host's Wine prefix.
+        """
         marker = f"WINEPREFIX={self._prefix}\0".encode()
         found = {}
         for directory in Path("/proc").glob("[0-9]*"):

@@ -210,7 +210,7 @@ class Attacker:
 
     def _with_deletions(self, entries: list[Entry]) -> list[Entry]:
         """
-        Make entries look like deletable edits, and append entries that delete others.
+        Disguise a flood's entries as edits that can be deleted, and append deletions.
 
         One deletion has the key that erases the previous call's entries. The other 50
         have random keys.
@@ -275,7 +275,9 @@ class Attacker:
         return msgpack.encode(AuthorIntroduction(name=name, program=padding))
 
     def name_statement(self, size: int) -> bytes:
-        """Return a statement that names a new person or renames an earlier one."""
+        """
+        Return a log entry body that names a new person or renames an existing one.
+        """
         if self.rng.random() < 0.8:
             self._accounts.append(AccountId(self._word()))
         account = self._accounts[-1]
@@ -291,7 +293,7 @@ class Attacker:
         return statement.encode()
 
     def profile(self, size: int) -> bytes:
-        """Return the profile of a new person who is in many rooms."""
+        """Return the presence data of an invented person who is in many rooms."""
         rooms = [SHARED_ROOM, *(f"#{self._word(4)}" for _ in range(30))]
         state = SessionState(
             rooms=tuple(map(RoomName, rooms)), away=costly_text(self.rng, size)
@@ -329,7 +331,9 @@ class Attacker:
         return msgpack.encode(MessagePayload(body=body, room=SHARED_ROOM))
 
     def file_record(self, size: int) -> bytes:
-        """Return a record of two new files, padded with a field that nodes ignore."""
+        """
+        Return a log entry body that announces two invented files, with added padding.
+        """
         files = tuple(
             (self.rng.randrange(MAX_FILE_BYTES), self.rng.randbytes(32))
             for _ in range(2)
@@ -362,7 +366,9 @@ class Attacker:
         return self._room_cipher.encrypt(plaintext, self.rng.randbytes(12))
 
     def room_key(self, size: int) -> bytes:
-        """Return a new key, for the attacker's private room or for an unknown one."""
+        """
+        Return a new encryption key for the attacker's private room or an unknown room.
+        """
         _, room_key = self._new_room_key(pad=size)
         if self.rng.random() < 0.5:
             room_key = replace(room_key, room=self.rng.randbytes(32))
@@ -459,7 +465,7 @@ class Attacker:
 
     def _reference(self) -> Reference:
         """
-        Return a reference to an honest user's message, our own or a nonexistent one.
+        Return a reference to an honest user's, the attacker's or a nonexistent message.
         """
         honest = self.rng.choice(self.target.messages)
         own = Reference(self._own_id())

@@ -70,7 +70,7 @@ class HostileMember(FakeMember):
 
     def send_batches(self, attacker: Attacker, batches: Iterable[bytes]) -> None:
         """
-        Send anyone's batches on an attacker's link, and wait until they are handled.
+        Send batches by any author over an attacker's link, and wait for their handling.
 
         If the node closes the link, all of the batches are sent again on a new one.
         """

@@ -33,7 +33,9 @@ class HostileSigner:
         self._number = 0
 
     def invent_former_device(self, tips: Iterable[tuple[int, int]]) -> FormerDevice:
-        """Make up a removed device whose feeds end at the given (epoch, seq) pairs."""
+        """
+        Invent a removed device whose last valid entries have the given (epoch, seq).
+        """
         team = self._team.team
         key = Ed25519PrivateKey.generate()
         consent = sign_consent(team, key, self._proof.person)

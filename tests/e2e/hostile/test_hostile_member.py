@@ -96,7 +96,9 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
 
 
 def every_kind(volume_per_kind: int) -> Flood:
-    """Return a flood in which each attacker sends each kind in a random shape."""
+    """
+    Return a flood in which each attacker sends every kind of entry, arranged randomly.
+    """
 
     def flood(attacker: Attacker) -> Iterator[Batch]:
         for kind in attacker.rng.sample(list(FLOODS), len(FLOODS)):
@@ -187,7 +189,9 @@ def check_memory(node: NodeProcess, when: str) -> None:
 
 
 def read_everything(node: NodeProcess) -> None:
-    """Make the requests with which a client starts, so that their cost counts too."""
+    """
+    Make the requests that a client makes at startup, so that their cost is measured.
+    """
     with node.connect() as client:
         for request in ("members", "people", "rooms", "private_rooms", "conversations"):
             list(client.stream(request))

@@ -20,7 +20,9 @@ MAX_NESTED_ITEMS = 8
 
 
 def costly_text(rng: Random, size: int) -> str:
-    """Return about ``size`` bytes of text in a shape that is expensive somewhere."""
+    """
+    Return about ``size`` bytes of text that is expensive to parse, index or render.
+    """
     match rng.randrange(5):
         case 0:
             # Distinct words make the search index larger than the text.

@@ -30,7 +30,9 @@ RETRY_INTERVAL = 1.0
 
 
 class ChangeFailedError(Exception):
-    """A node has refused a change for too long after the faults were repaired."""
+    """
+    A node still refuses a team or room change long after all faults were repaired.
+    """
 
 
 class _Room:
@@ -43,7 +45,7 @@ class _Room:
 
 class Administration:
     """
-    Make one change at a time, and repeat it until it has succeeded.
+    Make random changes to the team and its rooms, retrying each until it succeeds.
 
     A person is affected by at most one change per round. The product defines the result
     of conflicting changes too, but the simulator is the better place to check that.
@@ -92,7 +94,9 @@ class Administration:
             self._invite_to(room)
 
     def work(self, round_over: threading.Event) -> None:
-        """Make random changes until the round ends."""
+        """
+        Make random changes to the team and its rooms until the soak test's round ends.
+        """
         self._round_over = round_over
         self._affected.clear()
         while not round_over.wait(self._rng.uniform(0, 2 * MEAN_INTERVAL)):
@@ -102,7 +106,7 @@ class Administration:
 
     def _shuffle_deck(self) -> None:
         """
-        Shuffle the changes to make, with the riskiest first so that short runs have
+        Shuffle the kinds of change, with the riskiest first so that short runs try
         them.
         """
         first = [self._remove_person, self._kick, self._link_device]
@@ -118,7 +122,9 @@ class Administration:
         self._deck = first + rest
 
     def _choose(self, condition: Callable[[Device], bool]) -> Device | None:
-        """Choose a device whose person has not been affected in this round."""
+        """
+        Choose a device whose person has not been the subject of a change in this round.
+        """
         candidates = [
             device
             for device in self._team.current_devices

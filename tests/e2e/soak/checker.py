@@ -18,7 +18,7 @@ class Violation(NamedTuple):
 
 
 def check(events: Sequence[Event]) -> list[Violation]:
-    """Return every violation of a rule in a history."""
+    """Return every violation of the soak test's rules in a recorded history."""
     facts = Facts(events)
     violations = [
         Violation(rule.__name__, description)
@@ -36,7 +36,9 @@ def check(events: Sequence[Event]) -> list[Violation]:
 
 
 def why_not_recovered(events: Sequence[Event], checkpoint: Checkpoint) -> str:
-    """Return the first violation of a recovery rule at a proposed checkpoint, or ""."""
+    """
+    Explain why the team has not yet recovered from its faults, or return "" if it has.
+    """
     facts = Facts([*events, checkpoint])
     return next(
         (text for rule in RECOVERY_RULES for text in rule(facts, checkpoint)), ""

@@ -36,7 +36,7 @@ MESSAGE_KINDS = (WriteKind.SAY, WriteKind.REPLY, WriteKind.FILE)
 
 
 class Facts:
-    """An index of a history."""
+    """An index of the events in a soak test's history, which the rules query."""
 
     def __init__(self, events: Sequence[Event]) -> None:
         self._events = events
@@ -65,7 +65,7 @@ class Facts:
         return [event for event in self._events if isinstance(event, event_type)]
 
     def write_of(self, row: Row) -> Write | None:
-        """Return the write that created a message, or None if there is none."""
+        """Return the recorded send that created a message, or None if there is none."""
         return self._by_id.get(row.id) or self.writes.get(marker_in(row.text))
 
     def changes_to(self, message: Write, kind: WriteKind, before: float) -> list[Write]:
@@ -79,7 +79,9 @@ class Facts:
     # --- Order ------------------------------------------------------------------------
 
     def is_settled(self, event: Event, before: float) -> bool:
-        """Return whether a checkpoint lies between an event and a later time."""
+        """
+        Return whether the test took a checkpoint between an event and a later time.
+        """
         times = self._checkpoint_times
         return bisect_right(times, event.at) < bisect_right(times, before)
 
@@ -98,13 +100,15 @@ class Facts:
     # --- Whether a write counts -------------------------------------------------------
 
     def is_guaranteed(self, write: Write, at: float) -> bool:
-        """Return whether a write must have taken effect by the given checkpoint."""
+        """
+        Return whether a user's send must have taken effect by the given checkpoint.
+        """
         is_acknowledged = write.outcome is Outcome.ACKNOWLEDGED and write.at < at
         return is_acknowledged and not self.may_be_void(write, at)
 
     def may_be_void(self, write: Write, at: float) -> bool:
         """
-        Return whether removing or kicking a write's sender may have undone the write.
+        Return whether its sender's removal or kick may have invalidated a message.
         """
         for expulsion in self._expulsions_of_sender(write, at):
             received_at = self.first_shown.get((expulsion.by, write.id), at)
@@ -114,7 +118,7 @@ class Facts:
         return False
 
     def is_void(self, write: Write, at: float) -> bool:
-        """Return whether a write was made after its sender was removed or kicked."""
+        """Return whether a message was sent after its sender was removed or kicked."""
         expulsions = self._expulsions_of_sender(write, at)
         return any(expulsion.at < write.started for expulsion in expulsions)
 
@@ -129,7 +133,7 @@ class Facts:
 
     def must_read(self, device: str, write: Write, at: float) -> bool:
         """
-        Return whether a device on the team must be able to read a given valid write.
+        Return whether a device on the team must be able to read a given valid message.
         """
         person = self.person_of[device]
         if not write.conversation.startswith("&"):
@@ -143,7 +147,9 @@ class Facts:
         return invitation.with_history and self.is_settled(write, invitation.started)
 
     def why_secret(self, device: str, write: Write) -> str:
-        """Return why a device must never see a write's text, or "" if it may."""
+        """
+        Return why a device must never see a message's text, or "" if it may see it.
+        """
         if device == write.device:
             return ""
         removal = self.removals.get(device)

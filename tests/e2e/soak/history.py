@@ -25,13 +25,15 @@ def format_marker(number: int) -> str:
 
 
 def marker_in(text: str) -> str:
-    """Return the marker in a text, or an empty string if it has none."""
+    """
+    Return the unique token that identifies a test message's text, or "" if it has none.
+    """
     match = re.search(MARKER_PATTERN, text)
     return match[0] if match else ""
 
 
 class Record(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The base class of everything in a history."""
+    """The base class of all records in the soak test's history file."""
 
 
 class Row(Record, frozen=True, kw_only=True):
@@ -73,7 +75,7 @@ class Snapshot(Record, frozen=True, kw_only=True):
 
 
 class Event(Record, frozen=True, kw_only=True, tag=True):
-    """A line of the history."""
+    """An event that is recorded as one line of the soak test's history file."""
 
     at: float
     """The time of the event. For a request, this is when the response arrived."""
@@ -100,7 +102,11 @@ class DevicesRemoved(Event, frozen=True, kw_only=True):
 
 
 class RoomInvitation(Event, frozen=True, kw_only=True):
-    """A person has created a private room or was invited to it, at most once each."""
+    """
+    A record that a person created a private room or was invited to it.
+
+    This happens at most once for each person and room.
+    """
 
     started: float
     room: str
@@ -166,7 +172,9 @@ class Downloaded(Event, frozen=True, kw_only=True):
 
 
 class ReceiptChecked(Event, frozen=True, kw_only=True):
-    """A device has reported who has a message, and the test has asked those members."""
+    """
+    A record of a message's delivery receipt, checked against each member that it lists.
+    """
 
     device: str
     marker: str
@@ -219,7 +227,9 @@ class RecoveryPending(Event, frozen=True, kw_only=True):
 
 
 class Checkpoint(Event, frozen=True, kw_only=True):
-    """The state of the team once the faults are repaired and it had time to recover."""
+    """
+    The state of the team after the faults were repaired and it had time to recover.
+    """
 
     snapshots: tuple[Snapshot, ...]
     is_premature: bool = False

@@ -50,7 +50,7 @@ Violations = Iterator[str]
 
 
 def nodes_keep_running(facts: Facts) -> Violations:
-    """No fault makes a node exit, hang or hit a bug (guarantee 7)."""
+    """Check that no fault makes a node exit, hang or hit a bug (guarantee 7)."""
     for malfunction in facts.all(Malfunction):
         yield f"{malfunction.device} {malfunction.description}".strip()
     for write in facts.writes.values():
@@ -60,7 +60,9 @@ def nodes_keep_running(facts: Facts) -> Violations:
 
 
 def chat_depends_on_no_other_node(facts: Facts) -> Violations:
-    """A node accepts a public message whatever happens to the others (guarantee 1)."""
+    """
+    Check that a node accepts public messages even if other nodes fail (guarantee 1).
+    """
     for write in facts.writes.values():
         is_plain = write.kind is WriteKind.SAY and write.conversation.startswith("#")
         if not is_plain or write.outcome is not Outcome.REFUSED:
@@ -279,7 +281,9 @@ def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def streams_have_no_gaps(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """A ``tail`` that resumes after every restart misses no message."""
+    """
+    Check that a ``tail`` stream misses no message, even when it resumes after restarts.
+    """
     for snapshot in facts.current(checkpoint):
         for row in snapshot.rows:
             is_streamed = (snapshot.device, row.id) in facts.first_shown
@@ -390,7 +394,9 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def receipts_are_complete(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """If every member has a message, its receipt lists them all (guarantee 6)."""
+    """
+    Check that the receipt for a fully delivered message lists everyone (guarantee 6).
+    """
     snapshots = facts.current(checkpoint)
     expected = {snapshot.device for snapshot in snapshots}
     for snapshot in snapshots:
@@ -452,7 +458,9 @@ def _all_rows(facts: Facts) -> Iterator[tuple[str, Row, float]]:
 def _current_rows(
     facts: Facts, checkpoint: Checkpoint
 ) -> Iterator[tuple[str, Row, Write]]:
-    """Yield each message that a current device lists, with the device and the write."""
+    """
+    Yield each message on a device that is still in the team, with its recorded send.
+    """
     for snapshot in facts.current(checkpoint):
         for row in snapshot.rows:
             if write := facts.write_of(row):

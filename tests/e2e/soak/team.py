@@ -54,7 +54,7 @@ class PatientNode(UnconfiguredNode):
 
 @dataclass(eq=False)
 class Device:
-    """A node, and the test's knowledge of it."""
+    """One node in the soak test, together with what the test has recorded about it."""
 
     name: str
     site: str
@@ -168,7 +168,7 @@ class SoakTeam:
         device.resources.close()
 
     def partition(self, sides: Sequence[Sequence[str]]) -> None:
-        """Partition the sites. Any site that is not listed joins the first side."""
+        """Partition the hosts and home networks. Unlisted ones join the first side."""
         with self._network_lock:
             listed = {site for side in sides for site in side}
             unlisted = {device.site for device in self._created} | set(HOMES)

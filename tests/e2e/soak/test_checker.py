@@ -27,7 +27,9 @@ END = 1000.0
 
 
 class Story:
-    """A history under construction. Each person has one device with the same name."""
+    """
+    A builder for soak test histories. Each person has one device with the same name.
+    """
 
     def __init__(self) -> None:
         self.now = 1.0
@@ -66,7 +68,7 @@ class Story:
     def send(
         self, device: str, conversation: str, to: tuple[str, ...] = (), **fields: Any
     ) -> h.Write:
-        """Record a write, by default an acknowledged message, and deliver it."""
+        """Record that a user sent something (by default a message), and deliver it."""
         marker = h.format_marker(int(self.now))
         write = h.Write(
             started=self.tick(),

@@ -48,7 +48,9 @@ RECENT_COUNT = 40
 
 
 class Outbox:
-    """The markers that all users share, and the messages that were acknowledged."""
+    """
+    State that all simulated users share: unique text tokens and acknowledged messages.
+    """
 
     def __init__(self) -> None:
         self._numbers = itertools.count(1)
@@ -59,7 +61,9 @@ class Outbox:
 
 
 class User:
-    """The person at one device."""
+    """
+    A simulated user who sends and reads messages on one device during the soak test.
+    """
 
     def __init__(
         self, team: SoakTeam, device: Device, outbox: Outbox, rng: Random
@@ -87,7 +91,7 @@ class User:
                         self._record_shown(message)
 
     def work(self, round_over: threading.Event) -> None:
-        """Take random actions until the round ends."""
+        """Perform random chat actions until the soak test's current round ends."""
         self._round_over = round_over
         weights: dict[Callable[[], None], int] = {
             self._say_in_public: 5,
@@ -198,7 +202,7 @@ class User:
             self._outbox.by_id[result.id] = result
 
     def _attempt(self, write: Write, target: Write | None, content: bytes) -> Write:
-        """Make one attempt, and return the write with its outcome."""
+        """Try once to send something, and return a record of the attempt's outcome."""
         is_connected = False
         try:
             with self._device.session() as client:
@@ -214,7 +218,7 @@ class User:
         return replace(write, outcome=Outcome.ACKNOWLEDGED, id=message_id)
 
     def _file_content(self, marker: str) -> bytes:
-        """Return content with a marker, which reveals a copy that is not encrypted."""
+        """Return file content with a unique token, which reveals unencrypted copies."""
         return marker.encode() + self._rng.randbytes(self._rng.choice(FILE_SIZES))
 
     def _upload(self, client: Client, write: Write, content: bytes) -> str:

@@ -84,7 +84,7 @@ def send_passwords(lab: Lab, anna: NodeProcess, bert: NodeProcess) -> list[str]:
 
 def wait_until_erased(lab: Lab, nodes: list[NodeProcess], traces: list[bytes]) -> None:
     """
-    Wait until the nodes have all three deletions and no trace of the messages on disk.
+    Wait until the nodes have applied three deletions and erased the texts from disk.
     """
 
     def is_erased(node: NodeProcess) -> bool:

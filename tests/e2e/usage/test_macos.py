@@ -25,7 +25,7 @@ ROOT = Path(__file__).parents[3]
 
 
 class MacLab(Lab):
-    """A lab whose Python processes all run under the imitation."""
+    """A lab whose Python processes all run under the imitation of macOS."""
 
     def host_of(self, name: str) -> str:
         return "127.0.0.1"

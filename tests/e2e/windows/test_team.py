@@ -73,7 +73,9 @@ def chat_in_web_ui(ui: Browser, bert: NodeProcess) -> None:
 
 
 def send_photo_from_web_ui(ui: Browser, bert: NodeProcess) -> None:
-    """The Windows node's image worker makes the thumbnail and strips the metadata."""
+    """
+    Send a photo, and check that the Windows node makes a thumbnail and strips metadata.
+    """
     assert PLACE.encode() in photo()
     choose(ui, "photo.jpg", photo())
     ui.say("a photo")

@@ -70,7 +70,9 @@ def count_lines(action: Callable[[], object]) -> int:
 
 
 def measure_life_cycle(size: int) -> dict[str, int]:
-    """Count the lines for each stage in the life of the ``SUBJECTS``, on one node."""
+    """
+    Count the lines of code that a node executes for each event about the ``SUBJECTS``.
+    """
     cluster = SimulatedCluster(seed=1)
     node = cluster.start("local")
     for number in range(size):

@@ -17,7 +17,7 @@ def settled_team(size: int, seed: int = 1) -> SimulatedTeam:
 
 def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     """
-    Return the notifications in which a current member saw any member as not alive.
+    Return the notifications in which a device on the roster saw a member as not alive.
     """
     names = {node.name for node in team.members}
     return [

@@ -57,7 +57,11 @@ def give_each_peer_a_key(attacker: SimulatedNode, keys: list[ClusterKey]) -> Non
 
 
 def grind_keys(attacker: SimulatedNode, count: int) -> list[ClusterKey]:
-    """Return keys whose hashes are lower than the current key's, lowest first."""
+    """
+    Return cluster keys that would replace the current one, having lower hashes.
+
+    The key with the lowest hash comes first.
+    """
     rng = Random(0)
     roster = attacker.team.roster
     current = ClusterKey.parse(roster.team, attacker.team.stored().keys[0])

@@ -60,7 +60,9 @@ from simulator.scenarios import PAUSE_SCRIPT, Action
 
 @dataclass(frozen=True)
 class Mutant:
-    """The classes and settings in which a mutant differs from a real node."""
+    """
+    A node with a deliberate bug, given as the classes and settings that it overrides.
+    """
 
     components: Components = field(default_factory=Components)
     config: MembershipConfig | None = None
@@ -108,7 +110,7 @@ class NeverComparesRosters(TeamMachine):
 
 
 class NeverRefutes(Membership):
-    """Ignore all claims that this node is suspect or dead."""
+    """A mutant that never refutes reports that it is suspect or dead."""
 
     def handle(self, event: membership.Event, now: float) -> list[membership.Effect]:
         match event:
@@ -133,7 +135,7 @@ class NeverRefutes(Membership):
 
 
 class DeclaresSuspectsDead(Membership):
-    """Ignore TCP acks, and declare a member dead as soon as it is suspected."""
+    """A mutant that ignores TCP acks, and declares suspects dead immediately."""
 
     def handle(self, event: membership.Event, now: float) -> list[membership.Effect]:
         match event:
@@ -161,7 +163,9 @@ NO_FAILURE_DETECTION = MembershipConfig(probe_interval=1e6, confirm_crashes=Fals
 
 
 class DeliversBeforePersisting(Chat):
-    """Deliver incoming messages when their write starts instead of when it ends."""
+    """
+    A mutant that delivers incoming messages before they have been written to disk.
+    """
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects: list[chat.Effect] = []
@@ -182,7 +186,7 @@ class DeliversBeforePersisting(Chat):
 
 
 class AcknowledgesBeforePersisting(Chat):
-    """Acknowledge a message as soon as its write starts."""
+    """A mutant that acknowledges a message before it has been written to disk."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects = super().handle(event, moment)
@@ -197,7 +201,7 @@ class AcknowledgesBeforePersisting(Chat):
 
 
 class IgnoresWriteErrors(Chat):
-    """Treat a failed write as a successful one."""
+    """A mutant that treats a failed disk write as a successful one."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.PersistFailed):
@@ -206,7 +210,7 @@ class IgnoresWriteErrors(Chat):
 
 
 class DeliversOnlyLocalMessages(Chat):
-    """Store the messages of other nodes, but never deliver them."""
+    """A mutant that stores the messages of other nodes, but never delivers them."""
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         return list(map(self._drop_remote_messages, super().handle(event, moment)))
@@ -220,7 +224,7 @@ class DeliversOnlyLocalMessages(Chat):
 
 
 class SendsReceiptsBeforePersisting(Chat):
-    """Send a receipt for a batch as soon as it arrives."""
+    """A mutant that sends a receipt for a batch before writing the batch to disk."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         self._received_up_to: dict[FeedId, int] = {}
@@ -238,7 +242,7 @@ class SendsReceiptsBeforePersisting(Chat):
 
 
 class DeduplicatesByText(Chat):
-    """Mistake a message for a retry if an earlier one had the same text."""
+    """A mutant that treats a message as a retry if an earlier one had the same text."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
@@ -263,7 +267,9 @@ class DeduplicatesByText(Chat):
 
 
 class OrdersByWallClock(Chat):
-    """Reset the hybrid logical clock before each message, leaving only wall time."""
+    """
+    A mutant that ignores the hybrid logical clock, and dates messages by wall time.
+    """
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SendRequest):
@@ -272,7 +278,9 @@ class OrdersByWallClock(Chat):
 
 
 class IgnoresDependencies(Chat):
-    """Deliver a reply without waiting for the message that it responds to."""
+    """
+    A mutant that delivers a reply without waiting for the message that it answers.
+    """
 
     def __init__(self, *args: Any, log: LogView, **kwargs: Any) -> None:
         super().__init__(*args, log=_LogThatHoldsEverything(log), **kwargs)
@@ -308,7 +316,9 @@ class _LogThatHoldsEverything:
 
 
 class ReusesEpoch(Author):
-    """Use the same epoch after every restart."""
+    """
+    A mutant that reuses its feed's epoch, and thus its entry IDs, after a restart.
+    """
 
     def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
         super().__init__(key, 7)
@@ -332,7 +342,7 @@ class _FiltersFrames(Replication):
 
 
 class NeverAdvertisesHistory(_FiltersFrames):
-    """Announce new batches, but never the rest of the inventory."""
+    """A mutant that announces new batches, but never advertises older ones."""
 
     def filter_frame(self, frame: Frame) -> Frame | None:
         if isinstance(frame, Have) and not frame.fresh:
@@ -341,7 +351,7 @@ class NeverAdvertisesHistory(_FiltersFrames):
 
 
 class NeverForwards(_FiltersFrames):
-    """Send only the batches that this node wrote."""
+    """A mutant that sends only its own batches, and never forwards other nodes'."""
 
     def filter_frame(self, frame: Frame) -> Frame | None:
         if not isinstance(frame, Batches):
@@ -355,7 +365,7 @@ class NeverForwards(_FiltersFrames):
 
 
 class SkipsAntiEntropy(Replication):
-    """Never start a digest comparison, so that missed batches go unnoticed."""
+    """A mutant that never compares digests, so that missed batches go unnoticed."""
 
     def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
         return list(filterfalse(_starts_comparison, super().handle(event, now)))
@@ -373,7 +383,7 @@ def _starts_comparison(effect: replication.Effect) -> bool:
 
 
 class AdvertisesUnwrittenBatches(Replication):
-    """Keep batches in the inventory even though they could not be written."""
+    """A mutant that advertises batches even if it could not write them to disk."""
 
     def handle(self, event: replication.Event, now: float) -> list[replication.Effect]:
         if isinstance(event, BatchesNotPersisted):
@@ -382,7 +392,9 @@ class AdvertisesUnwrittenBatches(Replication):
 
 
 class ClosesWithoutReason(SimulatedLinks):
-    """Close links without sending a ``Close`` frame, which looks like a crash."""
+    """
+    A mutant that closes links without a ``Close`` frame, which looks like a crash.
+    """
 
     def close(self, number: int, reason: str) -> None:
         end = self._ends.pop(number, None)
@@ -395,7 +407,7 @@ class ClosesWithoutReason(SimulatedLinks):
 
 
 class UsesOneRelay(Routing):
-    """Send a relayed member's packets only to the first relay that it ever had."""
+    """A mutant that sends a relayed member's packets only through its first relay."""
 
     first_relay: AuthorKey | None = None
 
@@ -414,7 +426,9 @@ class UsesOneRelay(Routing):
 
 
 class NeverForwardsPackets(Routing):
-    """Accept links from relayed members, but discard their packets for others."""
+    """
+    A mutant that accepts links from relayed members, but never relays their packets.
+    """
 
     def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
         match event:
@@ -425,7 +439,9 @@ class NeverForwardsPackets(Routing):
 
 
 class VouchesForVanishedMembers(Routing):
-    """Answer a TCP ping on behalf of a relayed member, even if that member is gone."""
+    """
+    A mutant that answers TCP pings for a relayed member even if the member is gone.
+    """
 
     def handle(self, event: routing.Event, now: float) -> list[routing.Effect]:
         match event:

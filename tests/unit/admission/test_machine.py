@@ -53,7 +53,9 @@ LINK = 1
 
 
 class Device:
-    """A device that knows the statements that the team has made so far."""
+    """
+    A simulated device that starts with all of the team's roster statements so far.
+    """
 
     def __init__(
         self, team: TeamBuilder, name: str, limits: StatementLimits = DEFAULT_LIMITS
@@ -111,7 +113,9 @@ class Device:
 
 
 def connect(dialer: Device, listener: Device, start: Event | None = None) -> None:
-    """Open a link, for a join if ``start`` is given, and deliver all of its frames."""
+    """
+    Link two devices and deliver all frames. With ``start``, the link is for a join.
+    """
     opened = LinkOpened(LINK, listener.team.device, dialed=True)
     if start is None:
         dialer.handle(opened)

@@ -29,7 +29,7 @@ def step_timer() -> Callable[[], float]:
 
 
 def stall_requests(node: FakeNode) -> list[Deferred[Any]]:
-    """Stall a node's sends. Return the list of Deferreds that will complete them."""
+    """Make a node's send requests hang, and return the Deferreds that complete them."""
     node.driver.stalled = []
     return node.driver.stalled
 

@@ -196,7 +196,9 @@ AIMING_FIELDS = {"room", "target", "before", "after", "editing", "reply_to"}
 
 @dataclass(frozen=True)
 class Aim:
-    """A secret conversation or message, and a similar one that does not exist."""
+    """
+    A target for the privacy tests: something private, and a nonexistent counterpart.
+    """
 
     placeholder: str
     real: str
@@ -294,7 +296,9 @@ def aimed_probes(scene: Scene, name: str) -> Iterator[tuple[JsonObject, Aim | No
 
 
 def outcome(responses: list[JsonObject], aimed_at: str) -> str:
-    """Reduce responses to what would reveal whether the target exists."""
+    """
+    Return the parts of the responses that could reveal whether their target exists.
+    """
     # A probe that sends a message gets a new ID each time.
     if responses and "sent" in responses[0].get("ok", {}):
         return "sent"

@@ -13,7 +13,9 @@ from tests.unit.api.builders import (
 
 
 def apply(timeline: dict[str, JsonObject], messages: list[JsonObject]) -> None:
-    """Update a timeline by the three rules that the API reference gives."""
+    """
+    Apply a message from ``tail`` to a client's timeline, as the API docs describe.
+    """
     for message in messages:
         current = message.get("updated") if "target" in message else message
         if current is None:

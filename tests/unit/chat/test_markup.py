@@ -37,7 +37,9 @@ SITE = "https://w.example/"
 
 
 def parse(text: str) -> Spans:
-    """Parse a text as the receiving node does, with the sender's mentions."""
+    """
+    Parse a message's text as a receiver does, using the sender's list of mentions.
+    """
     mentions = find_mentions(text, lambda nick: PEOPLE.get(nick.casefold()))
     spans = parse_markup(text, mentions)
     return (Text(text),) if spans is None else spans

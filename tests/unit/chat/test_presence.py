@@ -44,7 +44,9 @@ def signing_key(name: str) -> Ed25519PrivateKey:
 
 
 class RegisterLog:
-    """A log that contains only registers."""
+    """
+    A fake log that contains only registers, the in-memory feeds that carry presence.
+    """
 
     def __init__(self) -> None:
         self.registers: dict[FeedId, Batch] = {}
@@ -138,7 +140,9 @@ class Node:
                 self.perform(self.table.handle_register(batch.feed, batch))
 
     def meet(self, other: "Node", name: str = "", **status: bool) -> None:
-        """Receive another node's registers, and then learn of it as a member."""
+        """
+        Receive another node's presence data, and then learn that the node is a member.
+        """
         self.receive(other.published)
         member_name = NodeName(name or other.name)
         member = MemberIdentified(member_name, other.key, ADDRESS, **status)

@@ -57,7 +57,9 @@ class Port:
         return Deferred.fromCoroutine(self.logins.attempt(slot, name, check))
 
     def keep_guessing(self, host: str, name: str) -> None:
-        """Guess on a new connection whenever the previous guess has been rejected."""
+        """
+        Guess passwords continuously, opening a new connection after each rejection.
+        """
         slot = self.connect(host)
 
         def guess_again(_: bool) -> None:

@@ -51,7 +51,9 @@ class Node:
         is_renamed: bool = False,
         is_removed: bool = False,
     ) -> PersonId:
-        """Apply a statement that is newer than all earlier ones."""
+        """
+        Receive a name announcement from another node that supersedes all earlier ones.
+        """
         statement = NameStatement(
             account=OWNER if kind is PersonKind.OWNER else AccountId(f"{account:x}"),
             number=next(self._numbers),

@@ -395,7 +395,9 @@ CHECK_DEATHS_CONFIG = b.quiet_config(check_deaths=True)
 
 
 def non_verifier(*names: str) -> Harness:
-    """Start a node that runs death checks, but never verifies suspicions."""
+    """
+    Start a node that checks reports of a death, but never verifies suspicions itself.
+    """
     config = replace(VERIFIER_CONFIG, verifier_count=0)
     return Harness(config).start().add_nodes(*names, *OTHERS)
 

@@ -31,7 +31,9 @@ def pause_report(by: str = EVE, incarnation: int = 1) -> Claims:
 def node_that_suspects_bob(
     *, is_agent: bool = False, config: MembershipConfig = CONFIG
 ) -> Harness:
-    """Start a verifier, and advance to the moment at which its TCP ping times out."""
+    """
+    Start a node that suspects Bob, and advance until its TCP ping to Bob times out.
+    """
     node = Harness(config, auto_ack=True).start().add_nodes(*OTHERS)
     node.unresponsive.add(b.address_of(BOB))
     node.receive(b.alive(BOB) if is_agent else b.signed_alive(BOB))

@@ -15,7 +15,11 @@ OTHER_HOST = "203.0.113.2"
 
 
 def surviving_connections(hosts: Iterable[str]) -> list[int]:
-    """Connect from each host with a quota of 16, and return the survivors' indexes."""
+    """
+    Connect from each host, with a limit of 16 connections in total.
+
+    Return the indexes of the connections that were not evicted.
+    """
     net = NetContext(
         reactor=Clock(),
         config=NetConfig(max_unauthenticated_connections=16),

@@ -93,7 +93,9 @@ class MockedNode(ChatNode):
         return outcome(self.view(BOB).history(LOBBY))
 
     def poll_with_gaps(self, *gaps: Gap) -> None:
-        """Replace the gaps, and let the node check on them once."""
+        """
+        Set the history gaps that the database reports, and let the node poll them once.
+        """
         self.gaps = list(gaps)
         self.clock.advance(POLL_INTERVAL)
 

@@ -109,7 +109,9 @@ def test_page_size_limit_also_counts_message_fields_other_than_the_text(
 
 
 def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
-    """Store two branches of a feed, so that its old ID means two messages."""
+    """
+    Store two branches of a forked feed, so that one message ID matches two messages.
+    """
     node = FakeNode()
     signed = crafted(node, Say(text="unused")).signed
     for branch in (1001, 1002):

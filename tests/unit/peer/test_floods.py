@@ -153,7 +153,7 @@ def packet(message: memberlist.Message) -> PacketReceived:
 
 
 def wide(number: object, length: int) -> str:
-    """Return unique text that takes four bytes per character in memory."""
+    """Return a unique text that takes four bytes per character in memory."""
     return f"{number}🙂".ljust(length, "x")
 
 
@@ -190,7 +190,7 @@ ROOM_BODIES: dict[str, Callable[[str], bodies.SendableBody]] = {
 
 
 def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
-    """Return a flood that uses a new room for every entry."""
+    """Return a flood of log entries, each of which is in a new room."""
 
     def flood(target: Target, step: int) -> Iterator[object]:
         writer = target.writers[step % FLOODERS]

@@ -106,7 +106,9 @@ class EntryTree:
         return self._chains[tip][seq]
 
     def sign(self, tip: bytes, first: int, last: int) -> Batch:
-        """Sign a range of the entries that lead up to ``tip``."""
+        """
+        Sign a batch from part of the hash chain that ends at the entry hash ``tip``.
+        """
         chain = self._chains[tip]
         contents = [self.contents[entry] for entry in chain[first : last + 1]]
         return sign_batch(_private_key(1), FEED, first, chain[first - 1], contents)
@@ -204,7 +206,9 @@ class ReplicationHarness:
         return self.receive(link, batches_frame(*batches))
 
     def drain(self, link: int) -> list[Effect]:
-        """Report that a link is ready for its next flush."""
+        """
+        Report that a link's write buffer has drained, so that the node can send more.
+        """
         return self.handle(Drained(link))
 
     def drain_all(self) -> list[tuple[int, Frame]]:

@@ -24,7 +24,9 @@ def deliver(node: ReplicationHarness, link: int, start: int, stop: int) -> None:
 
 
 def node_with_newest_entries() -> ReplicationHarness:
-    """Start a node that has received the last 70 of an honest neighbor's 1,000."""
+    """
+    Start a node that has received the last 70 of an honest neighbor's 1,000 entries.
+    """
     node = ReplicationHarness(HONEST, LIAR)
     node.receive(HONEST, have(1, 1000))
     deliver(node, HONEST, 93, 100)

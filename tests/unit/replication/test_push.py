@@ -29,7 +29,9 @@ SentFrames = list[tuple[int, Frame]]
 
 
 def node_in_tree() -> ReplicationHarness:
-    """Start a node whose parent is link 1. Links 2 and 3 are pruned."""
+    """
+    Start a node whose broadcast tree parent is on link 1. Links 2 and 3 are pruned.
+    """
     node = ReplicationHarness(1, 2, 3)
     for link in (1, 2, 3):
         node.receive_batches(link, BATCHES[0])
@@ -121,7 +123,9 @@ def test_author_becomes_the_tree_parent_unless_the_direct_link_is_much_slower(
 
 
 def node_with_lazy_link(*, dialed: bool = True) -> ReplicationHarness:
-    """Start a node whose parent is on link 1 and that has been pruned by link 2."""
+    """
+    Start a node whose broadcast tree parent is on link 1. Link 2 has sent it a Prune.
+    """
     node = ReplicationHarness(1)
     node.open_link(2, dialed=dialed)
     node.receive_batches(1, BATCHES[0])

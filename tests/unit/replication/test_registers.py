@@ -21,7 +21,9 @@ from tests.unit.replication.builders import (
 
 
 def register_value(number: int, first: int, entries: int = 1, size: int = 20) -> Batch:
-    """Build a value for the first register of the author with the given number."""
+    """
+    Build a batch for the first register (presence feed) of the author with this number.
+    """
     return next_batch(author(number).for_register(REGISTERS[0], first), entries, size)
 
 
@@ -95,7 +97,9 @@ def test_presence_of_dead_members_is_evicted_before_that_of_live_members() -> No
     large = register_value(2, first=2, entries=4)
 
     def evicted_by(value: Batch) -> list[FeedId]:
-        """Deliver a live member's value, and return the registers that it evicts."""
+        """
+        Deliver a live member's presence, and return the presence feeds that it evicts.
+        """
         node.drain_all()
         node.update_members(value.feed.author)
         node.receive_batches(1, value)

@@ -110,7 +110,7 @@ class Output(list[Effect]):
     """A list of effects, with methods to pick out the interesting ones."""
 
     def of(self, kind: type[T]) -> list[T]:
-        """Return the effects, and the events that were passed up, of one type."""
+        """Return the effects of one type, including events passed to upper layers."""
         items = [item.event if isinstance(item, PassUp) else item for item in self]
         return [item for item in items if isinstance(item, kind)]
 

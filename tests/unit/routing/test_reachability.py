@@ -40,7 +40,7 @@ COLLEAGUE = replace(reachable("colleague"), address=Address("192.168.1.11", 7946
 
 
 def request_join(node: RoutingHarness, seed: Address = SEED.address) -> OpenStream:
-    """Ask the node to join, and return its request for a test."""
+    """Ask the node to join, and return its request for a reachability test."""
     output = node.handle(JoinClusterRequest(seed))
     assert not output.of(JoinClusterRequest), "the test must come first"
     (request,) = output.of(OpenStream)

@@ -228,14 +228,16 @@ class BlockingStore:
         return cast(Revealed, call_and_wait(self.raw.reveal, request))
 
     def enforce(self, **settings: Any) -> list[FloorRaised]:
-        """Set the limits, and return a list to which each new floor will be added."""
+        """
+        Set the retention limits, and return a list that records each feed's trimming.
+        """
         floors: list[FloorRaised] = []
         self.raw.enforce(StoreConfig(**settings), floors.append)
         self.flush()
         return floors
 
     def trim(self, **settings: Any) -> list[FloorRaised]:
-        """Set the limits, and run retention until there is nothing left to delete."""
+        """Set the retention limits, and delete data until they are met."""
         floors = self.enforce(**settings)
         while call_and_wait(self.raw.trim, WALL):
             pass

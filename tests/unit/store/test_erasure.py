@@ -52,7 +52,7 @@ SENSITIVE = "xqzvortexw"
 
 
 class Sender:
-    """Sign messages that can be deleted, using the same deletion keys as chat."""
+    """A test author whose messages can be deleted, with real deletion keys."""
 
     def __init__(self, author: Author | None = None, wall_ms: int = WALL) -> None:
         self.author = author or make_author()
@@ -110,7 +110,9 @@ def is_in_files(store: BlockingStore) -> bool:
 
 
 def assert_is_erased_from_files(store: BlockingStore) -> None:
-    """Wait for the background work, and check that the log is clean and verifies."""
+    """
+    Wait for erasing to finish, and check that the text is gone and the log verifies.
+    """
     wait_until(lambda: not store.fetch_value("SELECT count(*) FROM erasure_queue"))
     wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
     corrupt = store.read(lambda reader: list(chain(*verify_batches(reader, MAX_SEQ))))

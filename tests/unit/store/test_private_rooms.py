@@ -977,7 +977,7 @@ def bytes_in_memory(node: Node) -> int:
 
 
 def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
-    """Sign a removal that takes about a fifth of a megabyte in memory."""
+    """Sign a removal from a private room that takes about 200 kB in memory."""
     spans = {signer.key: (HeldSpan(1, 1, 1, bytes(50)),) * MAX_RETAINED_SPANS}
     stranger = AuthorKey(os.urandom(32))
     return entry_of(sign_under(signer.signing_key, holder, stranger, None, spans=spans))
@@ -1087,7 +1087,7 @@ def test_joined_rooms_together_can_use_more_memory_than_the_limit_for_one_room()
 
 
 def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
-    """Fill the memory for keys with the author's keys for another room."""
+    """Fill the memory budget for room keys with the author's keys for another room."""
     author.perform("found", room=WORK)
     for reader in readers:
         author.perform("invite", reader.handle, room=WORK)

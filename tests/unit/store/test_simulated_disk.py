@@ -40,7 +40,9 @@ Step = Persist | PersistMember | ForgetMember | PersistCounter
 
 
 def make_script(seed: int) -> list[Step]:
-    """Generate batches, some of them future-dated, and facts, all in random order."""
+    """
+    Generate writes of batches (some future-dated) and of metadata, in random order.
+    """
     rng = Random(seed)
     authors = [make_author(ANN, 7), make_author(BOB, 9), make_author(BOB, 11)]
     steps: list[Step] = []

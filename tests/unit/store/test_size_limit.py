@@ -169,7 +169,9 @@ def used_bytes(store: BlockingStore) -> int:
 
 
 def flood_with(store: BlockingStore, flood: Flood, identities: int, writes: int) -> int:
-    """Queue a flood all at once, and return the largest size of the directory."""
+    """
+    Queue a flood of writes all at once, and return the data directory's peak size.
+    """
     rng = Random(1)
     keys = [identity(number + 1) for number in range(identities)]
     requests = [flood(keys[index % identities], rng) for index in range(writes)]
@@ -198,7 +200,9 @@ def protected_by(store: BlockingStore, account: UsageAccount) -> list[int]:
 
 
 def assert_usage_matches_rows(store: BlockingStore) -> None:
-    """Check the totals that the triggers keep against the rows themselves."""
+    """
+    Check that the usage totals, which SQL triggers maintain, match the stored rows.
+    """
     charges = " UNION ALL ".join(
         f"SELECT {charge.author} AS who, {charge.account} AS part,"
         f" {charge.cost} AS cost FROM {table}".format(row=table)
@@ -211,7 +215,11 @@ def assert_usage_matches_rows(store: BlockingStore) -> None:
 
 
 def files_containing(directory: Path, text: str) -> list[str]:
-    """Search in another process, because closing a file releases SQLite's locks."""
+    """
+    Search the store's files from another process.
+
+    Opening and closing the files in this process would release SQLite's locks on them.
+    """
     grep = ["grep", "-rlF", text, str(directory)]
     return subprocess.run(grep, capture_output=True, text=True).stdout.split()
 

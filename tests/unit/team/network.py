@@ -170,7 +170,7 @@ class TeamNetwork:
         raise AssertionError("the devices never stopped exchanging frames")
 
     def settle(self) -> None:
-        """Run for long enough that nothing is left to do."""
+        """Run the simulated network until all of its pending work is done."""
         self.run(600)
         assert not self.timers, "the devices are still busy"
 

@@ -187,7 +187,7 @@ class Server:
         return presence
 
     def report(self, presence: Presence) -> None:
-        """Report a change in the presence of a person from ``announce``."""
+        """Change the presence of a remote person who was created with ``announce``."""
         self.node.people.handle_event(presence)
 
     def connect(self) -> tuple[IrcConnection, StringTransport]:

@@ -57,7 +57,11 @@ class FakeTeam:
         return key
 
     def new_device(self, endorser: DeviceProof | None = None) -> DeviceProof:
-        """Create a device for the endorser's person, or else for a new person."""
+        """
+        Create another device for the person who owns the ``endorser`` device.
+
+        Without an endorser, the device belongs to a new person.
+        """
         key = self.new_key()
         if endorser is None:
             proof = prove_first_device(self.team, key)
@@ -68,13 +72,13 @@ class FakeTeam:
         return proof
 
     def endorse(self, endorser: DeviceProof, device: AuthorKey) -> DeviceProof:
-        """Return a proof that an existing device belongs to the endorser's person."""
+        """Return a proof that a device belongs to the same person as ``endorser``."""
         consent = sign_consent(self.team, self.keys[device], endorser.person)
         key = self.keys[endorser.device]
         return endorse_device(self.team, key, endorser, device, consent)
 
     def write_entry(self, device: AuthorKey) -> None:
-        """Advance a device's feed."""
+        """Pretend that a device has appended an entry to its feed."""
         seq = self.tips[device][0].seq + 1 if device in self.tips else 1
         self.tips[device] = [CutoffTip(epoch=1, seq=seq, hash=self.rng.randbytes(32))]
 
@@ -116,7 +120,9 @@ class FakeTeam:
     def list_devices(
         self, devices: Sequence[DeviceProof], view: TeamRoster | None = None
     ) -> RosterStatement:
-        """Publish a device list from the first of the devices."""
+        """
+        Publish a list of a person's devices, signed by the first device in the list.
+        """
         statement = sign_device_list(
             view or self.roster(),
             self.keys[devices[0].device],

@@ -36,7 +36,7 @@ class History(FakeTeam):
     """A team after a random series of changes, some of them made on stale rosters."""
 
     def __init__(self, seed: int) -> None:
-        """Generate the history, and check that each honest change does what it says."""
+        """Generate random roster changes, and check the effect of each honest one."""
         super().__init__(seed)
         admin = self.invite(self.owner, TeamRank.ADMIN)
         self.invite(self.owner, self.rng.choice(LOWER_ROLES))

@@ -25,7 +25,7 @@ MEMBER, ADMIN, OWNER, ROOT = range(1, 5)
 
 
 class Outcome(NamedTuple):
-    """The parts of a roster that the invariant protects."""
+    """The parts of a roster that a removed device must not be able to change."""
 
     roles: dict[PersonId, int]
     primaries: dict[PersonId, AuthorKey | None]
@@ -35,7 +35,9 @@ class Outcome(NamedTuple):
 
 
 class Oracle:
-    """Answers questions about one set of statements of a team."""
+    """
+    A simple reference implementation of the roster rules, to compare the real one with.
+    """
 
     def __init__(self, team: Team, statements: Iterable[RosterStatement]) -> None:
         """Index the statements."""
@@ -69,7 +71,7 @@ class Oracle:
 
     def role(self, person: PersonId, above: int = 0) -> int:
         """
-        Return the role that signers ranked higher than ``above`` gave a person, or 0.
+        Return a person's role, or 0, considering only signers who outrank ``above``.
         """
         grant = self.grant_above(person, above)
         if grant is None:

@@ -22,7 +22,9 @@ Evaluate = Callable[[Team, Iterable[RosterStatement]], TeamRoster]
 
 
 class Trial(NamedTuple):
-    """A history, an attack on it, and what the oracle expects."""
+    """
+    A random roster history, an attack on it, and the reference implementation's result.
+    """
 
     seed: int
     team: Team

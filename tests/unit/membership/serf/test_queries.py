@@ -96,7 +96,9 @@ def result_of(node: Harness, request_id: object) -> object:
 
 
 def push_query_clock(node: Harness, query_ltime: int) -> None:
-    """Deliver a push/pull from a member whose query clock has the given value."""
+    """
+    Deliver a push/pull from a member whose Lamport clock for queries has this value.
+    """
     remote = SerfState(ltime=1, event_ltime=1, query_ltime=query_ltime)
     node.receive_push_pull(user_state=encode_serf(remote))
 
@@ -570,7 +572,7 @@ def established_node_with_rival(
 
 
 def votes_started(node: Harness) -> list[Query]:
-    """Return each distinct query that the node has gossiped so far."""
+    """Return each distinct name conflict query that the node has gossiped so far."""
     node.advance(0.5)
     return list({query.id: query for query in node.effects.serf_sent(Query)}.values())
 
