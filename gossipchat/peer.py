@@ -386,7 +386,15 @@ class Peer:
         if isinstance(event.frame, TeamFrame):
             for_team = team_events.TeamFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(for_team, moment, TEAM)
-        received = membership.MembershipFrameReceived(peer, event.frame)
+        return self._receive_membership_frame(peer, event.frame, moment)
+
+    def _receive_membership_frame(
+        self, peer: AuthorKey, frame: MembershipFrame, moment: Moment
+    ) -> list[Effect]:
+        if self._routing is not None and self._routing.is_quiet:
+            # The join that follows the reachability test brings the same information.
+            return []
+        received = membership.MembershipFrameReceived(peer, frame)
         return self._deliver(received, moment, MEMBERSHIP)
 
     def _receive_frames(self, event: FramesReceived, moment: Moment) -> list[Effect]:

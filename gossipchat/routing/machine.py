@@ -101,6 +101,11 @@ class Routing:
         return self.state.is_relayed
 
     @property
+    def is_quiet(self) -> bool:
+        """Whether membership's traffic is dropped because our address is untested."""
+        return reachability.must_stay_quiet(self.state)
+
+    @property
     def address(self) -> Address:
         """The address that this node advertises."""
         return self.state.address
@@ -209,6 +214,8 @@ class Routing:
 
     def _send_packet(self, packet: membership.SendPacket, now: float) -> list[Effect]:
         state = self.state
+        if self.is_quiet:
+            return []
         if paths.needs_route(state, packet.to):
             return paths.send_packet(state, packet, now)
         # Filter even if no relayed member is known. Membership can gossip about a
@@ -219,6 +226,9 @@ class Routing:
 
     def _open_stream(self, request: membership.OpenStream, now: float) -> list[Effect]:
         state = self.state
+        if self.is_quiet:
+            reason = "this node has not tested its address yet"
+            return [PassUp(membership.StreamFailed(request.stream, reason))]
         if state.is_relayed or request.to.is_relayed:
             return streams.open_stream(state, request, now)
         message = request.message
@@ -256,6 +266,8 @@ class Routing:
                 messages = [m for m in event.messages if not isinstance(m, Ping)]
                 return [PassUp(replace(event, messages=tuple(messages)))]
             case membership.PacketReceived():
+                # A quiet node has opened no mapping, so the sender can reach it.
+                state.has_made_contact = True
                 return [*udp.handle_packet(state, now), PassUp(event)]
             case membership.StreamReceived():
                 return self._handle_stream_request(event, now)
@@ -381,6 +393,7 @@ class Routing:
         effects = relays.schedule_review(state, now)
         if member.status in (Status.ALIVE, Status.SUSPECT):
             self._live_members.add(member.name)
+            state.has_made_contact = True
         elif member.name in self._live_members:
             self._live_members.remove(member.name)
             # The host may have moved to a network that uses the same addresses.

@@ -171,12 +171,28 @@ def _handle_request(
 # --- Being tested ---------------------------------------------------------------------
 
 
+def must_stay_quiet(state: RoutingState) -> bool:
+    """
+    Return whether membership must be kept off the network until the first test.
+
+    Membership gossips this node's address as soon as it knows of a live member, and a
+    join is not the only way to learn of one. In a team, the link to a seed precedes the
+    test, and carries the member list if the seed is recovering from a partition. After
+    a restart, the ping to a remembered member opens a mapping in the router, and its
+    ack carries gossip.
+    """
+    if state.has_made_contact or state.is_relayed:
+        return False
+    return _is_testable(state, state.local_address)
+
+
 def handle_join_request(
     state: RoutingState, request: membership.JoinClusterRequest, now: float
 ) -> list[Effect]:
     """Ask a seed to test whether it can connect to this node, then join through it."""
     seed = request.address
     if seed.is_relayed or not (state.is_relayed or _is_testable(state, seed)):
+        state.has_made_contact = True
         return [PassUp(request)]
     return _start(state, seed, now, is_join=True)
 
@@ -267,6 +283,7 @@ def _join_untested(
     state.tests.pop(test.nonce, None)
     if not test.is_join:
         return []
+    state.has_made_contact = True
     state.previous_address = None
     return [*state.announce(), PassUp(membership.JoinClusterRequest(test.tester))]
 
@@ -291,6 +308,7 @@ def _conclude(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
 ) -> list[Effect]:
     """Act on the result of a reachability test, and continue any waiting join."""
+    state.has_made_contact = True
     effects: list[Effect] = []
     if test.address == state.local_address and not state.is_leaving:
         effects += _apply_result(state, test, reply, now)

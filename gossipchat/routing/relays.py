@@ -68,6 +68,10 @@ def handle_link_opened(
     state.opening = event
     if not event.dialed and not state.is_relayed:
         state.schedule.is_confirmed = True
+        # A restarted relay may have nobody to join through, and finds its clients by
+        # pinging them over their links.
+        if state.members.get(event.peer) is not None:
+            state.has_made_contact = True
     state.dialing.discard(event.peer)
     return [
         PassUp(event),

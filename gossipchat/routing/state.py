@@ -213,6 +213,9 @@ class RoutingState:
     next_testers: BoundedDict[AuthorKey, None] = field(default_factory=BoundedDict)
     previous_address: Address | None = None
     """The address that this node still advertises while its new one is tested."""
+    has_made_contact: bool = False
+    """Whether this node has had a test result since it started, or a member has found
+    it at its address. See ``reachability.must_stay_quiet``."""
     dial_backs: int = 0
     """Number of connections that this node is opening for other members' tests."""
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.membership.events import MemberChanged, Status
+from gossipchat.membership.events import ForgetMemberRequest, MemberChanged, Status
 from gossipchat.replication.events import Dial
 from simulator.cluster import SimulatedCluster
 from simulator.teams import SimulatedTeam
@@ -27,6 +27,24 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     ]
 
 
+def start_heal(team: SimulatedTeam) -> None:
+    """Let a dead member return, so the others send their member lists on new links."""
+    cluster = team.cluster
+    cluster.crash("n2")
+    assert cluster.run_until(lambda: cluster.all_consider(Status.DEAD, "n2"), timeout=5)
+    cluster.start("n2")
+    assert cluster.run_until(team.has_converged, timeout=5)
+
+
+def was_listed_at_own_address(cluster: SimulatedCluster, name: str) -> bool:
+    """Return whether another node has ever listed a host at its current address."""
+    return any(
+        event.member.address == cluster.nodes[name].address
+        for _, observer, event in cluster.notifications_of(MemberChanged)
+        if event.member.name == name and observer != name
+    )
+
+
 def test_seed_may_briefly_exceed_its_inbound_link_limit_when_many_devices_join() -> (
     None
 ):
@@ -39,6 +57,37 @@ def test_seed_may_briefly_exceed_its_inbound_link_limit_when_many_devices_join()
 
     assert inbound_links() > limit
     assert team.cluster.run_until(lambda: inbound_links() <= limit, timeout=120)
+
+
+def test_new_devices_that_join_during_a_heal_never_announce_a_private_address() -> None:
+    team = settled_team(3)
+    cluster = team.cluster
+    start_heal(team)
+
+    team.invite("invited", site=cluster.add_site("home"))
+    team.link("linked", to="n1", site=cluster.add_site("cafe"))
+
+    assert cluster.run_until(team.has_converged, timeout=10)
+    assert not was_listed_at_own_address(cluster, "invited")
+    assert not was_listed_at_own_address(cluster, "linked")
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_forgotten_laptop_that_restarts_behind_nat_never_announces_its_private_address(
+    seed: int,
+) -> None:
+    """Members verify a known member's new address, but not that of a forgotten one."""
+    team = settled_team(4, seed)
+    cluster = team.cluster
+    cluster.crash("n3")
+    assert cluster.run_until(lambda: cluster.all_consider(Status.DEAD, "n3"), timeout=5)
+    cluster.nodes["n0"].handle(ForgetMemberRequest(cluster.nodes["n3"].name))
+    start_heal(team)
+
+    cluster.start("n3", site=cluster.add_site("home"))
+
+    assert cluster.run_until(team.has_converged, timeout=10)
+    assert not was_listed_at_own_address(cluster, "n3")
 
 
 def test_members_behind_nat_survive_the_removal_of_one_of_their_relays() -> None:

@@ -353,3 +353,26 @@ def test_node_limits_its_concurrent_connections_for_reachability_tests() -> None
     assert all(output.of(RespondOnStream) for output in outputs)
     node.handle(StreamFailed(streams[0].stream, "timed out"))
     assert node.handle(event).of(OpenStream)
+
+
+def test_restarted_node_sends_no_packets_until_its_address_has_been_tested() -> None:
+    node = RoutingHarness()
+    remembered = reachable("remembered", Status.DEAD)
+    node.learn(remembered)
+    request = request_join(node)
+    assert not node.send(remembered)
+
+    node.answer_test(request, "seed", connects=True, sees=LAN_ADDRESS.host)
+
+    assert node.hops(node.send(remembered)) == [remembered.address]
+
+
+def test_restarted_relay_can_ping_a_remembered_client_that_has_dialed_it() -> None:
+    """The relay has nobody to ask for a test, and its clients believe that it left."""
+    node = RoutingHarness()
+    client = relayed("client", "me", status=Status.DEAD)
+    node.learn(client)
+
+    node.link("client", dialed=False)
+
+    assert node.hops(node.send(client)) == ["client"]
