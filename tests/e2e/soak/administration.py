@@ -163,7 +163,9 @@ class Administration:
             return invite.code
 
         def accept(client: Client) -> None:
-            list(client.stream(schema.AcceptRequest(code=code)))
+            # An earlier attempt may have succeeded just as its connection was closed.
+            if client.request(schema.StatusRequest()).team is None:
+                list(client.stream(schema.AcceptRequest(code=code)))
 
         code = self._insist(inviter, f"invite {name}", invite)
         with device.node.restarting():
@@ -238,9 +240,14 @@ class Administration:
         request = schema.InviteToRequest(
             room=room.name, user=invitee.person, history=with_history
         )
+
+        def invite(client: Client) -> None:
+            # The node may have been killed between an earlier attempt and its response.
+            if invitee.person not in _members_of(room, client):
+                client.request(request)
+
         started = self._recorder.now()
-        description = f"invite {invitee.name} to {room.name}"
-        self._insist(room.founder, description, lambda client: client.request(request))
+        self._insist(room.founder, f"invite {invitee.name} to {room.name}", invite)
         room.members.add(invitee.person)
         room.ever_invited.add(invitee.person)
         self._record_invitation(
@@ -268,9 +275,7 @@ class Administration:
         person = victim.person
 
         def kick(client: Client) -> None:
-            info = client.request(schema.RoomRequest(room=room.name)).private
-            assert info is not None
-            if person in [member.id for member in info.members]:
+            if person in _members_of(room, client):
                 client.request(schema.KickRequest(room=room.name, user=person))
 
         started = self._recorder.now()
@@ -307,3 +312,9 @@ class Administration:
                     message = f"{device.name} cannot {description}: {exc!r}"
                     raise ChangeFailedError(message) from exc
             pause(RETRY_INTERVAL)
+
+
+def _members_of(room: _Room, client: Client) -> list[str]:
+    info = client.request(schema.RoomRequest(room=room.name)).private
+    assert info is not None
+    return [member.id for member in info.members]
