@@ -8,10 +8,11 @@ checkpoint: every device knows of everything that was completed before it.
 """
 
 from bisect import bisect_right
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
+from gossipchat.files.events import REPLICA_COUNT
 from tests.e2e.soak.history import (
     Checkpoint,
     DeviceAdded,
@@ -121,6 +122,25 @@ class Facts:
         """Return whether a message was sent after its sender was removed or kicked."""
         expulsions = self._expulsions_of_sender(write, at)
         return any(expulsion.at < write.started for expulsion in expulsions)
+
+    def may_have_lost_replicas(self, file: Write, at: float) -> bool:
+        """
+        Return whether all replicas of a file may have been removed in a single round.
+
+        Only the rounds since the uploader's removal count, including that round itself.
+        Before then, the uploader replaces the replicas.
+        """
+        if not self.is_removed(file.device, at):
+            return False
+        uploader_removal = self.removals[file.device]
+        removals_per_round = Counter(
+            bisect_right(self._checkpoint_times, removal.at)
+            for device, removal in self.removals.items()
+            if device != file.device
+            and removal.started < at
+            and not self.is_settled(removal, uploader_removal.started)
+        )
+        return any(count >= REPLICA_COUNT for count in removals_per_round.values())
 
     def _expulsions_of_sender(
         self, write: Write, at: float

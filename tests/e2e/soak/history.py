@@ -68,6 +68,8 @@ class Snapshot(Record, frozen=True, kw_only=True):
     """For a sample of the files, by marker: the hash of the content, or an error."""
     safe_files: tuple[str, ...] = ()
     """The markers of the device's uploads that it shows as safe."""
+    stored_files: tuple[str, ...] = ()
+    """The markers of the files that the device can read and has a copy of."""
     stored_markers: tuple[str, ...] = ()
     """The markers in the raw bytes of the data directory."""
     logged_markers: tuple[str, ...] = ()

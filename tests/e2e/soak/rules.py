@@ -375,6 +375,9 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
     A file can be downloaded if its uploader is still in the team, or if a node has
     reported the file as safe (stored by both of its replicas).
+
+    A safe file outlives its uploader and one replica at a time. If both replicas may
+    have been removed at once, it is due only if another device still has a copy.
     """
     at = checkpoint.at
     safe = {
@@ -383,10 +386,14 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
         for marker in snapshot.safe_files
         if taken_at < at
     }
-    for snapshot in facts.current(checkpoint):
+    snapshots = facts.current(checkpoint)
+    stored = {marker for snapshot in snapshots for marker in snapshot.stored_files}
+    for snapshot in snapshots:
         for marker, result in snapshot.downloads.items():
             write = facts.writes[marker]
-            is_due = marker in safe or not facts.is_removed(write.device, at)
+            has_copy = marker in stored or not facts.may_have_lost_replicas(write, at)
+            is_safe = marker in safe and has_copy
+            is_due = is_safe or not facts.is_removed(write.device, at)
             is_deleted = facts.changes_to(write, WriteKind.DELETE, at)
             is_readable = facts.must_read(snapshot.device, write, at) and not is_deleted
             if result.startswith("error") and is_due and is_readable:

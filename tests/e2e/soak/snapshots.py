@@ -50,6 +50,11 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
         for message in messages
         if message.attachment is not None and message.id in outbox.by_id
     }
+    statuses = {
+        marker: message.attachment.status
+        for marker, message in files.items()
+        if message.attachment is not None
+    }
     sample = sorted(
         files, key=lambda marker: Random(f"{seed}{device.name}{marker}").random()
     )
@@ -68,9 +73,12 @@ def take_snapshot(device: Device, outbox: Outbox, seed: float) -> Snapshot:
             for marker in sample[:download_count]
         },
         safe_files=tuple(
+            marker for marker, status in statuses.items() if status.is_safe
+        ),
+        stored_files=tuple(
             marker
-            for marker, message in files.items()
-            if message.attachment is not None and message.attachment.status.is_safe
+            for marker, status in statuses.items()
+            if status.state is schema.Availability.STORED
         ),
         stored_markers=_markers_in(device.node.data_dir.rglob("*")),
         logged_markers=_markers_in([device.node.log]),

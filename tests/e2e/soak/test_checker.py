@@ -564,6 +564,34 @@ def test_file_must_outlive_its_uploader_only_if_it_was_reported_as_replicated(
     assert story.violated_rules() == ({"files_are_available"} if is_safe else set())
 
 
+@pytest.mark.parametrize(
+    ("is_same_round", "has_copy", "is_due"),
+    [(True, False, False), (True, True, True), (False, False, True)],
+)
+def test_safe_file_may_be_lost_only_if_both_replicas_may_have_been_removed_at_once(
+    story: Story, is_same_round: bool, has_copy: bool, is_due: bool
+) -> None:
+    def remove(device: str) -> None:
+        story.events.append(
+            h.DevicesRemoved(
+                started=story.tick(), at=story.tick(), by="anna", devices=(device,)
+            )
+        )
+
+    file = story.send("carl", "#lobby", to=EVERYONE, kind=WriteKind.FILE)
+    story.alter("carl", safe_files=(file.marker,))
+    story.checkpoint()
+    story.remove_carl()
+    remove("first replica")
+    if not is_same_round:
+        story.checkpoint()
+    remove("second replica")
+    story.alter("anna", stored_files=(file.marker,) if has_copy else ())
+    story.alter("bert", downloads={file.marker: "error: unavailable"})
+
+    assert story.violated_rules() == ({"files_are_available"} if is_due else set())
+
+
 def test_checker_reports_a_receipt_from_a_member_that_lacks_the_message(
     story: Story,
 ) -> None:
