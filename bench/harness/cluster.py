@@ -5,6 +5,7 @@ import shutil
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import NamedTuple, Self
 
 from bench.harness.cleanup import new_work_dir
@@ -26,7 +27,7 @@ from bench.harness.systems import System
 STARTUP_TIMEOUT = 120.0
 """Seconds to wait for a member to start, or for a new cluster to converge."""
 
-STARTUP_TIMEOUT_PER_MEMBER = 2.5
+STARTUP_TIMEOUT_PER_MEMBER = 4.0
 """Seconds per member after which starting a large cluster is abandoned."""
 
 CONNECT_INTERVAL = 0.05
@@ -66,8 +67,8 @@ class ProcessCluster:
         listeners: The number of members whose message deliveries are recorded.
         settings: The contents of a TOML settings file for gossipchat nodes.
         network: The network that connects the members.
-        max_starting: The number of members that may have been started without having
-            joined yet. By default, all members start at once.
+        batch_size: The number of members that start together. Each batch waits until
+            all earlier members list each other. By default, all members start at once.
         report_progress: Called with the number of members that have been started.
     """
 
@@ -79,7 +80,7 @@ class ProcessCluster:
         listeners: int = 0,
         settings: str = "",
         network: NetworkConfig = DEFAULT_NETWORK,
-        max_starting: int | None = None,
+        batch_size: int | None = None,
         report_progress: ProgressCallback = ignore_progress,
     ) -> None:
         self.system = system
@@ -97,7 +98,7 @@ class ProcessCluster:
         self._listeners = listeners
         self._settings = settings
         self._report_progress = report_progress
-        self._max_starting = max_starting or size
+        self._batch_size = batch_size or size
         self._status_counts: dict[str, Counter[str]] = {}
         """For each observer, the number of other members with each status."""
         self._next_attempt: dict[str, float] = {}
@@ -235,38 +236,33 @@ class ProcessCluster:
         deadline = started_at + max(
             STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self.size
         )
-        seed, *waiting = self.members
-        seed.start()
-        if self._max_starting < self.size:
-            # Otherwise the first members would hold their places until they retry.
-            self._connect(seed)
-        starting = [seed]
-
-        def start_more() -> bool:
-            starting[:] = [
-                member for member in starting if not self._has_joined(member)
-            ]
-            while waiting and len(starting) < self._max_starting:
-                starting.append(waiting.pop(0))
-                starting[-1].start(seed.address)
-                self._report_progress(self.size - len(waiting), self.size)
-            return not starting and self.is_converged()
-
-        if not self.watch(deadline - time.monotonic(), until=start_more):
-            joined = self.size - len(waiting) - len(starting)
-            raise RuntimeError(
-                f"{self.system.name}: the cluster had not converged after"
-                f" {deadline - started_at:.0f} s, when {joined} members had joined"
-            )
+        seed = self.members[0]
+        for first in range(0, self.size, self._batch_size):
+            running = self.members[: first + self._batch_size]
+            for number, member in enumerate(running[first:], first + 1):
+                member.start(None if member is seed else seed.address)
+                self._report_progress(number, self.size)
+                if member is seed and self._batch_size < self.size:
+                    # Otherwise the first batch would be delayed until it retries.
+                    self._connect(seed)
+            has_converged = partial(self._list_each_other, running)
+            if not self.watch(deadline - time.monotonic(), until=has_converged):
+                raise RuntimeError(
+                    f"{self.system.name}: the first {len(running)} members had not"
+                    f" converged after {deadline - started_at:.0f} s"
+                )
         self.startup_time = time.monotonic() - started_at
 
-    def _has_joined(self, member: Member) -> bool:
-        """
-        Connect to a starting member, and return whether it knows any other member.
-        """
-        if member.name not in self._connections and not self._try_to_connect(member):
-            return False
-        return self.size == 1 or self.count_with_status(member, "alive") > 0
+    def _list_each_other(self, members: Sequence[Member]) -> bool:
+        """Connect to starting members, and return whether all list each other."""
+        is_connected = [
+            member.name in self._connections or self._try_to_connect(member)
+            for member in members
+        ]
+        return all(is_connected) and all(
+            self.count_with_status(member, "alive") == len(members) - 1
+            for member in members
+        )
 
     def _connect(self, member: Member) -> None:
         if not self.watch(STARTUP_TIMEOUT, until=lambda: self._try_to_connect(member)):

@@ -112,6 +112,11 @@ class Host(ABC):
         self._process.kill()
         self._process.wait()
 
+    def request_kill(self) -> None:
+        """Kill the process, if one was started, without waiting for it to exit."""
+        if self._process is not None:
+            self._process.kill()
+
     def freeze(self) -> None:
         """Suspend the process. The kernel still accepts its packets and connections."""
         os.kill(self.pid, signal.SIGSTOP)

@@ -221,6 +221,9 @@ class NamespaceNetwork:
 
     def __exit__(self, *exc_info: object) -> None:
         """Remove the hosts and the bridge."""
+        # Removing a namespace takes many seconds while hundreds of members are busy.
+        for host in self.hosts:
+            host.request_kill()
         for host in self.hosts:
             host.close()
         self.interface_pairs.close()

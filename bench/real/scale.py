@@ -34,11 +34,11 @@ DEFAULT_SIZES = [16, 64, 250]
 
 LOOPBACK_PHASES = ("idle", "messages", "kill")
 
-MAX_STARTING = 8
-"""Number of members that start at the same time. Hundreds of processes that load at
-once would starve those that are already running, which no real cluster's hosts do."""
+BATCH_SIZE = 10
+"""Number of members that start at the same time. Every member handles every join on the
+same few CPUs, so faster joins would starve the members into suspecting each other."""
 
-PROGRESS_STEP = 25
+PROGRESS_STEP = 50
 """Number of members that start between two progress reports."""
 
 QUIET_DATAGRAM_RATE = 4.0
@@ -82,7 +82,8 @@ METRICS = {
 
 NOTES = f"""
 The best figure in each row is bold. All members share the host's CPUs. Members start
-{MAX_STARTING} at a time, and times to start or restart include loading the program.
+in batches of {BATCH_SIZE}, each after the previous one has converged. Times to start or
+restart include loading the program.
 Idle figures are means, and traffic includes all headers but no ARP. Each fault was
 injected once. The partition ends when all members have detected it, or after
 {MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
@@ -156,7 +157,7 @@ class Trial:
             result.size,
             listeners=result.size,
             network=network,
-            max_starting=MAX_STARTING,
+            batch_size=BATCH_SIZE,
             report_progress=_print_startup_progress,
         )
         self._metrics = result.metrics
