@@ -888,6 +888,7 @@ class SimulatedNode(Process):
             people=tuple(disk.people.values()),
             restricted_devices=tuple(disk.restricted_devices),
             next_due_ms=disk.next_due_ms,
+            has_held_replies=bool(disk.held_replies),
             rules=tuple(disk.rules),
         )
         config = self.cluster.chat_config

@@ -55,9 +55,6 @@ Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
 COMMIT_LATENCY = 0.001
 """Seconds that a healthy disk takes for a read or a commit."""
 
-REVEAL_RETRY_MS = 60_000
-"""Milliseconds until a failed ``Reveal`` is retried, as in the real driver."""
-
 
 class SimulatedDisk:
     """
@@ -70,7 +67,8 @@ class SimulatedDisk:
         latency: Seconds that each read or commit takes.
         messages: The visible messages, in order of arrival.
         future_messages: Messages that are hidden because their timestamps are too far
-            in the future.
+            in the future, and replies whose parents have just become visible.
+        held_replies: Replies that are hidden until their parents are visible.
         hidden_messages: Messages that are hidden because their device has left the
             team's roster.
         restricted_devices: The devices whose messages may have been hidden.
@@ -90,6 +88,7 @@ class SimulatedDisk:
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
         self.future_messages: dict[EntryId, ChatMessage] = {}
+        self.held_replies: dict[EntryId, ChatMessage] = {}
         self.hidden_messages: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
         self.newest: dict[ConversationId, list[OrderKey]] = {}
@@ -135,25 +134,38 @@ class SimulatedDisk:
 
         first_arrival_number = self._next_arrival_number
         already_stored: list[int] = []
+        arrivals: list[ChatMessage] = []
         for position, stored in enumerate(batches):
             batch = stored.batch
             if batch in self.corrupt_batches and self.holds(_first_id(batch)):
                 self.corrupt_batches.remove(batch)
                 already_stored.append(position)
             else:
-                self._insert(stored, request.arrived_ms)
+                self._insert(stored)
+                first_n = self._next_arrival_number
+                arrivals += messages_of(stored, first_n, request.arrived_ms)
             self._next_arrival_number += batch.count
             for message in stored.messages:
                 entry_id = EntryId(*batch.feed, message.id.seq)
-                if message.due_ms is None:
-                    self._index(entry_id, message)
-                else:
+                if message.due_ms is not None:
                     self.future_messages[entry_id] = message
+
+        shown = []
+        held = set()
+        for message in arrivals:
+            if request.is_local or not self._lacks_parent(message):
+                self._show(message)
+                shown.append(message)
+            else:
+                self.held_replies[message.id] = message
+                held.add(message.n)
         return Persisted(
             number=request.number,
             first_n=first_arrival_number,
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_arrival_number),
+            held=frozenset(held),
+            has_due_replies=self._wake_replies(shown),
         )
 
     def rename(self, request: Rename) -> None:
@@ -166,23 +178,35 @@ class SimulatedDisk:
             self._apply_rename(request)
 
     def reveal(self, request: Reveal) -> Revealed:
-        """Make future-dated messages visible once their time has come."""
+        """Make future-dated messages and held replies visible once they are due."""
         if self.write_error:
-            return Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
-        by_due_time = sorted(
-            self.future_messages.items(), key=lambda item: item[1].due_ms or 0
-        )
+            return Revealed(messages=(), next_due_ms=None, failed=True)
+        table = self.future_messages
+        due = [id for id in table if (table[id].due_ms or 0) <= request.now_ms]
+        due.sort(key=lambda id: table[id].due_ms or 0)
+        may_hold = bool(due) or not request.ends_reply_wait
+        if not may_hold:
+            table = self.held_replies
+            due = sorted(table, key=lambda id: table[id].hlc)
+
         revealed = []
-        for entry_id, message in by_due_time:
-            if message.due_ms is None or message.due_ms > request.now_ms:
-                continue
+        for entry_id in due:
+            message = replace(table.pop(entry_id), id=entry_id)
+            if self._lacks_parent(message):
+                if may_hold:
+                    self.held_replies[entry_id] = message
+                    continue
+                message = replace(message, gap=True)
             arrived = message.with_arrival(self._next_arrival_number, request.wall_ms)
             self._next_arrival_number += 1
-            revealed.append(replace(arrived, id=entry_id))
-            self._index(entry_id, message)
-            del self.future_messages[entry_id]
-        self.messages += revealed
-        return Revealed(messages=tuple(revealed), next_due_ms=self.next_due_ms)
+            self._show(arrived)
+            revealed.append(arrived)
+        self._wake_replies(revealed)
+        return Revealed(
+            messages=tuple(revealed),
+            next_due_ms=self.next_due_ms,
+            has_held_replies=bool(self.held_replies),
+        )
 
     def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
         """
@@ -206,6 +230,9 @@ class SimulatedDisk:
 
         hidden = [message for message in self.messages if hides(message.id)]
         self.messages = [message for message in self.messages if not hides(message.id)]
+        for entry_id in list(filter(hides, self.held_replies)):
+            reply = self.held_replies.pop(entry_id)
+            self.hidden_messages[entry_id] = replace(reply, due_ms=0)
         unseen = self.hidden_messages | self.future_messages
         unseen.update((message.id, postponed(message)) for message in hidden)
         for entry_id, message in unseen.items():
@@ -318,15 +345,36 @@ class SimulatedDisk:
         ]
         for entry_id in erased_ids:
             self.future_messages.pop(entry_id, None)
+            self.held_replies.pop(entry_id, None)
             self.hidden_messages.pop(entry_id, None)
 
-    def _insert(self, stored: StoredBatch, arrived_ms: int) -> None:
+    def _insert(self, stored: StoredBatch) -> None:
         batch = stored.batch
         feed = self._feed_for(batch)
         assert feed.fits(batch)
         feed.add(Segment.of(batch))
         self._batches.setdefault(batch.feed, {})[batch.first] = batch
-        self.messages += messages_of(stored, self._next_arrival_number, arrived_ms)
+
+    def _show(self, message: ChatMessage) -> None:
+        self.messages.append(message)
+        self._index(message.id, message)
+
+    def _lacks_parent(self, reply: ChatMessage) -> bool:
+        return reply.reply_to is not None and not any(
+            _is_parent(message, reply) for message in self.messages
+        )
+
+    def _wake_replies(self, shown: Sequence[ChatMessage]) -> bool:
+        """Make the held replies to messages due, and return whether there were any."""
+        woken = {
+            entry_id: replace(reply, due_ms=0)
+            for entry_id, reply in self.held_replies.items()
+            if any(_is_parent(message, reply) for message in shown)
+        }
+        for entry_id in woken:
+            del self.held_replies[entry_id]
+        self.future_messages |= woken
+        return bool(woken)
 
     def _feed_for(self, batch: Batch) -> Feed:
         """
@@ -365,7 +413,7 @@ class SimulatedDisk:
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
-        for table in (self.future_messages, self.hidden_messages):
+        for table in (self.future_messages, self.held_replies, self.hidden_messages):
             for old_id in list(table):
                 if old_id.feed == request.old and old_id.seq in moved:
                     table[new_id.entry(old_id.seq)] = table.pop(old_id)
@@ -590,6 +638,17 @@ class WriteBackDisk(SimulatedDisk):
     def _skip_to_arrival_number(self, number: int) -> None:
         self._next_arrival_number = number
         self._journal.append(lambda disk: disk._skip_to_arrival_number(number))
+
+
+def _is_parent(message: ChatMessage, reply: ChatMessage) -> bool:
+    """Return whether a reply answers a message, whose feed may have forked since."""
+    parent = reply.reply_to
+    return (
+        parent is not None
+        and (parent.hlc, parent.id.seq) == (message.hlc, message.id.seq)
+        and parent.id.author == message.id.author
+        and reply.conversation == message.conversation
+    )
 
 
 def _first_id(batch: Batch) -> EntryId:

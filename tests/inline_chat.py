@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
+from math import inf
 from queue import SimpleQueue
 from typing import Any
 
@@ -104,6 +105,10 @@ class CompleteLog:
             self._feeds[batch.feed] = Feed(batch.feed, root=segment.root)
         self._feeds[batch.feed].add(segment)
         return BatchesArrived((batch,))
+
+    @property
+    def last_backfill_at(self) -> float:
+        return -inf
 
     def gaps(self) -> list[object]:
         return []

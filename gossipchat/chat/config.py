@@ -29,7 +29,9 @@ class ChatConfig:
 
     causal_wait: float = 2.0
     """Seconds for which a new message is held back if earlier messages that its author
-    had seen are still missing. Set to 0 to show messages as soon as they arrive."""
+    had seen are still missing. A reply waits as long again for the message that it
+    answers, and longer during backfill. Set to 0 to show messages as soon as they
+    arrive."""
 
     max_held_batches: int = 512
     """Maximum number of batches that are held back until earlier messages arrive. Above

@@ -177,6 +177,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     next_due_ms: int | None = None
     """The time at which the next future-dated entry is due, or None if there is
     none."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
     rules: tuple[ChatMessage, ...] = ()
     """The entries that affect rooms' rules, in message order, up to a total size."""
     private_rooms: tuple[StoredRoom, ...] = ()
@@ -313,6 +315,11 @@ class Persisted(Struct, frozen=True):
     has_new_keys: bool = False
     """Whether the write stored new keys with which ``OpenMessages`` can decrypt
     messages."""
+    held: frozenset[int] = frozenset()
+    """The arrival numbers of the replies that must not be shown yet, because their
+    parents are not visible. ``Reveal`` later gives them new numbers."""
+    has_due_replies: bool = False
+    """Whether the write stored the parent of a held reply, which is now due."""
 
 
 class PersistFailed(Struct, frozen=True):
@@ -324,13 +331,16 @@ class PersistFailed(Struct, frozen=True):
 
 class Revealed(Struct, frozen=True):
     """
-    The response to ``Reveal``: future-dated messages that can now be shown.
+    The response to ``Reveal``: postponed messages that can now be shown.
 
     The messages have new arrival numbers.
     """
 
     messages: tuple[ChatMessage, ...]
     next_due_ms: int | None
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
+    failed: bool = False
 
 
 class RereadDone(Struct, frozen=True):
@@ -346,6 +356,8 @@ class RereadDone(Struct, frozen=True):
     rule changes that are still valid."""
     next_due_ms: int | None = None
     """The time at which the next future-dated message is due, if there is one."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
     failed: bool = False
 
 
@@ -413,6 +425,8 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
     messages: tuple[ChatMessage, ...] = ()
     has_more: bool = False
     next_due_ms: int | None = None
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
     failed: bool = False
 
 
@@ -574,7 +588,7 @@ class DeliverBroadcasts(Struct, frozen=True):
 
 class Reveal(Struct, frozen=True):
     """
-    Ask the store for the future-dated messages that are now due.
+    Ask the store for the future-dated messages and held replies that are now due.
 
     The store responds with ``Revealed``. ``now_ms`` decides which messages are due, and
     is the median of our clock and our neighbors' clocks. ``wall_ms`` is the local time,
@@ -583,6 +597,8 @@ class Reveal(Struct, frozen=True):
 
     now_ms: int
     wall_ms: int
+    ends_reply_wait: bool = False
+    """Whether to also show the replies whose parents are still missing."""
 
 
 _ToUsers = (

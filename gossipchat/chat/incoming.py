@@ -269,7 +269,10 @@ class BatchDecoder:
         if state.wall_ms - message.wall_ms > LATE_MS and state.heads.has_newer(message):
             message = replace(message, late=True)
         if incoming.missing:
-            dependencies = dependencies_of(incoming.batch, message.id.seq)
+            dependencies = set(dependencies_of(incoming.batch, message.id.seq))
+            if message.reply_to is not None:
+                # The store waits for the parent, and sets the flag if it has to.
+                dependencies.discard(message.reply_to.id)
             if not incoming.missing.isdisjoint(dependencies):
                 message = replace(message, gap=True)
         return message

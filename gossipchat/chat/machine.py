@@ -38,6 +38,7 @@ from gossipchat.chat.presence import PresenceTable
 from gossipchat.chat.presence_types import SessionsChanged
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
+from gossipchat.chat.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.typing_hints import TypingHints
@@ -59,6 +60,9 @@ CLOCK_CHECK_INTERVAL = 60.0
 """Maximum seconds between checks for future-dated messages that are due. A single long
 timer would not notice if the wall clock were adjusted."""
 
+MIN_REVEAL_DELAY = 1.0
+"""Minimum seconds between those checks, and between checks for held replies."""
+
 MAX_WRITE_BYTES = 256 * 1024
 """Maximum total size of the batches in one ``Persist`` request."""
 
@@ -72,6 +76,9 @@ in which rules are applied does not affect the result."""
 
 REREAD_RETRY_DELAY = 5.0
 """Seconds before a reread is retried after a disk error."""
+
+REVEAL_RETRY_DELAY = 5.0
+"""Seconds before a ``Reveal`` is retried after a disk error."""
 
 PRIVATE_ROOM_KINDS = (
     EntryKind.ROOM_MESSAGE,
@@ -138,7 +145,11 @@ class Chat:
         """Whether the store has recorded that some messages may have to be decoded
         again. See ``Persist.needs_reread``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
-        """The time at which the next future-dated message can be shown."""
+        """The time at which the next postponed message can be shown."""
+        self._is_revealing = False
+        """Whether a ``Reveal`` is in progress, or is waiting to be retried."""
+        self._reply_wait = ReplyWait(state)
+        self._had_held_replies = stored.has_held_replies
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
         self._rule_backlog: deque[ChatMessage | effects.BatchesPersisted] = deque()
@@ -223,6 +234,8 @@ class Chat:
 
     def _handle_started(self, _: effects.Started) -> list[Effect]:
         self._state.correct_clock()
+        if self._had_held_replies:
+            self._reply_wait.extend(BACKFILL_WAIT)
         for name in self.private_rooms.by_name:
             self._enqueue_automatic_changes(name)
         return [
@@ -442,7 +455,7 @@ class Chat:
             result += self._hide_stragglers(
                 each.feed.entry(each.last) for each in batches
             )
-        return [*result, *self._reveal_later(), *receipts]
+        return [*result, *self._reveal(), *receipts]
 
     # --- Entries of devices that have left a team's roster ----------------------------
 
@@ -558,7 +571,9 @@ class Chat:
             )
         if done.next_due_ms is not None:
             self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
-        return [*shown, *self._reveal_later(), *self._reread()]
+        if done.has_held_replies:
+            self._reply_wait.extend()
+        return [*shown, *self._reveal(), *self._reread()]
 
     # --- Linked devices ---------------------------------------------------------------
 
@@ -578,9 +593,11 @@ class Chat:
     def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
         if opened.next_due_ms is not None:
             self._next_due_ms = min(self._next_due_ms, opened.next_due_ms)
+        if opened.has_held_replies:
+            self._reply_wait.extend()
         return [
             *self._redeliver(opened.messages),
-            *self._reveal_later(),
+            *self._reveal(),
             *self.handovers.handle_messages_opened(opened),
         ]
 
@@ -614,6 +631,10 @@ class Chat:
         write = self._pending_writes.pop(done.number, None)
         if write is None:
             return []
+        if done.held:
+            self._reply_wait.extend()
+        if done.has_due_replies:
+            self._next_due_ms = 0
         shown = self._index_and_deliver(write, done)
         shown += self._apply_handovers(write, done)
         if write.is_local:
@@ -638,6 +659,8 @@ class Chat:
             rule_changes += filter(_changes_rules, messages)
             if index in done.already_stored:
                 continue
+            if done.held:
+                messages = [each for each in messages if each.n not in done.held]
             if may_have_gaps:
                 messages = [self._with_gap(stored.batch, each) for each in messages]
             new_messages += messages
@@ -726,39 +749,70 @@ class Chat:
             return []
         return self.presence.kick(kick.person, room.name, kick.reason, message.wall_ms)
 
-    # --- Future-dated messages --------------------------------------------------------
+    # --- Postponed messages -----------------------------------------------------------
     #
     # A message that is dated too far ahead stays hidden on disk until it is due. The
     # reference time takes the neighbors' clocks into account. If a message was hidden
     # because the reference time was wrong, it is shown as soon as that is corrected.
+    # A reply stays hidden on disk until its parent is shown, or until the wait ends.
 
     def _handle_clocks_compared(self, compared: events.ClocksCompared) -> list[Effect]:
         self._state.ahead_ms = compared.ahead_ms
         return self._reveal()
 
     def _handle_revealed(self, revealed: events.Revealed) -> list[Effect]:
+        if revealed.failed:
+            return self._state.call_later(REVEAL_RETRY_DELAY, self._retry_reveal)
+        self._is_revealing = False
         due_ms = revealed.next_due_ms
         self._next_due_ms = inf if due_ms is None else due_ms
+        if not revealed.has_held_replies:
+            self._reply_wait.finish()
+        elif not self._reply_wait.is_waiting:
+            self._reply_wait.extend()
         return [
             *self._redeliver(revealed.messages),
-            *self._reveal_later(),
+            *self._reveal(),
             *self.handovers.handle_messages(revealed.messages),
         ]
 
+    def _retry_reveal(self) -> list[Effect]:
+        self._is_revealing = False
+        return self._reveal()
+
     def _reveal_later(self) -> list[Effect]:
-        if self._next_due_ms == inf:
-            return []
-        due_in = (self._next_due_ms - self._state.reference_ms) / 1000
-        delay = min(max(due_in, 1.0), CLOCK_CHECK_INTERVAL)
-        return self._state.call_later(delay, self._reveal)
+        state = self._state
+        timers: list[Effect] = []
+        if self._reply_wait.is_waiting:
+            wait = max(self._reply_wait.deadline - state.now, MIN_REVEAL_DELAY)
+            timers += state.call_later(wait, self._check_reply_wait)
+        if self._next_due_ms != inf:
+            due_in = (self._next_due_ms - state.reference_ms) / 1000
+            delay = min(max(due_in, MIN_REVEAL_DELAY), CLOCK_CHECK_INTERVAL)
+            timers += state.call_later(delay, self._reveal)
+        return timers
+
+    def _check_reply_wait(self) -> list[Effect]:
+        """End the wait for parents on time, however long ``_reveal``'s own timer is."""
+        return self._reveal()
 
     def _reveal(self) -> list[Effect]:
-        """Ask the store for any future-dated messages that can now be shown."""
+        """Ask the store for any postponed messages that can now be shown."""
         state = self._state
+        if self._is_revealing:
+            return []
+        ends_reply_wait = self._reply_wait.deadline <= state.now
+        is_due = ends_reply_wait or self._next_due_ms <= state.reference_ms
         # Postponed messages may still have to be marked as hidden.
-        if self._next_due_ms > state.reference_ms or not self._hiding.is_idle:
+        if not is_due or not self._hiding.is_idle:
             return self._reveal_later()
-        return [events.Reveal(now_ms=state.reference_ms, wall_ms=state.wall_ms)]
+        self._is_revealing = True
+        request = events.Reveal(
+            now_ms=state.reference_ms,
+            wall_ms=state.wall_ms,
+            ends_reply_wait=ends_reply_wait,
+        )
+        return [request]
 
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
         """

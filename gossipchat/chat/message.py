@@ -58,7 +58,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """Whether the message arrived over 10 s after it was sent, and sorts before a
     message that was already shown."""
     gap: bool = False
-    """Whether the message was shown before all of the entries it depends on arrived."""
+    """Whether the message was shown before its parent or another dependency."""
     fork: bool = False
     """Whether the message is in a branch of a forked feed."""
     edited: bool = False

@@ -33,6 +33,10 @@ class ChatTimer(NamedTuple):
 class LogView(Protocol):
     """Chat's read-only view of the log, which replication maintains."""
 
+    @property
+    def last_backfill_at(self) -> float:
+        """The monotonic time at which the latest backfilled entry arrived."""
+
     def holds(self, entry: EntryId) -> bool:
         """Return whether an entry is on disk or waiting to be written."""
 

@@ -65,10 +65,6 @@ SETTLE_TIMEOUT = 2.0
 SETTLE_POLL_INTERVAL = 0.005
 """Seconds between checks for pending messages during shutdown."""
 
-REVEAL_RETRY_MS = 60_000
-"""Milliseconds until the search for held-back messages is retried after a disk
-error."""
-
 DISK_ERROR_LOG_INTERVAL = 600.0
 """Minimum seconds between log entries about failed writes."""
 
@@ -493,8 +489,8 @@ class Driver:
             log.error("cannot store messages: {reason}", reason=reason)
 
     def _reveal(self, request: chat.Reveal) -> None:
-        retry = chat.Revealed(messages=(), next_due_ms=request.now_ms + REVEAL_RETRY_MS)
-        self._store.reveal(request, partial(self._feed_result, on_error=retry))
+        failed = chat.Revealed(messages=(), next_due_ms=None, failed=True)
+        self._store.reveal(request, partial(self._feed_result, on_error=failed))
 
     def _apply_removal(self, request: chat.ApplyRemoval) -> None:
         failed = chat.RemovalApplied(failed=True)

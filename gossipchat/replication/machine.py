@@ -183,6 +183,11 @@ class Replication:
         """Return the usage of each of replication's budgets."""
         return [*self._inventory.memory_usage(), self.state.link_budget.usage()]
 
+    @property
+    def last_backfill_at(self) -> float:
+        """The monotonic time at which the latest backfilled entry arrived."""
+        return self.state.last_backfill_at
+
     def holds(self, entry: EntryId) -> bool:
         """
         Return whether an entry is stored in any branch or was deleted by retention.

@@ -203,11 +203,14 @@ SCHEMA = f"""
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
         WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
-    -- Messages that are not shown, as MessagePack. They are dated too far ahead, or are
-    -- hidden because their device has left a team's roster. See hiding.
+    -- Messages that are not shown, as MessagePack. They are dated too far ahead, are
+    -- hidden because their device has left a team's roster, or are replies that wait
+    -- for their parents. See hiding and held_replies.
     CREATE TABLE future (
-        feed INTEGER, seq INTEGER, due INTEGER, is_hidden INTEGER NOT NULL, line BLOB
+        feed INTEGER, seq INTEGER, due INTEGER, is_hidden INTEGER NOT NULL, line BLOB,
+        parent BLOB
     ) STRICT;
+    CREATE INDEX future_by_parent ON future (parent) WHERE parent IS NOT NULL;
     CREATE INDEX future_by_state ON future (feed, is_hidden, seq);
     CREATE INDEX future_by_id ON future (feed, seq);
     CREATE INDEX future_by_due ON future (due) WHERE NOT is_hidden;

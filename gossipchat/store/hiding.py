@@ -140,7 +140,9 @@ class HidingStep:
         cursor.close()
         if not numbers:
             return
-        self._database.executemany("INSERT INTO future VALUES (?, ?, ?, 1, ?)", rows)
+        self._database.executemany(
+            "INSERT INTO future VALUES (?, ?, ?, 1, ?, NULL)", rows
+        )
         conversations = execute(
             "DELETE FROM entries WHERE n IN (SELECT value FROM json_each(?))"
             " RETURNING conversation",
@@ -158,9 +160,11 @@ class HidingStep:
     ) -> None:
         if self._is_finished:
             return
+        # A held reply stops waiting. If it is restored, its parent is looked up again.
         updated = self._database.execute(
             """
-            UPDATE future SET is_hidden = ?1 WHERE rowid IN (
+            UPDATE future SET is_hidden = ?1, due = coalesce(due, 0), parent = NULL
+            WHERE rowid IN (
                 SELECT rowid FROM future INDEXED BY future_by_state
                 WHERE feed = ?2 AND is_hidden = 1 - ?1 AND seq BETWEEN ?3 AND ?4
                 LIMIT ?5

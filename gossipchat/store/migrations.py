@@ -17,7 +17,15 @@ transaction, so it must not commit, and must not call ``executescript``, which d
 FIRST_VERSION = 25
 """The schema version of the first release. Lower versions were never released."""
 
-MIGRATIONS: Sequence[Migration] = ()
+
+def _add_held_replies(database: sqlite3.Connection) -> None:
+    database.execute("ALTER TABLE future ADD COLUMN parent BLOB")
+    database.execute(
+        "CREATE INDEX future_by_parent ON future (parent) WHERE parent IS NOT NULL"
+    )
+
+
+MIGRATIONS: Sequence[Migration] = (_add_held_replies,)
 """The migrations in order. The first one upgrades a database from ``FIRST_VERSION``."""
 
 

@@ -35,6 +35,7 @@ from gossipchat.store.database import (
     to_unsigned,
 )
 from gossipchat.store.handovers import read_shared_items
+from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
@@ -120,6 +121,7 @@ def read_state(
         people=read_people(database),
         restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),
+        has_held_replies=has_held_replies(database),
         rules=tuple(tables.read_rule_changes(database)),
         private_rooms=private_rooms,
         records=records,

@@ -11,12 +11,12 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from itertools import chain
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
@@ -72,6 +72,7 @@ from gossipchat.store.file_records import (
     write_file_fact,
 )
 from gossipchat.store.handovers import SharedItemTables
+from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
@@ -153,6 +154,14 @@ class _FeedRow(Struct):
     tip: bytes
 
 
+class _Arrival(NamedTuple):
+    """A message in a new batch, with its arrival number and its feed's row ID."""
+
+    n: int
+    feed_row: int
+    message: ChatMessage
+
+
 class LogTables:
     """
     Write to the tables that hold the log and the messages derived from it.
@@ -178,6 +187,7 @@ class LogTables:
         self.retention = Retention(database, local_author)
         self.eraser = Eraser(database)
         self._shared = SharedItemTables(database)
+        self._held = HeldReplies(database)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -198,6 +208,7 @@ class LogTables:
         self.written_bytes = self._committed_written_bytes
         self.retention.roll_back()
         self.eraser.roll_back()
+        self._held.roll_back()
         self.clear_caches()
 
     def clear_caches(self) -> None:
@@ -212,7 +223,7 @@ class LogTables:
         Store batches together with their messages.
 
         Every entry takes an arrival number. If a batch is already stored, its numbers
-        are left unused.
+        are left unused. So is the number of a reply that has to wait for its parent.
 
         Raises:
             StoreError: A different batch is stored at the same position, or a local
@@ -223,6 +234,7 @@ class LogTables:
         # Rows are inserted at the end, so duplicates within the request need tracking.
         added: dict[FeedId, Ranges] = defaultdict(Ranges)
         already_stored: list[int] = []
+        arrivals: list[_Arrival] = []
         has_new_keys = False
         batches = self.eraser.before_write(request.batches)
         overlapping_feeds = self._overlapping_feeds(batches)
@@ -244,12 +256,24 @@ class LogTables:
                 has_new_keys |= self._shared.add(
                     stored, self.next_n, is_local=request.is_local
                 )
-                for table, row in self._rows_for_batch(feed, stored, request, cost):
+                for table, row in self._rows_for_batch(feed, stored, cost):
                     rows_by_table[table].append(row)
+                offset = self.next_n - batch.first
+                arrivals += [
+                    _Arrival(offset + message.id.seq, feed.id, message)
+                    for message in stored.messages
+                    if message.due_ms is None
+                ]
             self.next_n += batch.count
 
+        held = self._find_held(arrivals, request)
+        for table, row in self._rows_for_arrivals(arrivals, held, request):
+            rows_by_table[table].append(row)
         for table, rows in rows_by_table.items():
             self._insert(table, rows)
+        has_due_replies = self._wake_replies(
+            arrival.message for arrival in arrivals if arrival.n not in held
+        )
         self.written_bytes += self.eraser.after_write(batches)
         if request.needs_reread:
             set_mark(self.database, "unsettled", 1)
@@ -259,6 +283,8 @@ class LogTables:
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_n),
             has_new_keys=has_new_keys,
+            held=held,
+            has_due_replies=has_due_replies,
         )
 
     def erase_queued(self) -> None:
@@ -350,9 +376,9 @@ class LogTables:
             self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW
 
     def _rows_for_batch(
-        self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
+        self, feed: _FeedRow, stored: StoredBatch, cost: int
     ) -> Iterator[tuple[str, Row]]:
-        """Yield the table name and row for a batch and for each of its messages."""
+        """Yield the table names and rows for a batch and its future-dated messages."""
         batch = stored.batch
         batch_row = (
             self.next_n,
@@ -370,24 +396,64 @@ class LogTables:
         for file_row in file_record_rows(batch, self.next_n):
             yield "file_records", file_row
         for message in stored.messages:
-            if message.due_ms is None:
-                n = self.next_n + message.id.seq - batch.first
-                yield self._entry_row(
-                    n, feed.id, message, request.arrived_ms, is_local=request.is_local
-                )
-            else:
+            if message.due_ms is not None:
                 yield "future", _future_row(feed.id, message)
+
+    def _find_held(
+        self, arrivals: Sequence[_Arrival], request: Persist
+    ) -> frozenset[int]:
+        """Return the arrival numbers of the replies that must wait for a parent."""
+        if request.is_local:
+            return frozenset()  # A person can reply only to a visible message.
+        orphans = self._held.find_orphans([arrival.message for arrival in arrivals])
+        return frozenset(arrivals[position].n for position in orphans)
+
+    def _rows_for_arrivals(
+        self, arrivals: Sequence[_Arrival], held: frozenset[int], request: Persist
+    ) -> Iterator[tuple[str, Row]]:
+        """Yield the table name and row for each message that is not future-dated."""
+        for n, feed_row, message in arrivals:
+            if n in held:
+                yield "future", self._held.row_for(feed_row, message)
+            else:
+                yield self._entry_row(
+                    n, feed_row, message, request.arrived_ms, is_local=request.is_local
+                )
 
     # --- Messages that are shown after their batch was stored -------------------------
 
     def reveal(self, request: events.Reveal) -> events.Revealed:
         """
-        Make the future-dated messages that are due visible, with new arrival numbers.
+        Make the next few postponed messages visible, with new arrival numbers.
+
+        These are the future-dated and restored messages that are due, and the held
+        replies whose parents have arrived. If there are none and the request ends the
+        wait for parents, they are the other held replies.
         """
+        due = self._take_postponed(
+            "due <= ? AND NOT is_hidden ORDER BY due, future.rowid",
+            request,
+            request.now_ms,
+        )
+        if due or not request.ends_reply_wait:
+            shown = self._show_late(due, request.wall_ms)
+        else:
+            held = self._take_postponed("parent IS NOT NULL ORDER BY parent", request)
+            shown = self._show_late(held, request.wall_ms, may_hold=False)
+        return events.Revealed(
+            messages=shown,
+            next_due_ms=next_due_ms(self.database),
+            has_held_replies=self._held.exist(),
+        )
+
+    def _take_postponed(
+        self, where: str, request: events.Reveal, *parameters: int
+    ) -> list[tuple[int, ChatMessage]]:
+        """Remove a few messages from ``future``, and return them with their feeds."""
         cursor = self.database.execute(
-            "SELECT future.rowid, feed, epoch, line FROM future JOIN feeds ON id = feed"
-            " WHERE due <= ? AND NOT is_hidden ORDER BY due, future.rowid LIMIT ?",
-            (request.now_ms, MAX_ENTRIES_PER_STEP),
+            "SELECT future.rowid, feed, epoch, line FROM future"
+            f" CROSS JOIN feeds ON id = feed WHERE {where} LIMIT ?",
+            (*parameters, MAX_ENTRIES_PER_STEP),
         )
         rows = []
         size = 0
@@ -395,20 +461,23 @@ class LogTables:
             rows.append(row)
             size += len(row[-1])
         cursor.close()
+        self.database.execute(
+            "DELETE FROM future WHERE rowid IN (SELECT value FROM json_each(?))",
+            (json.dumps([row[0] for row in rows]),),
+        )
 
-        revealed = []
-        for rowid, feed_row, epoch, encoded in rows:
-            self.database.execute("DELETE FROM future WHERE rowid = ?", (rowid,))
+        messages = []
+        for _, feed_row, epoch, encoded in rows:
             message = try_decode(encoded, ChatMessage)
             if message is None:
                 set_mark(self.database, "damaged", 1)
                 continue
             # The feed may have forked while the message was waiting.
             message = replace(message, id=message.id._replace(epoch=to_unsigned(epoch)))
-            revealed.append(self._insert_late(feed_row, message, request.wall_ms))
-        return events.Revealed(
-            messages=tuple(revealed), next_due_ms=next_due_ms(self.database)
-        )
+            if message.reply_to is not None:
+                message = self._mark_if_late(message, request.wall_ms)
+            messages.append((feed_row, message))
+        return messages
 
     def reread(self, request: events.Reread) -> events.RereadDone:
         """
@@ -430,7 +499,7 @@ class LogTables:
             chains = self._read_chains(request)
         step_end = self._reread_step_end(request.feed, first, last)
 
-        changed: list[ChatMessage] = []
+        changed: list[tuple[int, ChatMessage]] = []
         rules: dict[PrivateRoom, list[ChatMessage]] = {}
         for feed_row, message in self._decode_again(request, first, step_end, chains):
             previous_kind = self._stored_kind(feed_row, message)
@@ -448,20 +517,22 @@ class LogTables:
             is_late = request.wall_ms - message.wall_ms > events.LATE_MS
             is_fork = message.id.feed != request.feed
             marked = replace(message, late=is_late, fork=is_fork)
-            changed.append(self._insert_late(feed_row, marked, request.wall_ms))
+            changed.append((feed_row, marked))
             self._charge_again(feed_row, message)
+        shown = self._show_late(changed, request.wall_ms)
         if rules:
             for rule_change in read_rule_changes(self.database):
                 room = rule_change.conversation
                 if isinstance(room, PrivateRoom) and room in rules:
                     rules[room].append(rule_change)
         return events.RereadDone(
-            messages=tuple(changed),
+            messages=shown,
             remaining=self._next_reread(
                 replace(request, last=last, chains=chains), step_end
             ),
             rules=tuple(rules.items()),
             next_due_ms=next_due_ms(self.database),
+            has_held_replies=self._held.exist(),
         )
 
     def find_unshared_keys(
@@ -477,19 +548,24 @@ class LogTables:
         Decrypt the next few direct messages with keys from the owner's other devices.
         """
         decrypted, has_more = self._shared.open_due(request)
-        shown = []
+        opened = []
         for feed_row, message in decrypted:
             if self._postpone(feed_row, message):
                 continue
-            is_old = request.wall_ms - message.wall_ms > events.LATE_MS
-            marked = replace(message, late=is_old and self._has_newer(message))
-            shown.append(self._insert_late(feed_row, marked, request.wall_ms))
+            opened.append((feed_row, self._mark_if_late(message, request.wall_ms)))
             self._charge_again(feed_row, message)
+        shown = self._show_late(opened, request.wall_ms)
         return events.MessagesOpened(
-            messages=tuple(shown),
+            messages=shown,
             has_more=has_more,
             next_due_ms=next_due_ms(self.database),
+            has_held_replies=self._held.exist(),
         )
+
+    def _mark_if_late(self, message: ChatMessage, wall_ms: int) -> ChatMessage:
+        if message.late or wall_ms - message.wall_ms <= events.LATE_MS:
+            return message
+        return replace(message, late=self._has_newer(message))
 
     def _has_newer(self, message: ChatMessage) -> bool:
         query = "SELECT 1 FROM entries WHERE conversation = ? AND hlc > ? LIMIT 1"
@@ -613,7 +689,7 @@ class LogTables:
 
     def _postpone(self, feed_row: int, message: ChatMessage) -> bool:
         """
-        Store a message in the table of future-dated messages, if it belongs there.
+        Store a message in the table ``future``, if it is future-dated or already there.
 
         Returns False if the message is not already in that table and can be shown now.
         """
@@ -628,6 +704,44 @@ class LogTables:
         self._insert("future", [_future_row(feed_row, message)])
         self._charge_again(feed_row, message)
         return True
+
+    def _show_late(
+        self,
+        messages: Sequence[tuple[int, ChatMessage]],
+        wall_ms: int,
+        *,
+        may_hold: bool = True,
+    ) -> tuple[ChatMessage, ...]:
+        """
+        Make messages from already stored batches visible, and return those messages.
+
+        Args:
+            messages: The messages in order, each with the row ID of its feed.
+            wall_ms: The arrival time.
+            may_hold: Whether a reply whose parent is not visible is held back. If not,
+                it is shown with the ``gap`` flag.
+        """
+        orphans = self._held.find_orphans(
+            [message for _, message in messages], will_hold=may_hold
+        )
+        shown = []
+        for position, (feed_row, message) in enumerate(messages):
+            if position not in orphans:
+                shown.append(self._insert_late(feed_row, message, wall_ms))
+            elif may_hold:
+                self._insert("future", [self._held.row_for(feed_row, message)])
+                self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
+            else:
+                flagged = replace(message, gap=True)
+                shown.append(self._insert_late(feed_row, flagged, wall_ms))
+        self._wake_replies(shown)
+        return tuple(shown)
+
+    def _wake_replies(self, shown: Iterable[ChatMessage]) -> bool:
+        """Make the held replies to messages due, and return whether there were any."""
+        size = self._held.wake(shown)
+        self.written_bytes += size
+        return size > 0
 
     def _insert_late(
         self, feed_row: int, message: ChatMessage, wall_ms: int
@@ -800,7 +914,8 @@ class LogTables:
 
 
 def _future_row(feed_row: int, message: ChatMessage) -> Row:
-    return feed_row, message.id.seq, message.due_ms, False, msgpack.encode(message)
+    encoded = msgpack.encode(message)
+    return feed_row, message.id.seq, message.due_ms, False, encoded, None
 
 
 def _search_text(text: str, formatting: Spans | None) -> str | None:
@@ -813,7 +928,7 @@ def _search_text(text: str, formatting: Spans | None) -> str | None:
 
 
 def next_due_ms(database: sqlite3.Connection) -> int | None:
-    """Return when the next future-dated message is due, or None if there is none."""
+    """Return when the next postponed message is due, or None if there is none."""
     query = "SELECT min(due) FROM future WHERE NOT is_hidden"
     due_ms: int | None = fetch_value(database, query)
     return due_ms

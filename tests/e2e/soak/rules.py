@@ -30,9 +30,6 @@ DETECTION_DEADLINE = 30.0
 """Seconds after which an unreachable member must not be listed as alive. The longest
 documented delay is 24 s."""
 
-LIVE_DELAY = 2.0
-"""Seconds within which a message arrives if it is live and not backfilled."""
-
 KEY_CHANGE_DEADLINE = 5.0
 """Seconds in which a running node must switch keys. It is documented to take 0.3 s."""
 
@@ -134,12 +131,8 @@ def order_is_the_same_everywhere(facts: Facts) -> Violations:
 
 def replies_follow_their_parents(facts: Facts) -> Violations:
     """
-    A reply sorts after its parent, however wrong the clocks are. In a public room, it
-    is also streamed after its parent, or flagged as lacking context (guarantee 4).
-
-    Backfill is exempt, because it fetches each log newest first. That covers a reply
-    that arrives late, and a parent from the same device. Private messages are streamed
-    whenever their keys arrive.
+    A reply sorts after its parent, however wrong the clocks are. It is also streamed
+    after its parent, unless it is flagged as lacking context (guarantee 4).
     """
     sort_keys = {row.id: row.sort_key for _, row, _ in _all_rows(facts)}
     for device, row, _ in _all_rows(facts):
@@ -147,17 +140,9 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
             yield f"{device} sorts {row.id} before its parent"
     for shown in facts.all(Shown):
         row = shown.row
-        if row.reply_to is None or shown.is_flagged or row.conversation[0] != "#":
+        if row.reply_to is None or shown.is_flagged:
             continue
-        write = facts.write_of(row)
-        parent = facts.writes.get(write.target) if write else None
-        if write is None or parent is None or parent.device == write.device:
-            continue
-        is_live = shown.at < write.started + LIVE_DELAY
-        if (
-            is_live
-            and facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at
-        ):
+        if facts.first_shown.get((shown.device, row.reply_to), 0) > shown.at:
             yield f"{shown.device} streamed {row.id} before its parent, without a flag"
 
 

@@ -3,12 +3,15 @@
 from functools import partial
 from itertools import pairwise
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat import events as chat
+from gossipchat.chat.bodies import Say
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.types import EntryId
+from gossipchat.replication.config import ReplicationConfig
+from gossipchat.types import EntryId, Reference
 from simulator.cluster import EPOCH_MS, SimulatedNode
 from simulator.network import NetworkConditions
 from tests.simulation.builders import (
@@ -54,6 +57,36 @@ def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
         for parent, reply in pairwise(thread):
             if reply not in flagged:
                 assert texts.index(parent) < texts.index(reply)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
+    """
+    Two nodes extend a thread, replying to each other and to themselves. A new node
+    then fetches the newest replies first, over a link so slow that their parents arrive
+    long after the causal buffer has stopped waiting.
+    """
+    config = ReplicationConfig(flush_bytes=2048, newest_first=4)
+    cluster = start_cluster(1, size=2, replication_config=config)
+    thread = [f"message {number}".ljust(900, ".") for number in range(40)]
+    cluster.say("n0", thread[0])
+    for number, (parent_text, text) in enumerate(pairwise(thread)):
+        sender = cluster.running_nodes[number // 2 % 2]
+        assert cluster.run_until(partial(has_delivered, sender, parent_text), timeout=9)
+        parent = sender.delivered[-1]
+        reply = Say(text=text, reply_to=Reference(parent.id, parent.hlc))
+        sender.send(parent.conversation, reply, request_id=text)
+    cluster.run(15)
+
+    cluster.links.bandwidth_limits["joiner"] = 4000
+    joiner = cluster.start("joiner", seeds=["n0"])
+    assert cluster.run_until(lambda: bool(joiner.disk.held_replies), timeout=60)
+    if restarts:
+        cluster.crash("joiner")
+        cluster.start("joiner", seeds=["n0"])
+    assert cluster.run_until(partial(has_delivered, joiner, thread[-1]), timeout=120)
+
+    assert [message.text for message in joiner.disk.messages] == thread
 
 
 def test_message_dated_over_a_day_ahead_is_hidden_until_it_is_due() -> None:

@@ -290,6 +290,10 @@ class _LogThatHoldsEverything:
     def __init__(self, log: LogView) -> None:
         self._log = log
 
+    @property
+    def last_backfill_at(self) -> float:
+        return self._log.last_backfill_at
+
     def holds(self, entry: EntryId) -> bool:
         return True
 

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterable, Mapping, Sequence
+from math import inf
 from typing import Any, TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -99,6 +100,7 @@ class FakeLog:
 
     def __init__(self) -> None:
         self.held: set[EntryId] = set()
+        self.last_backfill_at = -inf
         self.registers: dict[FeedId, Batch] = {}
 
     def holds(self, entry: EntryId) -> bool:
@@ -150,6 +152,7 @@ class FakeChatNode:
         self.owner = owner_of(key)
         self.name = NodeName(name)
         log = FakeLog()
+        self.log = log
         self.held = log.held
         self.registers = log.registers
         self.effects: list[Effect] = []

@@ -48,6 +48,8 @@ class RegisterLog:
     A fake log that contains only registers, the in-memory feeds that carry presence.
     """
 
+    last_backfill_at = 0.0
+
     def __init__(self) -> None:
         self.registers: dict[FeedId, Batch] = {}
 

@@ -76,6 +76,7 @@ class Node:
         seed: Determines the node's key. By default, the handle does.
         clock_offset_ms: How far the wall clock is ahead.
         team: The node's team, in which it is the device named ``handle``.
+        config: The chat settings.
 
     Attributes:
         effects: Every event and effect so far, in order.
@@ -89,7 +90,9 @@ class Node:
         seed: str = "",
         clock_offset_ms: int = 0,
         team: TeamBuilder | None = None,
+        config: ChatConfig = CONFIG,
     ) -> None:
+        self._config = config
         self.handle = handle
         private_bytes = (seed or handle).encode().ljust(32)
         self.signing_key = Ed25519PrivateKey.from_private_bytes(private_bytes)
@@ -131,7 +134,7 @@ class Node:
         self.chat = Chat(
             self.author,
             introduction,
-            CONFIG,
+            self._config,
             state,
             os.urandom,
             log=self.log,
@@ -163,7 +166,7 @@ class Node:
 
     def _carry_out(self, item: Any) -> Iterable[Any]:
         match item:
-            case events.Persist() | events.Reread():
+            case events.Persist() | events.Reread() | events.Reveal():
                 return self._write(item)
             case events.LoadRoom():
                 return [load_room(self.database, item)]
@@ -179,7 +182,13 @@ class Node:
                 write_fact(self.database, item)
             case effects.Rename():
                 self.tables.rename(item)
-            case Load() | effects.Publish() | effects.BatchesPersisted() | Salvaged():
+            case (
+                Load()
+                | effects.Publish()
+                | effects.BatchesPersisted()
+                | effects.BatchesNotPersisted()
+                | Salvaged()
+            ):
                 return self._replicate(item)
             case effects.StartTimer(key, delay) if delay in (0, SEND_DELAY):
                 return [effects.TimerFired(key)]
@@ -189,7 +198,11 @@ class Node:
         wall_ms = WALL + tick + self.clock_offset_ms
         return self.chat.handle(item, effects.Moment(tick / 1000, wall_ms))
 
-    def _write(self, request: events.Persist | events.Reread) -> list[events.Event]:
+    def _write(
+        self, request: events.Persist | events.Reread | events.Reveal
+    ) -> list[events.Event]:
+        if isinstance(request, events.Reveal):
+            return [self.tables.reveal(request)]
         if isinstance(request, events.Reread):
             return [self.tables.reread(request)] if self.runs_rereads else []
         if self.is_disk_full:
@@ -214,6 +227,17 @@ class Node:
         """Receive batches from other nodes, one at a time."""
         for batch in batches:
             self.feed(Salvaged((batch.encoded,)))
+
+    def begin_writes(self, *batches: Batch) -> list[events.Persist]:
+        """Receive batches one at a time, and return their writes for ``feed``."""
+        moment = effects.Moment(next(TICKS) / 1000, WALL)
+        return [
+            effect
+            for batch in batches
+            for arrived in self.log.handle(Salvaged((batch.encoded,)), 0)
+            for effect in self.chat.handle(arrived, moment)
+            if isinstance(effect, events.Persist)
+        ]
 
     def trim(self) -> None:
         """Let retention delete every batch, then restart the node."""

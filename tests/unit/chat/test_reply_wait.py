@@ -1,0 +1,63 @@
+"""Test how long chat lets the store hold replies whose parents are missing."""
+
+from gossipchat.chat import events
+from gossipchat.chat.machine import REVEAL_RETRY_DELAY
+from gossipchat.chat.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
+from gossipchat.log.feed import Author
+from tests.unit.chat.builders import BOB, FakeChatNode, next_batch, of_type
+
+
+def node_with_held_reply() -> FakeChatNode:
+    node = FakeChatNode()
+    write = node.begin_write(next_batch(Author(BOB, 1), "answer"))
+    node.feed(events.Persisted(write.number, first_n=1, held=frozenset({1})))
+    assert node.messages == []
+    return node
+
+
+def run_until_wait_ends(node: FakeChatNode, *, is_backfilling: bool = False) -> float:
+    """Fire timers until the node stops waiting for parents, and return the time."""
+    while True:
+        if is_backfilling:
+            node.log.last_backfill_at = min(node.timers.values())
+        for request in of_type(events.Reveal, node.fire_next_timer()):
+            assert request.ends_reply_wait
+            return node.now
+
+
+def test_idle_node_stops_waiting_after_the_causal_wait() -> None:
+    node = node_with_held_reply()
+
+    assert run_until_wait_ends(node) == 2
+    node.feed(events.Revealed(messages=(), next_due_ms=None))
+    assert not node.timers
+
+
+def test_wait_continues_while_stored_messages_are_being_decrypted() -> None:
+    node = node_with_held_reply()
+
+    step = events.RereadDone(messages=(), remaining=None, has_held_replies=True)
+    node.feed(step, after=1.5)
+
+    assert run_until_wait_ends(node) == 3.5
+
+
+def test_endless_backfill_does_not_hold_a_reply_forever() -> None:
+    node = node_with_held_reply()
+
+    assert run_until_wait_ends(node, is_backfilling=True) == MAX_REPLY_WAIT
+
+
+def test_wait_starts_again_after_a_restart() -> None:
+    node = FakeChatNode(stored={"has_held_replies": True}).start()
+
+    assert run_until_wait_ends(node) == BACKFILL_WAIT
+
+
+def test_release_of_held_replies_is_retried_after_a_disk_error() -> None:
+    node = node_with_held_reply()
+    failed_at = run_until_wait_ends(node)
+
+    node.feed(events.Revealed(messages=(), next_due_ms=None, failed=True))
+
+    assert run_until_wait_ends(node) == failed_at + REVEAL_RETRY_DELAY
