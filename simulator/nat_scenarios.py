@@ -10,16 +10,15 @@ module adds the faults of routers, uplinks and laptops::
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Any
 
 from gossipchat.chat.events import ReceiptChanged
-from gossipchat.types import NodeName
 from simulator import scenarios
 from simulator.cluster import SimulatedNode
 from simulator.invariants import Guarantee, Violation
-from simulator.scenarios import SECOND_SCRIPT, Action, FaultScenario
+from simulator.scenarios import POLL_INTERVAL, SECOND_SCRIPT, Action, FaultScenario
 from simulator.sites import Site
 
 STARTUP_TIME = 20.0
@@ -76,23 +75,31 @@ class NatScenario(FaultScenario):
         # straight from each recipient to the author.
         cluster = self.cluster
         sent_at = cluster.scheduler.now
+        request_id = next(self.request_ids)
         for node in cluster.running_nodes:
-            cluster.say(node.hostname, "ok", next(self.request_ids))
-        cluster.run(RECEIPT_DEADLINE)
+            cluster.say(node.hostname, "ok", request_id)
 
-        everyone = {node.name for node in cluster.running_nodes}
-        missing = dict.fromkeys(sorted(everyone), everyone)
-        for _, name, change in cluster.notifications_of(ReceiptChanged, sent_at):
-            missing[NodeName(name)] = everyone - set(change.receipt.have)
+        missing = partial(self._missing_receipts, request_id, sent_at)
+        while any(missing()) and cluster.scheduler.now < sent_at + RECEIPT_DEADLINE:
+            cluster.run(POLL_INTERVAL)
         return [
-            Violation(
-                Guarantee.HONEST_STATUS,
-                f"{author} got no receipt from {sorted(recipients)}",
-                cluster.scheduler.now,
-            )
-            for author, recipients in missing.items()
-            if recipients
+            Violation(Guarantee.HONEST_STATUS, problem, cluster.scheduler.now)
+            for problem in missing()
         ]
+
+    def _missing_receipts(self, request_id: int, sent_at: float) -> Iterator[str]:
+        changes = self.cluster.notifications_of(ReceiptChanged, sent_at)
+        nodes = self.cluster.running_nodes
+        for author in nodes:
+            sent = author.sent_ids.get(request_id)
+            confirmed: set[str] = set()
+            for _, _, change in changes:
+                # A receipt names the last entry of a batch, and covers earlier entries.
+                if sent and change.id.feed == sent.feed and change.id.seq >= sent.seq:
+                    confirmed.update(change.receipt.have)
+            missing = sorted(node.name for node in nodes if node.name not in confirmed)
+            if missing:
+                yield f"{author.name} got no receipt from {missing}"
 
     def start(self, node: SimulatedNode) -> None:
         """

@@ -13,6 +13,7 @@ simulated: a new device is simply given the statements that admit it::
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
+from functools import cache, partial
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -59,6 +60,8 @@ class SimulatedTeam:
         self.builder = RosterBuilder(OWNER_HOST, seed=cluster.seed)
         self.keys_seen: dict[str, set[bytes]] = defaultdict(set)
         self.leaks: list[str] = []
+        # The same key is sent on every link, and parsing it verifies a signature.
+        self._parse_key = cache(partial(ClusterKey.parse, self.builder.team))
         cluster.links.tamper = self._inspect_frame
 
     def start_all(self, count: int, admins: Collection[str] = ()) -> list[str]:
@@ -226,7 +229,7 @@ class SimulatedTeam:
 
     def _inspect_frame(self, source: str, target: str, frame: Frame) -> Frame:
         if isinstance(frame, SignedKey):
-            secret = ClusterKey.parse(self.builder.team, frame.encoded).secret
+            secret = self._parse_key(frame.encoded).secret
             self.keys_seen[source].add(secret)
             self.keys_seen[target].add(secret)
             if self.cluster.nodes[target].key not in self.roster_of(source).devices:
