@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -14,6 +15,8 @@ from simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
 from tests.simulation.builders import DEAD
 
 ROOT = Path(__file__).parents[3]
+
+CHAOS = (sys.executable, str(ROOT / "scripts/chaos"), "--first=0", "--jobs=2")
 
 
 def test_examples_in_the_documentation_run_as_written(
@@ -119,3 +122,25 @@ def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:
     svg = path.read_text(encoding="utf-8")
     assert svg.startswith("<svg")
     assert svg.count("<text") >= 6
+
+
+def test_chaos_script_runs_and_counts_only_the_chosen_kinds() -> None:
+    command = [*CHAOS, "--seeds=1", "--kinds=flat,team"]
+
+    summary = subprocess.check_output(command, text=True).splitlines()[-3:]
+
+    assert summary[0].startswith("Ran 2 of 2 scenarios")
+    assert summary[1:] == ["    flat: 1 ran, 0 failed", "    team: 1 ran, 0 failed"]
+
+
+def test_chaos_script_stops_its_workers_and_prints_a_summary_on_sigterm() -> None:
+    command = [*CHAOS, "--seeds=100000"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        assert process.stdout is not None
+        assert process.stdout.readline().startswith("Running seeds")
+
+        process.send_signal(signal.SIGTERM)
+        # The workers share the pipe, so this returns only when they have exited too.
+        summary, _ = process.communicate(timeout=60)
+
+    assert "of 400000 scenarios" in summary
