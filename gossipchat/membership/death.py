@@ -27,7 +27,7 @@ from itertools import pairwise
 
 from gossipchat.effects import Count, LinkLost, SendOverLinks
 from gossipchat.membership import pause, probe, round_trips
-from gossipchat.membership.events import Effect, StreamFailed, Suspected
+from gossipchat.membership.events import Effect, Status, StreamFailed, Suspected
 from gossipchat.membership.members import MemberRecord, ring_position
 from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
 from gossipchat.membership.state import (
@@ -758,7 +758,9 @@ def handle_witness_request(
     member = state.members.get(request.name)
     if member is None or member.incarnation != request.incarnation:
         return _report_result(requester, gone=False)
-    if not _can_check_for_crash(state, member):
+    # An earlier verdict may have been caused by a partition, so it is no evidence of a
+    # crash. It is no reason to cancel the peer's check either, so repeat the test.
+    if not _can_check_for_crash(state, member) and not _is_presumed_dead(member):
         return _report_result(requester, gone=member.crash_confirmed)
 
     effects = _start_crash_check(state, member, now)
@@ -810,6 +812,12 @@ def handle_confirmed_crash(
 
 def _can_check_for_crash(state: MembershipState, member: MemberRecord) -> bool:
     return member.key is not None and member is not state.local and member.is_live
+
+
+def _is_presumed_dead(member: MemberRecord) -> bool:
+    """Return whether a gossipchat node is listed as dead without a confirmed crash."""
+    is_dead = member.status is Status.DEAD
+    return member.key is not None and is_dead and not member.crash_confirmed
 
 
 def _start_crash_check(

@@ -100,6 +100,8 @@ NAT_SCRIPT_REGRESSIONS = (
     1798271634259,
     # A laptop that woke up told restarted relays that a sleeping member was alive.
     5000016,
+    # Witnesses that already listed a crashed relay as dead canceled every crash check.
+    6000246,
 )
 
 

@@ -655,17 +655,31 @@ def test_peer_confirms_a_crash_only_for_the_incarnation_that_it_knows(
     assert response in node.effects
 
 
-def test_peer_asked_to_confirm_a_crash_does_not_confirm_an_ordinary_death() -> None:
+@pytest.mark.parametrize("refused", [True, False])
+def test_witness_repeats_the_test_for_a_member_that_it_already_lists_as_dead(
+    refused: bool,
+) -> None:
+    """The earlier verdict neither confirms the crash nor cancels the peer's check."""
     node = node_linked_to_bob_and(*OTHERS)
-    request = Verify(NONCE, BOB, incarnation=1)
-
     node.receive(dead(BOB))
-    effects = node.receive_frame(b.key_of(EVE), request)
-    assert effects.frames(Verified) == [Verified(NONCE, gone=False)]
 
+    effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, incarnation=1))
+    (tcp_ping,) = effects.of(OpenStream)
+    node.handle(StreamFailed(tcp_ping.stream, "failed", refused=refused))
+    node.advance(0.2)
+
+    assert node.effects.frames(Verified) == [Verified(NONCE, gone=refused)]
+
+
+def test_witness_does_not_repeat_the_test_for_a_confirmed_crash() -> None:
+    node = node_linked_to_bob_and(*OTHERS)
+    node.receive(dead(BOB))
     node.receive_frame(b.key_of("ann"), BOB_CRASHED)
-    effects = node.receive_frame(b.key_of(EVE), request)
+
+    effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, incarnation=1))
+
     assert effects.frames(Verified) == [Verified(NONCE, gone=True)]
+    assert not effects.of(OpenStream)
 
 
 def test_crash_confirmation_is_accepted_and_forwarded_only_if_it_is_plausible() -> None:
