@@ -26,7 +26,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.cluster.futures import LockFreeFuture
-from gossipchat.errors import ForkedError, RefusedError
+from gossipchat.errors import ForkedError, RefusedError, UsageError
 from gossipchat.node.driver import use_monotonic_clock
 
 # Unlike epoll, these two keep no state in the kernel that a fork would share. Twisted
@@ -80,7 +80,7 @@ class MemberThread:
             if self._thread is not None or self._is_finishing:
                 return
             self.reactor = PrivateReactor()
-            thread = Thread(target=self._run, name="gossipchat", daemon=True)
+            thread = _ReactorThread(target=self._run, name="gossipchat", daemon=True)
             thread.start()
             self._thread = thread
             self._pid = os.getpid()
@@ -216,6 +216,20 @@ class MemberThread:
         future.when_done(forward_cancellation)
 
 
+def check_may_block() -> None:
+    """
+    Raise ``UsageError`` if the caller is running on a member's thread.
+
+    A member that waited for itself would hang forever. So could two members that waited
+    for each other, because a log observer runs on the thread of whichever member logs.
+    """
+    if isinstance(current_thread(), _ReactorThread):
+        raise UsageError(
+            "cannot wait for a Cluster on a member's own thread, for example in a log"
+            " observer, because that would deadlock: make the call from another thread"
+        )
+
+
 class PrivateReactor(BaseReactor):
     """
     A reactor that its owner runs one turn at a time.
@@ -269,6 +283,10 @@ class PrivateReactor(BaseReactor):
         waker = self._shared_waker
         if waker is not None:
             waker.wake_up()
+
+
+class _ReactorThread(Thread):
+    """A thread that runs a member's reactor, and therefore must never block."""
 
 
 class _SharedWaker:

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from dataclasses import dataclass
 
 from msgspec import Struct
 from twisted.logger import Logger
@@ -15,8 +16,8 @@ from gossipchat.types import NodeName
 log = Logger()
 
 MAX_CONCURRENT_QUERIES = 256
-"""Maximum number of query handlers that can be running at the same time. Further
-queries get no response."""
+"""Maximum number of unfinished queries per handler. Further queries for that handler
+get no response. The limit is not shared, so a stuck handler cannot starve others."""
 
 
 class IncomingQuery(Struct, frozen=True):
@@ -35,8 +36,7 @@ class QueryDispatcher:
     """Route incoming queries to the application's handlers."""
 
     def __init__(self) -> None:
-        self._handlers: dict[str, QueryHandler] = {}
-        self._running = 0
+        self._handlers: dict[str, _Registration] = {}
 
     def register(self, name: str, handler: QueryHandler) -> Unsubscribe:
         """Register a handler, and return a function that unregisters it."""
@@ -44,10 +44,11 @@ class QueryDispatcher:
             raise UsageError(f"query {name!r} already has a handler")
         if name.startswith("_serf_"):
             raise UsageError(f"the query name {name!r} is reserved by Serf")
-        self._handlers[name] = handler
+        registration = _Registration(handler)
+        self._handlers[name] = registration
 
         def unregister() -> None:
-            if self._handlers.get(name) is handler:
+            if self._handlers.get(name) is registration:
                 del self._handlers[name]
 
         return unregister
@@ -63,12 +64,21 @@ class QueryDispatcher:
             query: The query.
             respond: Sends the handler's response.
         """
-        handler = self._handlers.get(query.name)
-        if handler is None or self._running >= MAX_CONCURRENT_QUERIES:
+        registration = self._handlers.get(query.name)
+        if registration is None:
             return
-        self._running += 1
+        if registration.unfinished >= MAX_CONCURRENT_QUERIES:
+            if not registration.is_dropping:
+                registration.is_dropping = True
+                log.error(
+                    "the handler for query {name!r} is too slow, so it is missing"
+                    " queries",
+                    name=query.name,
+                )
+            return
+        registration.unfinished += 1
         try:
-            response = handler(query)
+            response = registration.handler(query)
             if isinstance(response, Awaitable):
                 response = await response
             if isinstance(response, bytes):
@@ -80,7 +90,9 @@ class QueryDispatcher:
         except Exception:
             log.failure("the handler for query {name!r} failed", name=query.name)
         finally:
-            self._running -= 1
+            registration.unfinished -= 1
+            if not registration.unfinished:
+                registration.is_dropping = False
 
 
 class HandlerRunner:
@@ -128,6 +140,15 @@ class HandlerRunner:
             future.set_exception(RuntimeError(f"the handler raised {exc!r}"))
         else:
             future.set_result(response)
+
+
+@dataclass
+class _Registration:
+    handler: QueryHandler
+    unfinished: int = 0
+    is_dropping: bool = False
+    """Whether a query was dropped since the handler was last idle. Only the first such
+    query is logged."""
 
 
 async def _resolve(response: bytes | Awaitable[bytes | None] | None) -> bytes | None:

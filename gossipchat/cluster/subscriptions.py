@@ -21,6 +21,7 @@ from gossipchat.cluster.futures import (
     to_asyncio,
     wait_for_result,
 )
+from gossipchat.cluster.member_thread import check_may_block
 from gossipchat.errors import SlowConsumerError, UsageError
 from gossipchat.memory import MIB
 from gossipchat.node.async_utils import Unsubscribe, Watchers
@@ -214,6 +215,7 @@ class Subscription(_Iterator[T]):
         return self
 
     def __next__(self) -> T:
+        check_may_block()
         while (waiter := self._waiter_if_empty()) is not None:
             wait_for_result(waiter)
         return self._buffer.take(StopIteration)

@@ -18,7 +18,7 @@ from gossipchat.cluster.futures import (
     running_loop,
     wait_for_result,
 )
-from gossipchat.cluster.member_thread import MemberThread
+from gossipchat.cluster.member_thread import MemberThread, check_may_block
 from gossipchat.cluster.queries import HandlerRunner, QueryHandler
 from gossipchat.cluster.subscriptions import CallbackQueue, StopNotice, Subscription
 from gossipchat.cluster.twisted_cluster import (
@@ -210,7 +210,7 @@ class Cluster:
     def __exit__(self, *exc_info: object) -> None:
         # A forked child that unwinds through the block has no member to shut down.
         if not self._thread.is_inherited:
-            wait_for_result(self._thread.submit(self._member.leave))
+            wait_for_result(self._submit(self._member.leave))
 
     async def __aenter__(self) -> Self:
         starting = outcome_of(self._start())
@@ -250,9 +250,7 @@ class Cluster:
         """
         Return all known members, including this one and dead ones, sorted by name.
         """
-        members: list[Member] = wait_for_result(
-            self._thread.submit(self._member.members)
-        )
+        members: list[Member] = wait_for_result(self._submit(self._member.members))
         return members
 
     def owner(
@@ -463,11 +461,17 @@ class Cluster:
     # --- Crossing threads -------------------------------------------------------------
 
     def _start(self) -> LockFreeFuture[None]:
+        check_may_block()
         self._thread.start()
         return self._thread.submit(self._member.start, self._thread.reactor)
 
     def _run(self, operation: Callable[[], Deferred[T]]) -> Outcome[T]:
-        return outcome_of(self._thread.submit(operation))
+        return outcome_of(self._submit(operation))
+
+    def _submit(self, operation: Callable[[], object]) -> LockFreeFuture[Any]:
+        # The check comes first, so that a refused call has no effect.
+        check_may_block()
+        return self._thread.submit(operation)
 
     def _subscribe(
         self,

@@ -136,6 +136,9 @@ class TwistedCluster:
         self._seeds = tuple(seeds)
         self._member: RunningMember | None = None
         self._is_started = False
+        self._is_open = False
+        """Whether ``_member`` is fully initialized. Other threads and log observers can
+        use this object while it is not."""
         self._is_stopping = False
         self._failure_reason: str | None = None
         self._started: Signal[None] = Signal()
@@ -282,6 +285,7 @@ class TwistedCluster:
             self._keyring,
         )
         self._member.open(listen, advertise)
+        self._is_open = True
         self._member.joined.wait().addCallback(self._joined.fire)
         self._member.start()
 
@@ -344,10 +348,13 @@ class TwistedCluster:
 
     def _require_running(self) -> RunningMember:
         member = self._member
-        if member is None:
-            state = "has stopped" if self._is_stopping else "has not been started"
-            raise UsageError(f"this Cluster {state}")
-        return member
+        if member is not None and self._is_open:
+            return member
+        if self._is_stopping:
+            raise UsageError("this Cluster has stopped")
+        if self._is_started:
+            raise UsageError("this Cluster is still starting: wait for start() first")
+        raise UsageError("this Cluster has not been started")
 
     def members(self) -> list[Member]:
         """

@@ -6,10 +6,13 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import Queue
 from typing import Any
 from unittest import skipUnless
+
+from twisted.logger import LogEvent, globalLogPublisher
 
 from gossipchat import Change, ChangeKind, Cluster, IncomingQuery, Status
 from gossipchat.errors import JoinTimeoutError, RefusedError, UsageError
@@ -195,6 +198,31 @@ class ThreadedTestCase(IntegrationTestCase):
         cluster.joined()
         return cluster
 
+    def call_from_log_observer(
+        self, calls: Sequence[Callable[[], object]]
+    ) -> Queue[object]:
+        """
+        Make calls when a member that starts after this method first logs something.
+
+        Returns:
+            A queue that receives each call's result or exception.
+        """
+        results: Queue[object] = Queue()
+        remaining = list(calls)
+        earlier_threads = threading.enumerate()
+
+        def observe(event: LogEvent) -> None:
+            while remaining and threading.current_thread() not in earlier_threads:
+                try:
+                    results.put(remaining.pop(0)())
+                except Exception as exc:
+                    results.put(exc)
+
+        observer: Any = observe
+        globalLogPublisher.addObserver(observer)
+        self.addCleanup(globalLogPublisher.removeObserver, observer)
+        return results
+
 
 class BlockingTests(ThreadedTestCase):
     def test_blocking_cluster_methods_finish_their_work_before_they_return(
@@ -294,6 +322,37 @@ class BlockingTests(ThreadedTestCase):
 
         with self.raises(UsageError, "only once"):
             cluster.start()
+
+    def test_blocking_calls_from_a_log_observer_raise_instead_of_deadlocking(
+        self,
+    ) -> None:
+        cluster = Cluster(name="alice")
+        changes = cluster.changes()
+        calls = [cluster.leave, cluster.members, cluster.joined, changes.__next__]
+        errors = self.call_from_log_observer(calls)
+
+        cluster.start()
+        self.addCleanup(cluster.stop)
+
+        for _ in calls:
+            error = errors.get(timeout=WAIT_TIMEOUT)
+            self.assertIsInstance(error, UsageError)
+            self.assertIn("would deadlock", str(error))
+        self.assertEqual([member.name for member in cluster.members()], ["alice"])
+
+    def test_properties_raise_a_usage_error_while_the_member_is_starting(self) -> None:
+        """The first log event comes from binding the port, early in the start."""
+        cluster = Cluster()
+        calls = [lambda: cluster.name, lambda: cluster.address, lambda: cluster.key]
+        errors = self.call_from_log_observer(calls)
+
+        cluster.start()
+        self.addCleanup(cluster.stop)
+
+        for _ in calls:
+            error = errors.get(timeout=WAIT_TIMEOUT)
+            self.assertIsInstance(error, UsageError)
+            self.assertIn("still starting", str(error))
 
     def test_member_is_told_when_it_loses_and_regains_its_name(self) -> None:
         seed = self.start("seed")

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from twisted.internet.defer import CancelledError, Deferred
+from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.cluster import Cluster, IncomingQuery, owner_of
 from gossipchat.cluster.queries import (
@@ -267,3 +268,25 @@ def test_number_of_concurrently_running_query_handlers_is_limited() -> None:
 
     send_pings(dispatcher, count=5)
     assert len(pending) == MAX_CONCURRENT_QUERIES + 1
+
+
+def test_stuck_query_handler_does_not_starve_the_other_handlers() -> None:
+    dispatcher = QueryDispatcher()
+    never_finished: list[Deferred[bytes]] = []
+
+    def stuck_handler(query: IncomingQuery) -> Deferred[bytes]:
+        never_finished.append(Deferred())
+        return never_finished[-1]
+
+    dispatcher.register("stuck", stuck_handler)
+    dispatcher.register("ping", lambda query: b"pong")
+    stuck_query = IncomingQuery(name="stuck", payload=b"", source=NodeName("bob"))
+
+    with capturedLogs() as events:
+        for _ in range(MAX_CONCURRENT_QUERIES + 5):
+            dispatcher.dispatch(stuck_query, respond=lambda response: None)
+
+    assert send_pings(dispatcher) == [b"pong"]
+    assert [formatEvent(event) for event in events if "name" in event] == [
+        "the handler for query 'stuck' is too slow, so it is missing queries"
+    ]
