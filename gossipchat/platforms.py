@@ -468,9 +468,12 @@ def use_utf8_output() -> None:
 
 def is_broken_pipe(exc: OSError) -> bool:
     """Return whether a write has failed because the pipe's reader has exited."""
-    # See the note on BrokenPipeError in the standard library's subprocess module.
-    if IS_WINDOWS and exc.errno == errno.EINVAL and exc.filename is None:
-        return True
+    # Windows reports a broken pipe as EINVAL, like many unrelated errors, so the pipes
+    # have to be tested.
+    if sys.platform == "win32" and exc.errno == errno.EINVAL and exc.filename is None:
+        from gossipchat import win32
+
+        return any(win32.is_pipe_closed(descriptor) for descriptor in (1, 2))
     return isinstance(exc, BrokenPipeError)
 
 

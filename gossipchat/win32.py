@@ -1,11 +1,12 @@
 """
-The parts of the Windows API that the standard library lacks: ACLs and job objects.
+The parts of the Windows API that the standard library lacks: ACLs, jobs and pipes.
 
 Only ``platforms`` imports this module, and only on Windows. Every function raises
 ``OSError`` if a call fails.
 """
 
 import ctypes
+import msvcrt
 import sys
 from collections.abc import Iterator
 from ctypes import byref, c_size_t, c_uint64, c_void_p
@@ -37,6 +38,8 @@ _EVERYONE_SID = "S-1-1-0"
 
 _ACCESS_DENIED_ACE_TYPE = 1
 _DACL_SECURITY_INFORMATION = 0x4
+_ERROR_BROKEN_PIPE = 109
+_ERROR_NO_DATA = 232
 _JOB_OBJECT_EXTENDED_LIMIT_INFORMATION = 9
 _JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE = 0x2000
 _JOB_OBJECT_LIMIT_PROCESS_MEMORY = 0x100
@@ -143,6 +146,15 @@ def kill_children_on_exit() -> None:
     limits = _ExtendedJobLimits()
     limits.basic.flags = _JOB_OBJECT_LIMIT_KILL_ON_JOB_CLOSE
     _join_new_job(limits)
+
+
+def is_pipe_closed(descriptor: int) -> bool:
+    """Return whether a descriptor writes to a pipe that no longer has a reader."""
+    # os.write would skip the system call when there is nothing to write.
+    handle = HANDLE(msvcrt.get_osfhandle(descriptor))
+    if _kernel32.WriteFile(handle, b"", 0, byref(DWORD()), None):
+        return False
+    return ctypes.get_last_error() in (_ERROR_BROKEN_PIPE, _ERROR_NO_DATA)
 
 
 def _join_new_job(limits: _ExtendedJobLimits) -> None:

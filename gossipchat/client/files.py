@@ -27,7 +27,7 @@ from typing import BinaryIO
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
-from gossipchat.platforms import move_file
+from gossipchat.platforms import is_broken_pipe, move_file
 from gossipchat.types import is_invisible
 
 READ_BYTES = 1024 * 1024
@@ -287,7 +287,7 @@ def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
 def _explain_errors(action: str, path: Path) -> Iterator[None]:
     try:
         yield
-    except BrokenPipeError:
-        raise  # The reader of the command's output has exited.
     except OSError as exc:
+        if is_broken_pipe(exc):
+            raise  # The reader of the command's output has exited.
         raise RefusedError(f"cannot {action} {path}: {exc.strerror}") from None

@@ -112,6 +112,27 @@ def uses_tls(transport: Any) -> bool:
 # --- Connections ----------------------------------------------------------------------
 
 
+def exceeds_socket_share(reactor: Any, count: int, max_sockets: int | None) -> bool:
+    """
+    Return whether a port's connections are using sockets that the cluster needs.
+
+    The limits of all ports add up to more than ``select`` can watch. On Windows, one
+    socket too many would stop all of the node's I/O.
+
+    Args:
+        reactor: The reactor.
+        count: The port's number of connections, including the one that has just come.
+        max_sockets: The number of sockets that the reactor can watch, if limited.
+    """
+    if max_sockets is None or not IReactorFDSet.providedBy(reactor):
+        return False
+    if count <= GUARANTEED_CONNECTIONS:
+        return False
+    # A connection with a backlog of output stops reading, but will resume later.
+    sockets = {*reactor.getReaders(), *reactor.getWriters()}
+    return len(sockets) > max_sockets - CLUSTER_SOCKET_RESERVE
+
+
 @dataclass(frozen=True, kw_only=True)
 class SlotLimits:
     """The limits on the connections to one port."""
@@ -192,14 +213,8 @@ class ConnectionSlots:
         self._authenticated.discard(slot)
 
     def _is_out_of_sockets(self) -> bool:
-        # The limits of all ports add up to more than select can watch. On Windows, one
-        # socket too many would stop all of the node's I/O.
-        if self._max_sockets is None or not IReactorFDSet.providedBy(self.clock):
-            return False
-        if len(self._anonymous) + len(self._authenticated) <= GUARANTEED_CONNECTIONS:
-            return False
-        sockets = IReactorFDSet(self.clock).getReaders()
-        return len(sockets) > self._max_sockets - CLUSTER_SOCKET_RESERVE
+        count = len(self._anonymous) + len(self._authenticated)
+        return exceeds_socket_share(self.clock, count, self._max_sockets)
 
 
 class Slot:

@@ -37,8 +37,9 @@ from gossipchat.api.handshake import (
 )
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
-from gossipchat.node.api import ChatNode, StoreError, wall_ms
-from gossipchat.platforms import open_private
+from gossipchat.frontends.admission import exceeds_socket_share
+from gossipchat.node.api import ChatNode, StoreError, listening_reactor, wall_ms
+from gossipchat.platforms import MAX_WATCHED_SOCKETS, open_private
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available
@@ -54,6 +55,11 @@ OVERFLOW_TIMEOUT = 5.0
 TOO_MANY_CONNECTIONS = (
     f"the node is running, but has reached its limit of {MAX_CONNECTIONS} clients;"
     " close one of them or try again later"
+)
+
+OUT_OF_SOCKETS = (
+    "the node is running, but has as many clients as this system allows; close one of"
+    " them or try again later"
 )
 
 MAX_HANDSHAKES = 64
@@ -80,6 +86,7 @@ class ApiFrontend(Service, ABC):
         path: The path of that file.
         reactor: The reactor to use. The default is the global reactor.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        max_sockets: The number of sockets that the reactor can watch, if limited.
     """
 
     def __init__(
@@ -88,6 +95,7 @@ class ApiFrontend(Service, ABC):
         path: Path,
         reactor: Any = None,
         wall_ms: Callable[[], int] = wall_ms,
+        max_sockets: int | None = MAX_WATCHED_SOCKETS,
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
@@ -99,7 +107,10 @@ class ApiFrontend(Service, ABC):
         self._path = path
         self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
+        self._max_sockets = max_sockets
         self._connections: set[ApiConnection] = set()
+        self._overflow: set[ApiConnection] = set()
+        """The connections that are served only for ``OVERFLOW_TIMEOUT``."""
         self._socket_check = LoopingCall(self._recreate_socket_if_missing)
         self._socket_check.clock = self._reactor
 
@@ -144,20 +155,31 @@ class ApiFrontend(Service, ABC):
 
     def connect(self) -> Protocol:
         """Create the protocol for a new client, applying the connection limits."""
-        existing_count = len(self._connections)
-        if existing_count >= MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS:
-            return _RejectedConnection()
+        limit_error = self._check_limits()
+        if limit_error and len(self._overflow) >= MAX_OVERFLOW_CONNECTIONS:
+            return _RejectedConnection(limit_error)
         connection = ApiConnection(
             self._node, self._wall_ms, self._pacer, self._totals, person=None
         )
         self._connections.add(connection)
         connection.closed.addCallback(lambda _: self._connections.discard(connection))
-        if existing_count >= MAX_CONNECTIONS:
+        if limit_error:
+            self._overflow.add(connection)
+            connection.closed.addCallback(lambda _: self._overflow.discard(connection))
             timeout = self._reactor.callLater(
-                OVERFLOW_TIMEOUT, connection.close_with_error, TOO_MANY_CONNECTIONS
+                OVERFLOW_TIMEOUT, connection.close_with_error, limit_error
             )
             connection.closed.addCallback(lambda _: _cancel_if_active(timeout))
         return connection
+
+    def _check_limits(self) -> str | None:
+        """Return the reason why there is no room for another regular connection."""
+        new_count = len(self._connections) - len(self._overflow) + 1
+        if new_count > MAX_CONNECTIONS:
+            return TOO_MANY_CONNECTIONS
+        if exceeds_socket_share(self._reactor, new_count, self._max_sockets):
+            return OUT_OF_SOCKETS
+        return None
 
     def _close_connection(self, connection: ApiConnection) -> Deferred[None]:
         connection.close()
@@ -290,8 +312,14 @@ class LoopbackFrontend(ApiFrontend):
     ``gossipchat.api.handshake``.
     """
 
-    def __init__(self, node: ChatNode, path: Path, reactor: Any = None) -> None:
-        super().__init__(node, path, reactor)
+    def __init__(
+        self,
+        node: ChatNode,
+        path: Path,
+        reactor: Any = None,
+        max_sockets: int | None = MAX_WATCHED_SOCKETS,
+    ) -> None:
+        super().__init__(node, path, reactor, max_sockets=max_sockets)
         self._handshakes: dict[_Handshake, IDelayedCall] = {}
         """The unauthenticated connections and their timeouts, oldest first."""
 
@@ -299,7 +327,7 @@ class LoopbackFrontend(ApiFrontend):
         self._path.unlink(missing_ok=True)
 
     def _listen(self) -> None:
-        port = self._reactor.listenTCP(
+        port = listening_reactor(self._reactor).listenTCP(
             0,
             _ApiFactory(self._start_handshake),
             backlog=MAX_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS,
@@ -323,7 +351,10 @@ class LoopbackFrontend(ApiFrontend):
     def _start_handshake(self) -> Protocol:
         # Any local user can connect. If the newest connection were rejected instead,
         # idle ones would be enough to lock the node's owner out.
-        if len(self._handshakes) >= MAX_HANDSHAKES:
+        new_count = len(self._handshakes) + 1
+        if new_count > MAX_HANDSHAKES or exceeds_socket_share(
+            self._reactor, new_count, self._max_sockets
+        ):
             self._abort_handshake(next(iter(self._handshakes)))
         handshake = _Handshake(self._endpoint, self.connect, self._end_handshake)
         self._handshakes[handshake] = self._reactor.callLater(
@@ -398,8 +429,11 @@ class _RejectedConnection(Protocol):
 
     transport: Any
 
+    def __init__(self, reason: str) -> None:
+        self._reason = reason
+
     def connectionMade(self) -> None:
-        error = {"kind": "refused", "text": TOO_MANY_CONNECTIONS}
+        error = {"kind": "refused", "text": self._reason}
         line = json.dumps({"id": None, "error": error}) + "\n"
         self.transport.write(line.encode("ascii"))
         self.transport.loseConnection()

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any
 
-from twisted.internet import abstract, tcp
+from twisted.internet import abstract
 from twisted.internet.error import CannotListenError
 from twisted.internet.protocol import ServerFactory, connectionDone
 from twisted.internet.task import deferLater
@@ -24,9 +24,9 @@ from gossipchat.net.addresses import canonical_address, not_local_error, udp_soc
 from gossipchat.net.connections import NODE_STOPPED, NetContext, TcpConnection
 from gossipchat.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.net.links import LinkManager
+from gossipchat.net.listening import ResetTolerantPort
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transfers import TransferManager
-from gossipchat.platforms import IS_WINDOWS
 from gossipchat.types import Address
 from gossipchat.wire.packets import PacketCodec
 
@@ -307,7 +307,7 @@ class ProtocolDetector(TcpConnection):
         self.abort(UnreachableError(f"{self.address} closed the connection"))
 
 
-class ThrottledTcpPort(tcp.Port):
+class ThrottledTcpPort(ResetTolerantPort):
     """
     A TCP port that accepts only a few connections per reactor turn.
 
@@ -322,32 +322,9 @@ class ThrottledTcpPort(tcp.Port):
 
     def createInternetSocket(self) -> socket.socket:  # noqa: N802
         """Create the listening socket. An IPv6 socket accepts IPv4 connections too."""
-        listener: socket.socket
-        if IS_WINDOWS:
-            listener = _ResetTolerantListener(self.addressFamily, self.socketType)
-            listener.setblocking(False)
-        else:
-            listener = super().createInternetSocket()  # type: ignore[no-untyped-call]
+        listener = super().createInternetSocket()
         _enable_dual_stack(listener)
         return listener
-
-
-class _ResetTolerantListener(socket.socket):
-    """
-    A listening socket that skips connections that were reset before being accepted.
-
-    Checking whether a member has crashed makes such a connection. Windows reports it as
-    a failure of ``accept``, for which Twisted would log a traceback.
-    """
-
-    def accept(self) -> tuple[socket.socket, Any]:
-        try:
-            return super().accept()
-        except OSError as exc:
-            if exc.errno not in (errno.ECONNRESET, errno.ENOTCONN):
-                raise
-            # If more connections are waiting, the next reactor turn accepts them.
-            raise BlockingIOError(errno.EWOULDBLOCK, exc.strerror) from None
 
 
 def listen_error(address: Address, exc: OSError) -> UsageError:

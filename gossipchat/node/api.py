@@ -51,6 +51,7 @@ from gossipchat.membership.serf.filters import search_regex as search_regex
 from gossipchat.net.addresses import DOCUMENTATION_ADDRESSES as DOCUMENTATION_ADDRESSES
 from gossipchat.net.addresses import source_address_for as source_address_for
 from gossipchat.net.connections import wall_ms as wall_ms
+from gossipchat.net.listening import listening_reactor as listening_reactor
 from gossipchat.node.accounts import Login as Login
 from gossipchat.node.accounts import Session as Session
 from gossipchat.node.accounts import SessionKind as SessionKind
@@ -139,6 +140,7 @@ def listen_for_frontend(
 
 def _listen(reactor: Any, factory: Any, endpoint: str, *, label: str) -> Any:
     """Listen on an endpoint, or raise a ``RefusedError`` that starts with ``label``."""
+    reactor = listening_reactor(reactor)
     try:
         scheme, _, port = endpoint.partition(":")
         if scheme == "tcp" and port.isdecimal():

@@ -6,6 +6,7 @@ which of them it is using, and a TLS connection can carry either of the other tw
 """
 
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 from twisted.internet.protocol import Protocol, connectionDone
@@ -94,7 +95,8 @@ class IrcConnection(Protocol):
     def connectionMade(self) -> None:
         """Start serving the client."""
         if hasattr(self.transport, "setTcpNoDelay"):
-            self.transport.setTcpNoDelay(True)
+            with suppress(OSError):  # This can fail if the client has already reset.
+                self.transport.setTcpNoDelay(True)
         self._dispatcher = Dispatcher(self._network, self, COMMANDS)
         self.transport.registerProducer(self, streaming=True)
         self._is_producer = True

@@ -27,7 +27,7 @@ from gossipchat.frontends.serf_rpc import protocol
 from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
 from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.node.api import ChatNode, is_loopback
+from gossipchat.node.api import ChatNode, is_loopback, listening_reactor
 from gossipchat.types import Address
 
 log = Logger()
@@ -77,8 +77,9 @@ class SerfRpcFrontend(Service):
         super().startService()  # type: ignore[no-untyped-call]
         host, port = self._address
         factory = _RpcFactory(lambda: RpcConnection(self))
+        reactor = listening_reactor(self.reactor)
         try:
-            self._port = self.reactor.listenTCP(port, factory, interface=host)
+            self._port = reactor.listenTCP(port, factory, interface=host)
         except CannotListenError as exc:
             reason = getattr(exc.socketError, "strerror", None) or exc.socketError
             raise RefusedError(f"--rpc-addr {Address(host, port)}: {reason}") from None

@@ -43,6 +43,7 @@ from gossipchat.node.api import (
     StoreError,
     is_loopback,
     listen_for_frontend,
+    listening_reactor,
     read_json,
     source_address_for,
     wall_ms,
@@ -263,7 +264,8 @@ class WebFrontend(Service):
     def _listen_on_lan(self, preferred_port: int) -> None:
         """Listen on all interfaces, and save the port to keep bookmarks working."""
         self.factory.tls = _load_certificate(self._data_dir / CERTIFICATE_FILE)
-        listen = partial(self._reactor.listenTCP, factory=self.factory, interface="")
+        reactor = listening_reactor(self._reactor)
+        listen = partial(reactor.listenTCP, factory=self.factory, interface="")
         try:
             port = listen(preferred_port)
         except (CannotListenError, OverflowError):

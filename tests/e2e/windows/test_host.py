@@ -28,6 +28,35 @@ with limit_process(seconds=1, memory_bytes=1 << 30):
     threading.Event().wait()
 """
 
+DETECT_BROKEN_PIPE = """
+import errno, os, sys
+from gossipchat.platforms import is_broken_pipe
+reader, writer = os.pipe()
+os.dup2(writer, 1)
+print(is_broken_pipe(OSError(errno.EINVAL, "unrelated")), file=sys.stderr)
+os.close(reader)
+try:
+    os.write(1, b"output")
+except OSError as exc:
+    print(is_broken_pipe(exc), file=sys.stderr)
+"""
+
+RESET_BEFORE_ACCEPT = """
+import socket, struct
+from pathlib import Path
+from twisted.internet import protocol, reactor
+from twisted.logger import capturedLogs
+from gossipchat.node.api import listen_for_frontend
+factory = protocol.Factory.forProtocol(protocol.Protocol)
+for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):
+    port = listen_for_frontend(reactor, factory, "web", endpoint, 0, Path())
+    with socket.create_connection(("127.0.0.1", port.getHost().port)) as client:
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("HH", 1, 0))
+    with capturedLogs() as events:
+        port.doRead()
+    print(len(events))
+"""
+
 
 def test_lan_discovery_library_and_data_directory_permissions_work_on_windows(
     wired: NamespaceLab, windows: WindowsHost
@@ -52,6 +81,8 @@ def test_lan_discovery_library_and_data_directory_permissions_work_on_windows(
     check_library(windows, anna, key)
     check_unsupported_features(windows)
     check_time_limit(windows)
+    check_broken_pipe_detection(windows)
+    check_reset_connections_are_not_logged(windows)
     windows.gossipchat("leave")
     assert wendy.wait_for_exit() == 0
     check_shared_directory_is_refused(windows)
@@ -80,6 +111,17 @@ def check_time_limit(windows: WindowsHost) -> None:
     """Check the time limit that ends the image worker if its decoder is stuck."""
     result = windows.python("-c", OVERRUN_TIME_LIMIT)
     assert result.returncode == int(result.stdout)
+
+
+def check_broken_pipe_detection(windows: WindowsHost) -> None:
+    """Check that EINVAL counts as a broken pipe only once the reader has gone."""
+    result = windows.python("-c", DETECT_BROKEN_PIPE)
+    assert result.stderr.split() == ["False", "True"], result
+
+
+def check_reset_connections_are_not_logged(windows: WindowsHost) -> None:
+    result = windows.python("-c", RESET_BEFORE_ACCEPT)
+    assert result.stdout.split() == ["0", "0"], result
 
 
 def check_shared_directory_is_refused(windows: WindowsHost) -> None:

@@ -6,11 +6,13 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
 import pytest_twisted
 from twisted.internet import reactor
+from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
@@ -23,11 +25,28 @@ from gossipchat.api.handshake import (
 )
 from gossipchat.client.connection import Client
 from gossipchat.client.loopback import connect_over_loopback
-from gossipchat.frontends.socket import MAX_HANDSHAKES, LoopbackFrontend
+from gossipchat.frontends.admission import (
+    CLUSTER_SOCKET_RESERVE,
+    GUARANTEED_CONNECTIONS,
+)
+from gossipchat.frontends.socket import (
+    MAX_HANDSHAKES,
+    MAX_OVERFLOW_CONNECTIONS,
+    OVERFLOW_TIMEOUT,
+    LoopbackFrontend,
+)
 from tests.fakes import FakeNode
 from tests.unit.frontends.test_socket import permissions
 
 TIMEOUT = 30.0
+
+
+class FakeTcpTransport(StringTransport):
+    def __init__(self) -> None:
+        super().__init__()
+
+    def setTcpNoDelay(self, enabled: bool) -> None:
+        pass
 
 
 @pytest.fixture
@@ -120,6 +139,35 @@ async def test_idle_connections_are_evicted_and_do_not_lock_the_owner_out(
             assert read_until_closed(idle[0]) == b""
 
     await deferToThread(connect_during_flood)
+
+
+def test_api_clients_leave_sockets_for_the_cluster_if_select_is_nearly_full(
+    tmp_path: Path, node: FakeNode
+) -> None:
+    busy_reactor: Any = MemoryReactorClock()
+    busy_reactor.addReader(StringTransport())
+    frontend = LoopbackFrontend(
+        node, tmp_path / "api.json", busy_reactor, max_sockets=CLUSTER_SOCKET_RESERVE
+    )
+    frontend.startService()
+    ((_, factory, _, _),) = busy_reactor.tcpServers
+    strangers: list[StringTransport] = [
+        FakeTcpTransport() for _ in range(MAX_HANDSHAKES)
+    ]
+    clients = [StringTransport() for _ in range(MAX_HANDSHAKES)]
+
+    for stranger, client in zip(strangers, clients, strict=True):
+        factory.buildProtocol(None).makeConnection(stranger)
+        frontend.connect().makeConnection(client)
+
+    def count_open(transports: list[StringTransport]) -> int:
+        return sum(not transport.disconnecting for transport in transports)
+
+    assert count_open(strangers) == GUARANTEED_CONNECTIONS
+    assert count_open(clients) == GUARANTEED_CONNECTIONS + MAX_OVERFLOW_CONNECTIONS
+    assert b"as many clients as this system allows" in clients[-1].value()
+    busy_reactor.advance(OVERFLOW_TIMEOUT)
+    assert count_open(clients) == GUARANTEED_CONNECTIONS
 
 
 async def test_client_sends_only_its_nonce_to_an_impostor(tmp_path: Path) -> None:
