@@ -14,6 +14,7 @@ import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { complete } from "./completion.js";
 import { draftOf } from "./draft.js";
 import { EmojiButton } from "./emoji-picker.js";
+import { focusComposer, offerComposer } from "./focus.js";
 import { jumpToLatest, timelineOf } from "./messages.js";
 import { sendDraft } from "./outbox.js";
 import { reportTyping } from "./typing.js";
@@ -29,15 +30,6 @@ const COMMAND = /^\s*\/\w+(\s|$)/;
 
 /** The fraction of the message list's height that Page Up and Page Down scroll by. */
 const PAGE_SCROLL = 0.85;
-
-export function focusComposer() {
-  /** @type {HTMLElement | null} */ (document.querySelector(".composer textarea"))?.focus();
-}
-
-/** Focus the composer, except on a touch screen, where that would bring up the keyboard. */
-export function offerComposer() {
-  if (!isTouchScreen()) focusComposer();
-}
 
 /** @param {Message} message */
 export const canEdit = (message) =>

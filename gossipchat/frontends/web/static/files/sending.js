@@ -1,7 +1,7 @@
 /** Choosing, pasting and dropping files, and showing them until they are sent. */
 
-import { focusComposer } from "../conversation/composer.js";
 import { draftOf } from "../conversation/draft.js";
+import { focusComposer } from "../conversation/focus.js";
 import { currentConversation, isConversationVisible } from "../state/navigation.js";
 import { IconButton } from "../ui/button.js";
 import { openDialogs } from "../ui/dialog.js";

@@ -1,7 +1,7 @@
 /** The layout of the whole page. */
 
 import { connectionState, greeting, refusal } from "../api/client.js";
-import { offerComposer } from "../conversation/composer.js";
+import { offerComposer } from "../conversation/focus.js";
 import { ConversationView } from "../conversation/view.js";
 import { DropTarget } from "../files/sending.js";
 import { NetworkPanel, openPeople } from "../lazy.js";

@@ -1,8 +1,8 @@
 /** Keyboard shortcuts that work anywhere in the chat. `help.js` lists them for the user. */
 
 import { commands } from "../conversation/commands.js";
-import { focusComposer } from "../conversation/composer.js";
 import { draftOf } from "../conversation/draft.js";
+import { focusComposer } from "../conversation/focus.js";
 import { jumpToLatest } from "../conversation/messages.js";
 import { openHelp } from "../lazy.js";
 import { currentConversation, showConversation } from "../state/navigation.js";

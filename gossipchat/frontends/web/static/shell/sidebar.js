@@ -2,7 +2,7 @@
 
 import { request } from "../api/client.js";
 import { commands } from "../conversation/commands.js";
-import { focusComposer } from "../conversation/composer.js";
+import { focusComposer } from "../conversation/focus.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
 import { openCreateRoom, openHelp, openPeople, openPreferences, openRoomBrowser } from "../lazy.js";
