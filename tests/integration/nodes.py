@@ -36,7 +36,6 @@ class FakeProcess:
     def __init__(self) -> None:
         self.up_line = ""
         self.has_exited = False
-        self.is_restarting = False
 
     def startup_failed(self, error: str) -> SystemExit:
         return SystemExit(error)
@@ -53,7 +52,7 @@ class FakeProcess:
         pass
 
     def restart_on_exit(self, *, awaits_team: bool = False) -> None:
-        self.is_restarting = True
+        pass
 
     def exit(self) -> None:
         self.has_exited = True
