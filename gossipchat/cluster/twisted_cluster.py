@@ -121,16 +121,8 @@ class TwistedCluster:
         self._keyring: KeyRing | None = None
         if keyring is not None and not isinstance(keyring, Path):
             self._keyring = KeyRing([parse_key(key) for key in keyring])
-        elif self._settings.lacks_key:
-            raise RefusedError(
-                f"{self._settings.listen[0]} is reachable from other hosts, but there"
-                " is no cluster key: pass keyring=, or pass open=True to let anyone"
-                " join and read the traffic"
-            )
-        elif discover and not self._settings.keyring_file:
-            raise RefusedError(
-                "Cluster: discover=True requires a cluster key: pass keyring="
-            )
+        else:
+            _require_key_if_needed(self._settings)
 
         self._reactor: Any = None
         self._seeds = tuple(seeds)
@@ -688,6 +680,20 @@ class BroadcastMessage(Struct, frozen=True):
     def key(self) -> AuthorKey:
         """The sender's public key, which has been verified against its signature."""
         return self.id.author
+
+
+def _require_key_if_needed(settings: NodeSettings) -> None:
+    """Refuse settings that need a cluster key, unless a keyring file provides one."""
+    if settings.lacks_key:
+        raise RefusedError(
+            f"{settings.listen[0]} is reachable from other hosts, but there"
+            " is no cluster key: pass keyring=, or pass open=True to let anyone"
+            " join and read the traffic"
+        )
+    if settings.discover and not settings.keyring_file:
+        raise RefusedError(
+            "Cluster: discover=True requires a cluster key: pass keyring="
+        )
 
 
 def _options_to_arguments(message: str) -> str:

@@ -578,9 +578,13 @@ class People:
         if is_local or self._team is not None:
             record = replace(record, entry=entry)
         self._put(record)
-        if id == self.owner and is_local:
-            self._restore_chosen_handle(record.statement)
-        elif id == self.owner and record.statement.number > 0:
+        if id == self.owner:
+            self._handle_owner_named(record.statement, is_local=is_local)
+
+    def _handle_owner_named(self, statement: NameStatement, *, is_local: bool) -> None:
+        if is_local:
+            self._restore_chosen_handle(statement)
+        elif statement.number > 0:
             # The person has chosen a name on another device, which must not be undone.
             self._chosen_handle = None
 

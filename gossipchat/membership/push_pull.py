@@ -343,18 +343,24 @@ def _do_nothing(now: float) -> list[Effect]:
 def _merge_node(
     state: MembershipState, node: NodeState, now: float, *, gossip: bool
 ) -> list[Effect]:
-    """
-    Merge one member from a push/pull.
-
-    A member is never marked dead just because the other node lists it as dead. It is
-    pinged or suspected instead, which gives it a chance to refute.
-    """
+    """Merge one member from a push/pull."""
     if node.state is State.ALIVE:
         effects = apply_alive(state, _as_alive(node, node.address), now)
         if not gossip and node.name != state.local.name:
             state.broadcasts.claims.drop(node.name)
         return effects
+    return _merge_accusation(state, node, now)
 
+
+def _merge_accusation(
+    state: MembershipState, node: NodeState, now: float
+) -> list[Effect]:
+    """
+    Merge a member that a push/pull lists as suspect, dead or left.
+
+    A member is never marked dead just because the other node lists it as dead. It is
+    pinged or suspected instead, which gives it a chance to refute.
+    """
     member = state.members.get(node.name)
     is_local = member is state.local
     other = None if is_local else member

@@ -176,18 +176,24 @@ def _apply_in_team(
         return []
 
     displaced = occupants
-    namesakes = [other for other in others if other.key == key]
-    if len(namesakes) >= MAX_NAMES_PER_DEVICE:
-        unused = [other for other in namesakes if not other.is_live]
-        if not unused:
+    other_names = [other for other in others if other.key == key]
+    if len(other_names) >= MAX_NAMES_PER_DEVICE:
+        unused = _longest_unused(other_names)
+        if unused is None:
             return [Count("dropped.member_limit")]
-        displaced.append(min(unused, key=lambda other: other.changed_at))
+        displaced.append(unused)
     effects: list[Effect] = []
     for other in displaced:
         effects += remove_member(state, other.name)
     if member is None:
         return effects + _add_member(state, claim, now)
     return effects + _update_member(state, member, claim, now, verified=verified)
+
+
+def _longest_unused(members: list[MemberRecord]) -> MemberRecord | None:
+    """Return the member that died or left first, or None if all of them are live."""
+    unused = [member for member in members if not member.is_live]
+    return min(unused, key=lambda member: member.changed_at, default=None)
 
 
 def _has_implausible_incarnation(claim: Alive, member: MemberRecord | None) -> bool:

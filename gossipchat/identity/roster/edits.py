@@ -316,7 +316,13 @@ def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit |
         )
     if isinstance(body, RosterGrant) and body.role is None:
         return RosterEdit(person=body.person, is_removal=True)
+    return _unmet_changes(roster, body, current.role)
 
+
+def _unmet_changes(
+    roster: TeamRoster, body: RosterGrant | DeviceList, current_role: TeamRank
+) -> RosterEdit | None:
+    """Return the changes to a person's devices and role that the roster lacks."""
     returned = frozenset(
         former.proof.device
         for former in body.former
@@ -331,7 +337,7 @@ def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit |
     role = body.role if isinstance(body, RosterGrant) and body.replaces else None
     edit = RosterEdit(
         person=body.person,
-        role=None if role is current.role else role,
+        role=None if role is current_role else role,
         unlink=returned,
         link=missing,
     )
