@@ -16,6 +16,7 @@ import pytest
 from gossipchat.api import schema
 from gossipchat.client.formatting import format_query_reply
 from tests.e2e.harness import Lab, NodeProcess
+from tests.privileges import requires_other_users
 
 pytestmark = pytest.mark.processes
 
@@ -168,11 +169,9 @@ def test_status_with_the_check_option_fails_while_a_member_is_dead(lab: Lab) -> 
     assert anna.run_json("info")[0]["serf"]["failed"] == 1
 
 
+@requires_other_users
 def test_socket_group_can_access_the_socket_but_no_other_file(lab: Lab) -> None:
-    try:
-        os.chown(lab.home, -1, 4242)
-    except OSError:
-        pytest.skip("switching users requires root")
+    os.chown(lab.home, -1, 4242)
     lab.home.chmod(0o711)
     anna = lab.start("anna", "--socket-group=4242")
     anna.say("hello")

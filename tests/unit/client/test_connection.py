@@ -24,13 +24,10 @@ from gossipchat.errors import (
     UnsupportedError,
     UsageError,
 )
+from tests.privileges import requires_other_users
 from tests.unit.frontends.conftest import ServedNode
 
 NOBODY_UID = 65534
-
-needs_root = pytest.mark.skipif(
-    os.geteuid() != 0, reason="switching to another user requires root"
-)
 
 
 @contextmanager
@@ -237,7 +234,7 @@ def test_incompatible_greeting_is_rejected(
         connect(tmp_path)
 
 
-@needs_root
+@requires_other_users
 def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
     tmp_path: Path,
 ) -> None:
@@ -249,7 +246,7 @@ def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
         connect(tmp_path)
 
 
-@needs_root
+@requires_other_users
 def test_reconnecting_also_rejects_the_socket_of_another_user(tmp_path: Path) -> None:
     """An impostor could take over the socket while the node is restarting."""
     with scripted_server(

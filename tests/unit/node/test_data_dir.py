@@ -30,6 +30,7 @@ from gossipchat.node.data_dir import (
 from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key, format_keyring_file
+from tests.privileges import requires_other_users
 from tests.unit.node.builders import outcome
 
 OLD_KEY = bytes(16)
@@ -130,7 +131,7 @@ def test_data_dir_may_be_writable_by_our_group_but_not_by_others(
         lock_data_dir(tmp_path)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="changing a file's owner requires root")
+@requires_other_users
 def test_data_dir_owned_by_another_user_is_rejected(tmp_path: Path) -> None:
     """The owner of a directory can replace every file in it."""
     os.chown(tmp_path, 65534, 65534)

@@ -1,6 +1,5 @@
 """Tests for syncing, and for disks that are full, failing or not writable."""
 
-import os
 import re
 import shutil
 import subprocess
@@ -13,6 +12,7 @@ import pytest
 
 from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
+from tests.privileges import requires_other_users
 from tests.unit.store.builders import make_entry, open_store
 
 PROJECT_ROOT = Path(__file__).parents[3]
@@ -146,13 +146,7 @@ except StoreError as exc:
 """
 
 
-def can_switch_user() -> bool:
-    """Return whether we are root in a user namespace that has more than one user."""
-    _, _, user_count, *_ = Path("/proc/self/uid_map").read_text("ascii").split()
-    return os.geteuid() == 0 and user_count != "1"
-
-
-@pytest.mark.skipif(not can_switch_user(), reason="switching users requires root")
+@requires_other_users
 @pytest.mark.parametrize("file_mode", [None, 0o600, 0o644])
 def test_opening_the_store_fails_without_write_permission(
     file_mode: int | None,

@@ -1,0 +1,22 @@
+"""Skip tests that need more privileges than ``scripts/as-root`` could provide."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+
+def _can_switch_user() -> bool:
+    """Return whether we are root in a user namespace that has more than one user."""
+    if os.geteuid() != 0:
+        return False
+    uid_map = Path("/proc/self/uid_map")
+    if not uid_map.exists():
+        return True  # This system has no user namespaces.
+    _, _, user_count, *_ = uid_map.read_text("ascii").split()
+    return user_count != "1"
+
+
+requires_other_users = pytest.mark.skipif(
+    not _can_switch_user(), reason="acting as another user requires the real root user"
+)
