@@ -34,6 +34,10 @@ REACTOR_TEST_PATHS = (
 )
 """Tests that are checked for leaks. Checking the thousands of others would be slow."""
 
+GC_THRESHOLD = 50_000
+"""Allocations between garbage collections. Simulations create many long-lived objects,
+which Python would scan over and over with its default of 700."""
+
 TESTS_PER_DOT = 50
 PASSED_COUNT = pytest.StashKey[int]()
 
@@ -45,6 +49,14 @@ settings.register_profile("dev", deadline=None)
 settings.register_profile("ci", deadline=None, derandomize=True, print_blob=True)
 settings.register_profile("brief", settings.get_profile("ci"), max_examples=20)
 settings.load_profile("ci" if os.environ.get("CI") else "dev")
+
+gc.set_threshold(GC_THRESHOLD)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from scanning the imported modules and the tests."""
+    gc.collect()
+    gc.freeze()
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
@@ -87,6 +99,7 @@ def clean_reactor(request: pytest.FixtureRequest) -> Iterator[None]:
         if "log_failure" in event:
             failures.append(event)
 
+    gc.collect(1)  # Do not blame this test for the garbage of earlier tests.
     readers_before, timers_before = reactor_resources()
     observer = cast(ILogObserver, record_failure)
     globalLogPublisher.addObserver(observer)

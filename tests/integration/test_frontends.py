@@ -51,7 +51,8 @@ def read_until_closed(client: socket.socket) -> bytes:
 
 
 def unverified_context() -> ssl.SSLContext:
-    context = ssl.create_default_context()
+    # A default context would load the system's certificates, which is slow.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     context.set_alpn_protocols(["h2", "http/1.1"])  # As browsers do.

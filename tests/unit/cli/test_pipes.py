@@ -146,7 +146,8 @@ async def test_idle_follow_command_exits_silently_when_its_output_is_closed(
 async def test_command_exits_silently_when_it_writes_to_a_closed_pipe(
     served: ServedNode, args: list[str]
 ) -> None:
-    for text in numbered_texts(3000):
+    # Only tail prints every message, and so has more output than a pipe can buffer.
+    for text in numbered_texts(3000 if args[0] == "tail" else 100):
         served.node.receive_message("lobby", "bob", text)
 
     command = start_on(served, *args)

@@ -78,7 +78,8 @@ class WebSocketClient:
         headers = [(b"Origin", origin.encode())] if origin else []
         self.socket = socket.create_connection((address, port), timeout=20)
         if tls:
-            context = ssl.create_default_context()
+            # A default context would load the system's certificates, which is slow.
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
             context.check_hostname = False
             context.verify_mode = ssl.CERT_NONE
             context.set_alpn_protocols(["h2", "http/1.1"])  # As browsers do.
