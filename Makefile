@@ -22,6 +22,11 @@ SEEDS ?= 1000
 WORKERS ?= 4
 # Extra options for pytest, for example: make test PYTEST_ARGS="-k serf -s"
 PYTEST_ARGS ?=
+# The interpreter for a new .venv. By default, the newest one on the PATH is used.
+PYTHON :=
+
+# Some container images set this, which makes every process recompile its imports.
+unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
 .PHONY: docs lint-web optional-web-tools test-as-macos
@@ -30,7 +35,8 @@ PYTEST_ARGS ?=
 
 BIN := .venv/bin
 # Some tests need privileges to partition networks and to mount small file systems.
-PYTEST := scripts/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup
+PYTEST := scripts/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
+	--no-fold-skipped
 # The main suite has the fast tests and a selection of the tests on real processes.
 MAIN_SUITE := (daily or not (processes or full))
 BENCH := $(BIN)/python bench
@@ -50,7 +56,7 @@ run: .venv/installed
 test: .venv/tested optional-web-tools
 	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
-test-full: .venv/tested optional-web-tools
+test-full: .venv/fully-tested optional-web-tools
 	@$(PYTEST) -m "not soak and not $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 # Trial reports success when it finds no tests, so check that some of them ran.
@@ -153,7 +159,7 @@ clean:
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 .venv/made:
-	scripts/venv .venv
+	scripts/venv .venv $(PYTHON)
 	@printf %s "$(CURDIR)" > .venv/made-in
 	@touch $@
 
@@ -164,12 +170,14 @@ clean:
 		|| echo "google-re2 has no wheel for this system: query filters will be limited."
 	@touch $@
 
-# The wheels are kept so that the packaging tests can install offline. Dask is large and
-# only one test imports it, so it is not byte-compiled.
-.venv/tested: .venv/installed requirements/test.txt requirements/dask.txt \
-		requirements/serfclient.txt
+# The wheels are kept so that the packaging tests can install offline.
+.venv/tested: .venv/installed requirements/test.txt
 	$(BIN)/python -m pip wheel -q -w .venv/wheels -r requirements/test.txt
 	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r requirements/test.txt
+	@touch $@
+
+# Dask is large and only one test imports it, so it is not byte-compiled.
+.venv/fully-tested: .venv/tested requirements/dask.txt requirements/serfclient.txt
 	$(BIN)/python -m pip install -q --no-compile -r requirements/dask.txt
 	$(BIN)/python -m pip install -q --upgrade --no-deps --target .venv/serfclient \
 		-r requirements/serfclient.txt
@@ -197,6 +205,6 @@ node_modules/installed: package.json package-lock.json
 .venv/windows/ready: .venv/made scripts/setup-windows requirements/test.txt
 	scripts/setup-windows $(@D) $(BIN)/python
 
-.venv/benched: .venv/tested requirements/bench.txt
+.venv/benched: .venv/fully-tested requirements/bench.txt
 	$(BIN)/python -m pip install -q -r requirements/bench.txt
 	@touch $@

@@ -220,7 +220,7 @@ def test_serf_monitor_shows_the_log_and_the_events(twins: Twins) -> None:
 
 @pytest.fixture
 def serfclient() -> Iterator[Any]:
-    """Import serfclient from the directory that ``make test`` installs it into."""
+    """Import serfclient from the directory where ``make test-full`` installs it."""
     directory = str(Path(sys.prefix, "serfclient"))
     sys.path.append(directory)
     yield pytest.importorskip("serfclient.client")
