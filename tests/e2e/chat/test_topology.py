@@ -15,6 +15,7 @@ from tests.e2e.harness import Lab, NodeProcess
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.daily
 @pytest.mark.parametrize(
     ("shut_down", "status"), [(NodeProcess.leave, "left"), (NodeProcess.kill, "dead")]
 )
@@ -38,6 +39,7 @@ def test_cluster_stays_connected_after_the_first_node_goes_away(
     lab.wait_for(lambda: newcomer.texts() == history, "the newcomer has the history")
 
 
+@pytest.mark.daily
 def test_chain_of_nodes_keeps_chatting_after_the_middle_node_crashes(
     lab: Lab,
 ) -> None:

@@ -8,6 +8,8 @@ from tests.e2e.harness import Lab
 from tests.e2e.harness.node import NodeProcess
 from tests.teams import TeamBuilder
 
+pytestmark = pytest.mark.processes
+
 
 def key_of(node: NodeProcess) -> str:
     return str(node.request("status")["team"]["key"])

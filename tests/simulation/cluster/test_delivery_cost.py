@@ -170,6 +170,7 @@ def cost_of_80_updates(*, as_messages: bool) -> Cost:
     )
 
 
+@pytest.mark.full
 def test_presence_updates_cause_no_disk_writes() -> None:
     """Presence updates also use about as much traffic as messages of the same size."""
     presence = cost_of_80_updates(as_messages=False)

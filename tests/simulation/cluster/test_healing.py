@@ -186,6 +186,7 @@ def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
     assert duplicate_ratio(cluster.running_nodes) <= 0.05
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("shape", ["half", "three"])
 def test_heal_frames_list_each_member_at_most_twice_on_average(shape: str) -> None:
     """

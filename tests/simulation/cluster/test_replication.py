@@ -33,7 +33,7 @@ def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
     return condition
 
 
-@pytest.mark.parametrize("size", [5, 16, 32])
+@pytest.mark.parametrize("size", [5, 16, pytest.param(32, marks=pytest.mark.full)])
 def test_established_broadcast_trees_keep_duplicates_below_five_percent(
     size: int,
 ) -> None:

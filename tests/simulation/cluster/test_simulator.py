@@ -19,6 +19,7 @@ ROOT = Path(__file__).parents[3]
 CHAOS = (sys.executable, str(ROOT / "scripts/chaos"), "--first=0", "--jobs=2")
 
 
+@pytest.mark.full
 def test_examples_in_the_documentation_run_as_written(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

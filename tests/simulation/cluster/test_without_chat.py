@@ -31,7 +31,7 @@ def start_mixed_cluster(size: int) -> tuple[SimulatedCluster, list[str], list[st
     return cluster, with_chat, without_chat
 
 
-@pytest.mark.parametrize("size", [4, 32])
+@pytest.mark.parametrize("size", [4, pytest.param(32, marks=pytest.mark.full)])
 def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
     size: int,
 ) -> None:
@@ -57,7 +57,7 @@ def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
     assert replicating_nodes == set(with_chat)
 
 
-@pytest.mark.parametrize("size", [6, 32, 64])
+@pytest.mark.parametrize("size", [6, 32, pytest.param(64, marks=pytest.mark.full)])
 def test_all_nodes_in_a_mixed_cluster_detect_a_crash_within_half_a_second(
     size: int,
 ) -> None:

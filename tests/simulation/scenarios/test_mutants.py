@@ -1,5 +1,6 @@
 """Test the invariant checks by confirming that they detect deliberate bugs."""
 
+import warnings
 from collections.abc import Mapping
 
 import pytest
@@ -24,6 +25,7 @@ STALE_MUTANT_ERRORS = ("AttributeError", "TypeError", "NameError")
 """Exceptions that suggest a mutant no longer matches the code that it overrides."""
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", MUTANTS)
 def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
     name: str,
@@ -31,6 +33,7 @@ def test_node_with_a_planted_bug_violates_a_guarantee_in_some_scenario(
     assert_caught(MUTANTS[name], FaultScenario, default_script=THIRD_SCRIPT)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", ROUTING_MUTANTS)
 def test_node_with_a_planted_routing_bug_violates_a_guarantee_in_some_scenario(
     name: str,
@@ -38,6 +41,7 @@ def test_node_with_a_planted_routing_bug_violates_a_guarantee_in_some_scenario(
     assert_caught(ROUTING_MUTANTS[name], NatScenario, default_script=NAT_SCRIPT)
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("name", TEAM_MUTANTS)
 def test_node_with_a_planted_team_bug_violates_a_guarantee_in_some_scenario(
     name: str,
@@ -59,6 +63,9 @@ def assert_caught(
             report = "\n".join(map(str, violations))
             is_stale = any(error in report for error in STALE_MUTANT_ERRORS)
             assert not is_stale, f"the mutant needs to be updated: {report}"
+            if seed != mutant.known_seed:
+                advice = f"set the mutant's known_seed to {seed} to avoid this search"
+                warnings.warn(advice, stacklevel=2)
             return
     pytest.fail(f"the mutant survived {MAX_SEEDS} seeds")
 

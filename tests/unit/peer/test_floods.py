@@ -344,6 +344,7 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
     assert set(ROOM_BODIES) == set(bodies.MessageKind) - {bodies.MessageKind.VOID}
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
 def test_memory_budgets_account_for_the_memory_that_a_flood_really_uses(
     kind: str,
