@@ -217,15 +217,26 @@ async def test_ending_a_session_disconnects_the_tab_and_drops_its_queued_request
     assert response == {"refused": "sign_in_required"}
 
 
-@pytest_twisted.async_yield_fixture
-async def lan_address(web: WebServer) -> AsyncIterator[str]:
-    """Serve the web UI on every interface, and return a non-loopback address."""
+@pytest.fixture
+def external_address() -> str:
+    """
+    Return a non-loopback address of this host, or skip the test.
+
+    An async fixture cannot do this: after it has skipped one test, pytest-twisted fails
+    every other test that uses it.
+    """
     address = source_address_for("192.0.2.1")
     if address is None:
         pytest.skip("this host has only loopback addresses")
+    return address
+
+
+@pytest_twisted.async_yield_fixture
+async def lan_address(web: WebServer, external_address: str) -> AsyncIterator[str]:
+    """Serve the web UI on every interface, and return a non-loopback address."""
     frontend = web.make_frontend("tcp:0:interface=0.0.0.0")
     frontend.startService()
-    yield address
+    yield external_address
     await frontend.stopService()
 
 
@@ -254,11 +265,8 @@ async def test_one_port_serves_http_locally_and_https_to_other_devices(
 
 
 async def test_network_access_to_the_web_ui_persists_across_restarts_until_disabled(
-    web: WebServer,
+    web: WebServer, external_address: str
 ) -> None:
-    address = source_address_for("192.0.2.1")
-    if address is None:
-        pytest.skip("this host has only loopback addresses")
     assert not web.frontend.is_open
 
     web.frontend.open()
@@ -268,11 +276,11 @@ async def test_network_access_to_the_web_ui_persists_across_restarts_until_disab
     web.frontend.startService()
 
     port = urlsplit(url or "").port or 0
-    assert web.node.web_url == f"https://{address}:{port}/"
-    response, _ = await fetch(port, address=address)
+    assert web.node.web_url == f"https://{external_address}:{port}/"
+    response, _ = await fetch(port, address=external_address)
     assert response.status == 307
     phone = await deferToThread(
-        WebSocketClient, port, address=address, tls=True, token=web.token
+        WebSocketClient, port, address=external_address, tls=True, token=web.token
     )
     with closing(phone):
         assert (await deferToThread(phone.receive))["nick"] == "alice"
@@ -502,6 +510,7 @@ async def test_no_event_is_sent_after_a_close_frame(web: WebServer) -> None:
     client.close()
 
 
+@pytest.mark.full
 async def test_slow_client_uses_little_buffer_space_and_misses_no_messages(
     web: WebServer,
 ) -> None:
