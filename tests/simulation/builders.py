@@ -23,17 +23,32 @@ DEAD = Status.DEAD
 LEFT = Status.LEFT
 
 
-def seeds(default_count: int) -> pytest.MarkDecorator:
+def seeds(
+    default_count: int, *, in_main_suite: int | None = None
+) -> pytest.MarkDecorator:
     """
     Parametrize a test with the first few random seeds.
 
     The environment can select different seeds.
+
+    Args:
+        default_count: The number of seeds.
+        in_main_suite: How many of them ``make test`` runs, if not all. The others are
+            left to ``make test-full``.
     """
     single_seed = os.environ.get("GOSSIPCHAT_SEED")
     if single_seed:
         return pytest.mark.parametrize("seed", [int(single_seed)])
-    count = int(os.environ.get("GOSSIPCHAT_SEEDS", default_count))
-    return pytest.mark.parametrize("seed", range(count))
+    count = os.environ.get("GOSSIPCHAT_SEEDS")
+    if count:
+        return pytest.mark.parametrize("seed", range(int(count)))
+    if in_main_suite is None:
+        in_main_suite = default_count
+    remaining = [
+        pytest.param(seed, marks=pytest.mark.full)
+        for seed in range(in_main_suite, default_count)
+    ]
+    return pytest.mark.parametrize("seed", [*range(in_main_suite), *remaining])
 
 
 def start_cluster(

@@ -114,6 +114,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             CLUSTER_SIZE,
             {"calls": 320, "events": 2.1, "verifications": 0.4, "commits": 0.47},
             id="simultaneous-senders",
+            marks=pytest.mark.full,
         ),
         pytest.param(
             80,

@@ -110,36 +110,37 @@ def assert_no_violations(scenario: FaultScenario) -> None:
     assert not violations, "\n".join(map(str, violations))
 
 
-@seeds(100)
+@seeds(100, in_main_suite=15)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
 
 
-@seeds(10)
+@seeds(10, in_main_suite=2)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
 
 
-@seeds(2)
+@seeds(2, in_main_suite=1)
 def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FileScenario(seed))
 
 
-@seeds(8)
+@seeds(8, in_main_suite=2)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
 
 
-@seeds(3)
+@seeds(3, in_main_suite=1)
 def test_random_failures_of_one_relay_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=RELAY_SCRIPT))
 
 
-@seeds(4)
+@seeds(4, in_main_suite=1)
 def test_random_pauses_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed, size=8, script=PAUSE_SCRIPT))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize(
     ("script", "seed"),
     [
@@ -154,6 +155,7 @@ def test_scenario_that_once_exposed_a_bug_violates_no_guarantee(
     assert_no_violations(FaultScenario(seed, script=script))
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("seed", NAT_SCRIPT_REGRESSIONS)
 def test_nat_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=NAT_SCRIPT))

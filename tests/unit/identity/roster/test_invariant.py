@@ -115,6 +115,7 @@ def check_seeds(seeds: range, build: Callable[[int], Trial]) -> None:
             raise
 
 
+@pytest.mark.full
 def test_roster_matches_the_reference_implementation_in_random_histories() -> None:
     check_seeds(range(CI_HISTORIES), cached_trial)
 
@@ -173,6 +174,7 @@ PLANTED_BUGS = {
 }
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("bug", PLANTED_BUGS)
 def test_random_roster_histories_catch_a_planted_bug(bug: str, tmp_path: Path) -> None:
     """The bug is planted in a private copy of the module."""
