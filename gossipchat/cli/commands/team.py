@@ -26,6 +26,11 @@ changes than anyone could review, or than one removal can preserve."""
 
 MAX_KEY_FILE_BYTES = 4096
 
+REMOVE_PERSON = (
+    "This removes {nick} and all of their devices, and cannot be undone. To remove only"
+    " a lost device, use --device NAME."
+)
+
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 RosterRequest = (
@@ -61,7 +66,7 @@ def review_options(command: Command) -> Command:
     the earlier changes stay in effect, so that the user is not prompted.
     """
     yes = click.option(
-        "--yes", "-y", is_flag=True, help="Keep the earlier changes without asking."
+        "--yes", "-y", is_flag=True, help="Do not ask, and keep the earlier changes."
     )
     discard = click.option(
         "--discard",
@@ -144,6 +149,10 @@ def remove(
         device=device,
         recovery_key=_read_key(recovery_key) if recovery_key else None,
     )
+    if device is None and sys.stdin.isatty() and not yes:
+        # Forgetting --device must not cost a person their place in the team.
+        _say(REMOVE_PERSON.format(nick=nick))
+        click.confirm(f"Remove {nick}?", abort=True, err=True)
     what = nick if device is None else f"{nick}'s device {device}"
     _change(session, request, _ReviewOptions(yes, discard), f"Removed {what}.")
 

@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Iterable
+from contextlib import closing
 from itertools import takewhile
 from pathlib import Path
 
@@ -11,6 +12,7 @@ from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.irc import WITH_GUESTS, irc_port
+from tests.e2e.harness.terminal import PtyProcess
 from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
@@ -88,6 +90,22 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     roster |= {"anna": ("admin", {"anna"}), "bert": ("owner", {"bert"})}
     wait_for_roster(lab, [anna, bert, desktop], roster)
     assert "Undone" not in succeed(bert, "team")
+
+
+def test_removing_a_person_from_a_terminal_requires_confirmation(lab: Lab) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna", "bert"), "anna")
+
+    def remove_bert(answer: str) -> int:
+        command = ("gossipchat", "remove", "bert", "--data", str(anna.data_dir))
+        with closing(PtyProcess(lab, *command)) as terminal:
+            terminal.wait_for("Remove bert? [y/N]")
+            terminal.type(answer)
+            return terminal.wait_for_exit()
+
+    assert remove_bert("") != 0
+    assert len(roster_on(anna)) == 2
+    assert remove_bert("y") == 0
+    assert set(roster_on(anna)) == {"anna"}
 
 
 def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> None:
