@@ -40,7 +40,7 @@ it if this computer is lost or stolen, and anyone who has it can take over the t
 
 LOCAL_CODE = (
     "The code works only on this network, because no member with a public address is"
-    " online."
+    " online. To invite someone elsewhere, see docs/how-to/connect-remote-members.md."
 )
 
 LEAVE_TEAM = (

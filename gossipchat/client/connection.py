@@ -591,9 +591,10 @@ def _open_socket(data_dir: Path) -> socket.socket:
             " user or as a member of its --socket-group, or use your own --data DIR"
         ) from None
     except OSError:
+        option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
         raise NodeNotRunningError(
             f"no node is running in {data_dir}; start one with"
-            f" `gossipchat node --data {data_dir}`"
+            f" `gossipchat node{option}`"
         ) from None
 
 

@@ -240,8 +240,9 @@ class NodeService(Service):
         if self.node.keyring is None and not settings.open and not settings.lacks_key:
             self._warn_at_startup(
                 "this node has no key, so other users of this computer can join it and"
-                " read its public rooms; create a key with `gossipchat keygen --write`,"
-                " or pass --open to hide this warning"
+                " read its public rooms; creating or joining a team gives it a key."
+                " For a cluster without a team, run `gossipchat keygen --write`, or"
+                " pass --open to hide this warning"
             )
 
     def _warn_at_startup(self, text: str) -> None:

@@ -178,8 +178,8 @@ def require_started_with(
         client.close()
         raise RefusedError(
             f"cannot apply {' '.join(options)} because a node is already running"
-            f" in {data_dir}; omit these options, or choose another directory with"
-            " --data"
+            f" in {data_dir}; stop it first with `gossipchat leave`, omit these"
+            " options, or choose another directory with --data"
         )
 
 

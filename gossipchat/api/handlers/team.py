@@ -147,7 +147,7 @@ def _roster_person(caller: Caller, reference: str) -> Person:
     host = caller.node.people.node_name(person.devices[0])
     raise RefusedError(
         f"{person.nick} has no device of their own and signs in to {host}; use"
-        " `gossipchat account` there"
+        f" `gossipchat account` there, as in `gossipchat account remove {person.nick}`"
     )
 
 

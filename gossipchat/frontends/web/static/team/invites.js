@@ -18,6 +18,10 @@ import {
 
 /** @import { InviteCode, InviteInfo } from "../api/schema.js" */
 
+const LOCAL_CODE =
+  "Works only on this network. To invite someone who works elsewhere, your team needs a computer " +
+  "with a public address or a forwarded port.";
+
 /** The node does not stream its invites, so they are polled while they are on the screen. */
 const POLL_INTERVAL_MS = 1500;
 
@@ -102,7 +106,7 @@ function Ticket({ invite, onCancel }) {
       </div>
     </div>
     <${Note}>
-      ${invite.is_local && "Works only on this network. "}Keep this computer on until it is used.
+      ${invite.is_local && LOCAL_CODE} Keep this computer on until the code is used.
     <//>`;
 }
 
