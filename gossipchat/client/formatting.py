@@ -318,6 +318,8 @@ def format_private_room(
             details.append(member.rank)
         if not member.joined:
             details.append("invited")
+        if member.host is not None:
+            details.append(f"on {escape_invisible(member.host)}'s node")
         lines.append(f"  {', '.join(details)}")
     if room.state is schema.MembershipState.INVITED and room.invited_by:
         inviter = escape_invisible(room.invited_by.nick)

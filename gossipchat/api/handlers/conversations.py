@@ -28,7 +28,7 @@ from gossipchat.chat.conversation import (
     parse_room,
 )
 from gossipchat.errors import RefusedError, UsageError, as_refusal
-from gossipchat.identity.person import PersonId
+from gossipchat.identity.person import OWNER, Person, PersonId, PersonKind
 from gossipchat.node.api import (
     ConversationState,
     MuteTarget,
@@ -332,12 +332,21 @@ def _member_info(caller: Caller, member: RoomMember) -> schema.RoomMemberInfo:
         rank = schema.Rank.OPERATOR
     else:
         rank = schema.Rank.MEMBER
+    person = caller.node.people.get(member.person)
     return schema.RoomMemberInfo(
         id=member.person,
-        nick=caller.node.people.get(member.person).nick,
+        nick=person.nick,
         rank=rank,
         joined=member.has_joined,
+        host=_host_nick(caller, person),
     )
+
+
+def _host_nick(caller: Caller, person: Person) -> str | None:
+    if person.kind is PersonKind.OWNER or not person.devices:
+        return None
+    people = caller.node.people
+    return people.get(people.person_on(person.devices[0], OWNER)).nick
 
 
 # --- Rules ----------------------------------------------------------------------------

@@ -151,4 +151,6 @@ def _describe_member(member: schema.RoomMemberInfo) -> str:
         details.append(member.rank)
     if not member.joined:
         details.append("invited")
+    if member.host is not None:
+        details.append(f"on {member.host}'s node")
     return ", ".join(details)

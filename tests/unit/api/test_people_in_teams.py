@@ -4,7 +4,7 @@ import pytest
 from msgspec import convert
 
 from gossipchat.api import schema
-from gossipchat.client.formatting import people_table
+from gossipchat.client.formatting import format_private_room, people_table
 from tests.inline_team import InlineTeam
 from tests.teams import TeamBuilder
 
@@ -118,3 +118,23 @@ def test_operator_can_redact_older_messages_only_if_appointed_by_an_admin(
     team["anna"].api.call("mode", room="#lobby", text="+o bert")
     team.run()
     team["bert"].api.call("redact", target=earlier)
+
+
+def test_private_room_names_the_person_who_hosts_a_members_account(
+    team: InlineTeam,
+) -> None:
+    team.connect("anna", "bert")
+    team["anna"].api.call("add_account", account="wren")
+    team.run()
+    bert = team["bert"].api
+    bert.call("create_room", room="hiring", private=True)
+    bert.call("invite_to", room="&hiring", user="wren")
+    team.run()
+
+    (room,) = convert(bert.items_of("private_rooms"), list[schema.PrivateRoomInfo])
+
+    commands = {"invite": "/invite", "kick": "/kick"}
+    assert format_private_room(room, commands)[1:] == [
+        "  bert, founder",
+        "  wren, invited, on anna's node",
+    ]

@@ -1,7 +1,7 @@
 /** The members and settings of a room. */
 
 import { request } from "../api/client.js";
-import { presenceOf } from "../network/state.js";
+import { hostName, presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { openConversation } from "../state/navigation.js";
 import { people, presentIn, self } from "../state/people.js";
@@ -103,7 +103,13 @@ function PrivateMembers({ room, change, info, ownRank }) {
       <${MenuItem} icon="remove" isDanger onSelect=${kick}>Remove from room<//>
     `;
     const person = people.get(member.id) ?? member;
-    return html`<${MemberRow} key=${member.id} person=${person} tags=${tags} actions=${outranks && actions} />`;
+    return html`<${MemberRow}
+      key=${member.id}
+      person=${person}
+      note=${member.host && hostNote(safeName(member.host))}
+      tags=${tags}
+      actions=${outranks && actions}
+    />`;
   }
 
   /**
@@ -162,7 +168,10 @@ function AddPeople({ room, change, members }) {
 
   const row = (/** @type {PersonInfo} */ person) => html`<li key=${person.id}>
     <${Avatar} person=${person} presence=${presenceOf(person)} size=${28} />
-    <span class="grow"><${PersonName} person=${person} /></span>
+    <span class="grow">
+      <${PersonName} person=${person} />
+      ${person.kind !== "owner" && hostNote(hostName(person))}
+    </span>
     <${Button} aria-label="Invite ${safeName(person.nick)}" onClick=${() => invite(person.id)}>Invite<//>
   </li>`;
   return html`<form class="add-people" onSubmit=${inviteTyped}>
@@ -219,12 +228,17 @@ function PublicMembers({ room, change, modes, isOperator }) {
   `;
 }
 
-/** @param {{person: PersonInfo | RoomMemberInfo, tags: unknown[], actions: unknown}} props */
-function MemberRow({ person, tags, actions }) {
+/** @param {string} host The nick of the person who runs the node that an account uses. */
+function hostNote(host) {
+  return html`<small>Uses <bdi>${host}</bdi>’s computer</small>`;
+}
+
+/** @param {{person: PersonInfo | RoomMemberInfo, note?: unknown, tags: unknown[], actions: unknown}} props */
+function MemberRow({ person, note, tags, actions }) {
   const presence = "online" in person ? presenceOf(person) : undefined;
   return html`<li>
     <${Avatar} person=${person} presence=${presence} size=${28} />
-    <span class="grow"><${PersonName} person=${person} /></span>
+    <span class="grow"><${PersonName} person=${person} />${note}</span>
     ${tags.map((tag) => tag && html`<span class="tag">${tag}</span>`)}
     ${actions && html`<${Menu} label="Options for ${safeName(person.nick)}">${actions}<//>`}
   </li>`;
