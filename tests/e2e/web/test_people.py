@@ -102,6 +102,22 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
     ui.wait_for_text("It can’t send or receive messages.", ".removed-banner")
 
 
+def test_device_that_starts_after_the_page_has_loaded_is_shown_by_name(
+    lab: Lab, ui: Browser
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("tablet", to="bert")
+    anna, _ = lab.start_team(team, "anna", "bert", options=WEB_UI_OPTIONS)
+    ui.sign_in(anna)
+    click(ui, "People")
+    wait_for_row(ui, "bert", team.device("tablet").hex()[:8])
+
+    team.install("tablet", lab.home / "tablet")
+    lab.start("tablet", "--seed", anna.address)
+
+    wait_for_row(ui, "bert", "tablet")
+
+
 def test_devices_and_ownership_are_managed_from_a_persons_profile(
     lab: Lab, ui: Browser
 ) -> None:
@@ -209,6 +225,10 @@ def test_account_holder_is_told_who_hosts_the_account_and_cannot_manage_the_team
 
     ui.sign_in(anna, account="Wren")
     ui.wait_for_text("anna runs the computer that you’re connected to, and can read")
+    click(ui, "Got it")
+    ui.driver.refresh()
+    ui.wait_for_text("Wren", ".sidebar")
+    assert not ui.texts(".host-banner")
     click(ui, "Profile menu", "Edit profile")
     fill(ui, "Name", "林 Wren")
     fill(ui, "Nick", "小林")
@@ -253,6 +273,9 @@ def test_members_and_settings_of_private_and_public_rooms_can_be_managed(
     fill(ui, "Add people", "ber")
     activate(ui, "Let them read earlier messages", "Invite bert")
     ui.wait_for_text("Invited", ".room-member-list")
+    anna.request("add_account", account="wren")
+    ui.wait_for_text("Uses anna’s computer", ".add-people")
+    anna.request("remove_account", account="wren")
     fill(ui, "Topic", "採用")
     ui.press(Keys.ENTER)
     ui.wait_for_text("採用", "main header")

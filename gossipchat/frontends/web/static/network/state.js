@@ -8,7 +8,7 @@ import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";
 
-/** @import { MemberInfo, PersonInfo, StatusInfo } from "../api/schema.js" */
+/** @import { DeviceInfo, MemberInfo, PersonInfo, StatusInfo } from "../api/schema.js" */
 /** @import { Presence } from "../state/people.js" */
 
 /** @type {LiveMap<MemberInfo>} */
@@ -61,6 +61,18 @@ export function presenceOf(person) {
 export function hostName(person) {
   const host = devicesById.value.get(person.devices[0]?.id)?.person;
   return host ? safeName(host.nick) : "Someone else";
+}
+
+/**
+ * Return the name to show for one of a person's devices.
+ *
+ * A device is on the roster before it has joined the cluster and announced its name, so the
+ * member list is more recent than the person's record.
+ *
+ * @param {DeviceInfo} device
+ */
+export function deviceName({ id, name }) {
+  return safeName(devicesById.value.get(id)?.name ?? name ?? id.slice(0, 8));
 }
 
 /** Reload the members. The stream reports neither new latencies nor forgotten members. */

@@ -14,11 +14,12 @@ import { devices, hasMembers, hostName } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
+import { load, store } from "../state/storage.js";
 import { Button, IconButton } from "../ui/button.js";
 import { formatCount, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { showError } from "../ui/toast.js";
-import { html, signal } from "../vendor/preact.js";
+import { html, signal, useState } from "../vendor/preact.js";
 import { canInvite, canManage, canSign, runsNode, team } from "./state.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
@@ -31,6 +32,8 @@ import { canInvite, canManage, canSign, runsNode, team } from "./state.js";
 const SNOOZED_KEY = "recovery key reminder snoozed";
 
 const isReminderSnoozed = signal(sessionStorage.getItem(SNOOZED_KEY) !== null);
+
+const HOST_NOTICE_KEY = "host notice dismissed";
 
 export function TeamBanners() {
   if (team.value?.is_removed) {
@@ -82,13 +85,7 @@ function AccountBanners() {
   if (!person) return null;
   const rename = action("Choose another", () => openLazyDialog("ProfileDialog"));
   return html`
-    ${
-      !runsNode.value &&
-      html`<${Banner} icon="info" isInfo>
-      <bdi>${hostName(person)}</bdi> runs the computer that you’re connected to, and can read your
-      messages, including direct messages and private rooms.
-    <//>`
-    }
+    ${!runsNode.value && html`<${HostBanner} person=${person} />`}
     ${
       person.nick !== person.handle &&
       html`<${Banner} icon="warning" actions=${rename}>
@@ -96,6 +93,24 @@ function AccountBanners() {
     <//>`
     }
   `;
+}
+
+/**
+ * Tell an account holder who can read their messages, until they dismiss the banner in this browser.
+ *
+ * @param {{person: PersonInfo}} props
+ */
+function HostBanner({ person }) {
+  const [isDismissed, setDismissed] = useState(() => load(HOST_NOTICE_KEY) !== null);
+  if (isDismissed) return null;
+  const dismiss = () => {
+    store(HOST_NOTICE_KEY, true);
+    setDismissed(true);
+  };
+  return html`<${Banner} icon="info" isInfo class="host-banner" actions=${action("Got it", dismiss)}>
+    <bdi>${hostName(person)}</bdi> runs the computer that you’re connected to, and can read your
+    messages, including direct messages and private rooms.
+  <//>`;
 }
 
 function SetupBanners() {

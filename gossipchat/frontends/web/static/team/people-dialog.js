@@ -2,12 +2,12 @@
 
 import { isConnected } from "../network/devices.js";
 import { routeLabel } from "../network/ring.js";
-import { devicesById, hostName, presenceOf } from "../network/state.js";
+import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
 import { displayName, people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
-import { formatCount, safeName } from "../ui/format.js";
+import { formatCount } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
@@ -122,7 +122,7 @@ function DeviceChips({ person }) {
 function deviceChip(info) {
   const device = devicesById.value.get(info.id);
   const isOn = device !== undefined && isConnected(device);
-  const name = safeName(info.name ?? info.id.slice(0, 8));
+  const name = deviceName(info);
   const route = device && routeLabel(device);
   return html`<span class="chip ${isOn ? "" : "off"}" title=${name}>
     <${Icon} name="laptop" /><bdi class="truncate">${name}</bdi>${route && `· ${route}`}

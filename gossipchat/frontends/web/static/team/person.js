@@ -2,7 +2,7 @@
 
 import { greeting, request } from "../api/client.js";
 import { DEVICE_STATE_LABELS } from "../network/devices.js";
-import { devicesById, hostName, presenceOf } from "../network/state.js";
+import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
 import { openConversation } from "../state/navigation.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
@@ -148,7 +148,7 @@ function PersonDialog({ id, onClose }) {
 /** @param {{person: PersonInfo, device: DeviceInfo}} props */
 function DeviceItem({ person, device }) {
   const { state = "offline", isLocal } = devicesById.value.get(device.id) ?? {};
-  const name = safeName(device.name ?? device.id.slice(0, 8));
+  const name = deviceName(device);
   // Replacing the owner's primary device takes the recovery key, and works on any of their devices.
   const canReplacePrimary = canManage(person) || (person.is_self && person.role === "owner");
   const canUnlink = canManage(person) || (person.is_self && canSign.value);

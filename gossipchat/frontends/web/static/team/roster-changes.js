@@ -1,6 +1,7 @@
 /** Change the roster: removals, roles, primary devices and the ownership. */
 
 import { request } from "../api/client.js";
+import { deviceName } from "../network/state.js";
 import { PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
@@ -201,6 +202,6 @@ function nickOf({ nick }) {
 }
 
 /** @param {DeviceInfo} device */
-function deviceNameOf({ id, name }) {
-  return html`<bdi>${safeName(name ?? id.slice(0, 8))}</bdi>`;
+function deviceNameOf(device) {
+  return html`<bdi>${deviceName(device)}</bdi>`;
 }
