@@ -217,10 +217,10 @@ def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
 
 def lock_owner(entry: Entry, author: AuthorKey) -> AuthorKey:
     """
-    Return the device that holds the secret from which an entry's deletion key comes.
+    Return the device that can derive the key to delete an entry.
 
-    This is the entry's author, except that an edit or a file record is erased with the
-    same key as the message that it belongs to.
+    This is normally the entry's author. For an edit or a file record, it is the author
+    of the message that the entry belongs to, because they are erased together.
     """
     return author if entry.target is None else entry.target.author
 

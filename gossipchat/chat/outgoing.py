@@ -322,7 +322,7 @@ class LocalFeed:
         limit_ms = max(state.wall_ms, state.reference_ms + MAX_CLOCK_ADVANCE_MS)
         if parent.hlc > state.clock.value and milliseconds(parent.hlc) > limit_ms:
             raise RefusedError(
-                "cannot reply to that message yet, because a wrong clock has dated it"
+                "cannot reply to that message yet, because its timestamp is"
                 " in the future; send an ordinary message instead"
             )
 

@@ -475,7 +475,8 @@ class People:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
-            RefusedError: This node has too many people, or may not host this kind.
+            RefusedError: This node has too many people, or may not host people of
+                this kind.
         """
         if kind is PersonKind.OWNER:
             raise RefusedError("a node has only one owner")

@@ -143,7 +143,10 @@ class Entry(Struct, frozen=True):
     @property
     def published_key(self) -> bytes | None:
         """
-        The key that authorizes a deletion, if this entry is a deletion or is erased.
+        The deletion key that this entry reveals, or None.
+
+        A deletion reveals the key of the message that it deletes. An erased entry
+        reveals the key that authorized its own erasure.
         """
         return self.deletes if self.erasure is None else self.erasure.deletion_key
 

@@ -181,7 +181,8 @@ class PeopleService:
         Raises:
             UsageError: The handle or display name is invalid.
             HandleTakenError: Someone else has the handle.
-            RefusedError: This node has too many people, or may not host this kind.
+            RefusedError: This node has too many people, or may not host people of
+                this kind.
         """
         account = AccountId(secrets.token_hex(ACCOUNT_ID_BYTES))
         person = self._people.create(account, kind, handle, name)

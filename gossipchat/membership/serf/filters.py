@@ -32,8 +32,8 @@ def matches_local_node(
     Return whether this node passes a query filter. Unknown filter types never match.
 
     Raises:
-        UsageError: The expression is invalid or too expensive, or this second's budget
-            is used up.
+        UsageError: The expression is invalid or too expensive, or filters have already
+            done the maximum amount of work for this second.
     """
     if isinstance(query_filter, NodeFilter):
         return state.local.name in query_filter.names

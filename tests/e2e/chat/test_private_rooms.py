@@ -286,7 +286,7 @@ def test_private_room_access_follows_devices_joining_and_leaving_the_team(
     assert member_ranks(anna) == {"anna": "operator", "bert": "founder"}
 
 
-def test_archived_room_leaves_everyones_list_until_it_is_restored(lab: Lab) -> None:
+def test_archived_room_is_unlisted_on_all_nodes_until_it_is_restored(lab: Lab) -> None:
     anna, bert = nodes = start_people(lab, 2)
     anna.say("oops", "#lobbby")
 

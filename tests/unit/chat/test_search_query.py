@@ -69,7 +69,7 @@ def test_matching_words_in_a_search_result_are_marked(
     assert plain_text(spans) == plain_text(result_for("absent", text))
 
 
-def test_matching_code_block_is_reduced_to_its_matching_lines() -> None:
+def test_search_result_shows_only_the_matching_lines_of_a_code_block() -> None:
     spans = result_for("keyerror", "see\n```\nfile a.py\nKeyError: 1\ndone\n```")
 
     assert plain_text(spans) == "see\nKeyError: 1"

@@ -71,7 +71,7 @@ def test_backfill_estimate_includes_only_a_limited_number_of_unverified_entries(
     assert progress_of(node) == (70, 930 + NEWEST_FIRST_ENTRIES)
 
 
-def test_stalled_backfill_is_not_reported_and_starts_from_zero_if_it_resumes() -> None:
+def test_progress_is_hidden_when_backfill_stalls_and_then_restarts_from_zero() -> None:
     node = node_with_newest_entries()
 
     node.now += STALL_TIMEOUT + 1
