@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
+from functools import partial
 from math import inf
 from queue import SimpleQueue
 from typing import Any
@@ -36,13 +37,21 @@ class InlineReactor(Clock):
 class InlineStore(Store):
     """The real store, running each job in the calling thread."""
 
+    pending_reads: list[Callable[[], None]] | None = None
+    """If this is a list, reads are added to it for the test to run later."""
+
     def _start_thread(self, name: str, loop: Callable[[], None]) -> None:
         pass
 
     def _queue(self, queue: SimpleQueue[Any], job: Any) -> None:
         if queue is self._write_queue:
             self._write([job])
-            return
+        elif self.pending_reads is None:
+            self._run_read(job)
+        else:
+            self.pending_reads.append(partial(self._run_read, job))
+
+    def _run_read(self, job: Any) -> None:
         try:
             result = job.work()
         except UsageError as exc:

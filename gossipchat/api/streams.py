@@ -434,6 +434,11 @@ class Tail(_MessageStream):
         """Whether the store has messages that the stream has not queued yet."""
         return self._is_behind
 
+    @property
+    def is_reloading(self) -> bool:
+        """Whether the next message is being read again, because the queue was full."""
+        return self._is_reloading
+
     def _refill(self) -> None:
         if self._is_behind and not self._queue and not self._is_reading:
             self._read_page()

@@ -217,8 +217,8 @@ class EventPump:
             message = self._take_in_order()
             if message is not None or not self._awaited:
                 return message
-        if urgent is None and (self._tail.is_behind or self._tail.queued_count):
-            return None  # The tail is reading from the store, perhaps the parent.
+        if urgent is None and (self._tail.is_behind or self._tail.is_reloading):
+            return None  # The reply or its parent is still being read from the store.
         awaited = urgent or next(iter(self._awaited.values()))
         self._delivered_early.put(awaited.n, None)
         return awaited

@@ -1,10 +1,14 @@
 """Tests for replies to and from IRC clients."""
 
+from collections.abc import Callable
+
 import pytest
 
+from gossipchat.api.streams import PAGE_SIZE
 from gossipchat.chat.bodies import Emote, Say
 from gossipchat.frontends.irc.protocol import parse_tags
 from gossipchat.frontends.irc.rendering import REPLY_TAGS
+from tests.inline_chat import InlineStore
 from tests.unit.frontends.irc.builders import (
     LOBBY,
     FakeClient,
@@ -114,3 +118,34 @@ def test_reply_does_not_overtake_its_parent_in_a_backlog(server: Server) -> None
     anna.send(f"@+reply={parent.id} PRIVMSG #lobby :yes")
 
     assert texts(basic.receive())[-2:] == ["199", "[re clara: 199] yes"]
+
+
+def test_reply_does_not_overtake_a_parent_that_is_being_read_from_the_store(
+    server: Server,
+) -> None:
+    """
+    The parent and the reply are in the backlog's second page. That page is too large
+    for memory, so its last messages are read again one by one.
+    """
+    anna = join(server, "anna", "message-tags")
+    basic = join(server, "dora")
+    server.node.add_user("clara", "clara", "lobby")
+    first = server.node.receive_message("#lobby", "clara", "first")
+    server.advance()
+    reads: list[Callable[[], None]] = []
+    assert isinstance(server.node.store, InlineStore)
+    server.node.store.pending_reads = reads
+    # A late message has to be read back, so the following ones pile up behind it.
+    server.node.receive_late_message("#lobby", "clara", "late", after=first)
+    for text in ["short"] * PAGE_SIZE + ["long " * 5000] * 15:
+        server.node.receive_message("#lobby", "clara", text)
+    parent = server.node.receive_message("#lobby", "clara", "ready?")
+    server.advance()
+
+    anna.feed(f"@+reply={parent.id} PRIVMSG #lobby :yes")
+    server.advance()
+    while reads:
+        reads.pop()()  # The newest read goes first, so the reply joins the backlog.
+        server.advance()
+
+    assert texts(basic.receive())[-2:] == ["ready?", "[re clara: ready?] yes"]
