@@ -153,7 +153,9 @@ class SimulatedDisk:
         shown = []
         held = set()
         for message in arrivals:
-            if request.is_local or not self._lacks_parent(message):
+            parent = message.reply_to
+            is_exempt = parent is not None and parent.id in request.hidden_parents
+            if request.is_local or is_exempt or not self._lacks_parent(message):
                 self._show(message)
                 shown.append(message)
             else:

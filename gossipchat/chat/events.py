@@ -468,6 +468,9 @@ class Persist(Struct, frozen=True):
     needs_reread: bool = False
     """Whether this write may change how stored messages decode. The store remembers the
     flag until ``RereadsFinished``, so that the work resumes after a restart."""
+    hidden_parents: frozenset[EntryId] = frozenset()
+    """The parents that replies must not wait for, because the removal of their device
+    has invalidated them."""
 
 
 class Reread(Struct, frozen=True):

@@ -614,14 +614,18 @@ class Chat:
             for stored in batches
         )
         self._needs_reread |= needs_reread
+        hidden_parents: frozenset[EntryId] = frozenset()
         if self.people.roster is not None:
             batches = [self._with_erasable_devices(stored) for stored in batches]
+            is_hidden = self._state.hidden.will_never_arrive
+            hidden_parents = frozenset(filter(is_hidden, _parents_in(batches)))
         write = Persist(
             number=self._next_write_number,
             batches=tuple(batches),
             is_local=is_local,
             arrived_ms=self._state.wall_ms,
             needs_reread=needs_reread,
+            hidden_parents=hidden_parents,
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
@@ -835,6 +839,13 @@ def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected
 
 def _batches_of(write: Persist) -> tuple[Batch, ...]:
     return tuple(stored.batch for stored in write.batches)
+
+
+def _parents_in(batches: Iterable[StoredBatch]) -> Iterator[EntryId]:
+    for stored in batches:
+        for message in stored.messages:
+            if message.reply_to is not None:
+                yield message.reply_to.id
 
 
 def _changes_rules(message: ChatMessage) -> bool:

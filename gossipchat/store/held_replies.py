@@ -14,7 +14,7 @@ waiting for a parent that does not arrive.
 import json
 import sqlite3
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from itertools import chain
 
 from msgspec import msgpack
@@ -53,7 +53,11 @@ class HeldReplies:
         return self._may_exist
 
     def find_orphans(
-        self, messages: Sequence[ChatMessage], *, will_hold: bool = True
+        self,
+        messages: Sequence[ChatMessage],
+        *,
+        will_hold: bool = True,
+        ignored: Container[EntryId] = (),
     ) -> set[int]:
         """
         Return the positions of the replies that would be shown before their parents.
@@ -62,11 +66,12 @@ class HeldReplies:
             messages: The messages that are about to be shown, in order.
             will_hold: Whether the caller holds those replies instead of showing them,
                 in which case the replies to them have to wait too.
+            ignored: The parents that no reply has to wait for.
         """
         parents = {
             position: parent
             for position, message in enumerate(messages)
-            if (parent := message.reply_to) is not None
+            if (parent := message.reply_to) is not None and parent.id not in ignored
         }
         if not parents:
             return set()

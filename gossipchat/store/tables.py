@@ -405,7 +405,9 @@ class LogTables:
         """Return the arrival numbers of the replies that must wait for a parent."""
         if request.is_local:
             return frozenset()  # A person can reply only to a visible message.
-        orphans = self._held.find_orphans([arrival.message for arrival in arrivals])
+        orphans = self._held.find_orphans(
+            [arrival.message for arrival in arrivals], ignored=request.hidden_parents
+        )
         return frozenset(arrivals[position].n for position in orphans)
 
     def _rows_for_arrivals(
