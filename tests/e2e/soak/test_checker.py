@@ -337,6 +337,23 @@ def test_reply_may_be_streamed_before_its_parent_only_if_flagged_with_a_gap(
     assert story.violated_rules() == expected
 
 
+@pytest.mark.parametrize("conversation", ["#lobby", ROOM])
+@pytest.mark.parametrize("replier", PAIR)
+def test_checker_reports_a_reply_that_is_backfilled_before_its_parent(
+    story: Story, conversation: str, replier: str
+) -> None:
+    readers = EVERYONE if conversation == "#lobby" else PAIR
+    parent = story.send("anna", conversation, to=())
+    reply = story.send(
+        replier, conversation, to=(), kind=WriteKind.REPLY, target=parent.marker
+    )
+    for write in (reply, parent):
+        for device in readers:
+            story.deliver(device, write)
+
+    assert "replies_follow_their_parents" in story.violated_rules()
+
+
 @pytest.mark.parametrize("name", ["public", "private", "direct"])
 @pytest.mark.parametrize("devices", [("bert",), EVERYONE])
 def test_checker_reports_a_lost_message(

@@ -235,6 +235,7 @@ class Node:
             effect
             for batch in batches
             for arrived in self.log.handle(Salvaged((batch.encoded,)), 0)
+            if isinstance(arrived, effects.BatchesArrived)
             for effect in self.chat.handle(arrived, moment)
             if isinstance(effect, events.Persist)
         ]

@@ -4,6 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Say
+from gossipchat.chat.events import Reveal
 from gossipchat.effects import BatchesArrived, Rename
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch, sign_batch
@@ -16,7 +17,9 @@ from tests.unit.store.builders import (
     ANN,
     BOB,
     DUE,
+    WALL,
     BlockingStore,
+    call_and_wait,
     make_author,
     make_entry,
     persist_request_with,
@@ -95,6 +98,7 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     store.write(
         make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
     )
+    call_and_wait(store.raw.reveal, Reveal(WALL, WALL, ends_reply_wait=True))
 
     def reply() -> tuple[Reference | None, str]:
         (message,) = [each for each in store.messages() if each.text == "yes"]
@@ -107,6 +111,19 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     store.put(RIGHT.with_feed(branch_id(RIGHT)))
 
     assert reply() == (Reference(branch_id(RIGHT).entry(2), hlc=3), "ann: right")
+
+
+def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
+    reply = Say(text="yes", reply_to=Reference(FEED.entry(2), hlc=3))
+    store.put(TRUNK, LEFT)
+    store.write(make_entry(body=reply), by=make_author(BOB))
+
+    move_to_branch(store, LEFT)
+    store.put(RIGHT.with_feed(branch_id(RIGHT)))
+    store.reveal(WALL)
+
+    assert store.texts()[-2:] == ["right", "yes"]
+    assert not store.messages()[-1].gap
 
 
 def test_move_to_a_branch_is_ignored_if_it_does_not_match_the_stored_batches(
