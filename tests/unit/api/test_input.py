@@ -253,7 +253,7 @@ def test_private_room_invitation_is_accepted_by_the_join_command_but_not_by_go(
     assert "You left &club" in typist.shown("/leave-private &club")
 
 
-def test_archived_room_leaves_the_list_until_it_is_restored(typist: Typist) -> None:
+def test_archived_room_is_unlisted_until_it_is_restored(typist: Typist) -> None:
     typist.type("/join typo")
     typist.type("oops")
 

@@ -76,7 +76,7 @@ def test_reply_is_refused_if_it_would_move_the_clock_a_day_ahead() -> None:
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=WALL + 24 * HOUR_MS - 1))
 
-    assert "dated it in the future" in ann.rejection(reply_to(ann.messages[0]))
+    assert "timestamp is in the future" in ann.rejection(reply_to(ann.messages[0]))
 
     ann.feed(say("ordinary"))
     assert ann.messages[-1].hlc < ann.messages[0].hlc
