@@ -26,10 +26,7 @@ table ip router {{
     chain firewall {{
         type filter hook forward priority filter
         ct state invalid drop
-        iifname {uplink} ct state new ct status ! dnat drop
-    }}
-    chain forwarded_ports {{
-        type nat hook prerouting priority dstnat
+        iifname {uplink} ct state new drop
     }}
     chain outage {{
         type filter hook forward priority filter
@@ -86,12 +83,6 @@ class Router:
         """Drop all outbound traffic, except for TCP to the given port."""
         outbound = f"add rule ip router firewall oifname {self._uplink}"
         self._run("nft", f"{outbound} tcp dport {port} accept; {outbound} drop")
-
-    def forward_port(self, port: int, address: str) -> None:
-        """Forward a TCP and UDP port of the public address to a host on the LAN."""
-        match = f"iifname {self._uplink} meta l4proto {{ tcp, udp }} th dport {port}"
-        rule = f"add rule ip router forwarded_ports {match} dnat to {address}"
-        self._run("nft", rule)
 
     def go_offline(self) -> None:
         """Silently drop all traffic on the uplink. The LAN keeps working."""
