@@ -43,7 +43,7 @@ TIMEOUT = 30.0
 
 class FakeTcpTransport(StringTransport):
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
 
     def setTcpNoDelay(self, enabled: bool) -> None:
         pass
