@@ -98,8 +98,9 @@ def test_idle_connections_do_not_prevent_a_new_node_from_joining(lab: Lab) -> No
 
 
 @pytest.mark.minute
+@pytest.mark.parametrize("failures", [20, pytest.param(100, marks=pytest.mark.soak)])
 def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
-    lab: Lab,
+    lab: Lab, failures: int
 ) -> None:
     """
     An insider adds 3,000 fake members that later stop responding, and opens 20 links
@@ -131,11 +132,11 @@ def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
                 accepted += sybils.link(connection, number)
             lab.record_timing("links accepted from fake members", accepted)
 
-        # Wait for 100 failures to be detected. Probing finds about one per second.
+        # Probing detects about one failure per second.
         lab.wait_for_each(
             nodes,
-            lambda node: len(node.names("alive")) < 2900,
-            "100 fake members fail",
+            lambda node: len(node.names("alive")) < 3000 - failures,
+            f"{failures} fake members fail",
             300,
         )
         for node in nodes:
