@@ -123,17 +123,23 @@ class Seeds(Struct):
         """
         Try the addresses of members from the previous run until a join succeeds.
 
-        The addresses are tried in order, a few at a time.
+        The addresses are tried in order, a few at a time. The delay starts to grow only
+        after each of them has had a turn. A node that has just started does not ping
+        dead members, so it has no other way to find the few that are back after an
+        outage.
         """
         delays = self._retry_delays()
         distinct = list(dict.fromkeys(addresses))
         per_attempt = min(REMEMBERED_PER_ATTEMPT, len(distinct))
         candidates = cycle(distinct)
+        untried = len(distinct)
         while distinct and not self._has_joined:
             for address in islice(candidates, per_attempt):
                 if not self.is_live_at(address):
                     self.join(address)
-            await deferLater(self.reactor, next(delays))
+            untried -= per_attempt
+            delay = MIN_RETRY_DELAY if untried > 0 else next(delays)
+            await deferLater(self.reactor, delay)
 
     async def first_attempt_errors(self, max_wait: float) -> list[str]:
         """

@@ -12,6 +12,8 @@ from gossipchat.errors import AddressUnavailableError
 from gossipchat.node.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
+    MIN_RETRY_DELAY,
+    REMEMBERED_PER_ATTEMPT,
     AdvertisedAddress,
     Seeds,
 )
@@ -114,6 +116,20 @@ def test_remembered_members_are_tried_only_until_a_join_succeeds() -> None:
     harness.retry(3)
 
     assert sorted(harness.attempts) == [A, B]
+
+
+def test_every_remembered_member_is_tried_once_before_the_retries_slow_down() -> None:
+    """After a power outage, only one of a hundred members may be back."""
+    remembered = [Address("192.0.2.1", port) for port in range(1, 100)]
+    harness = Harness([], remembered=remembered)
+
+    harness.pump([MIN_RETRY_DELAY] * (len(remembered) // REMEMBERED_PER_ATTEMPT))
+
+    assert set(harness.attempts) == set(remembered)
+    harness.retry(10)
+    count = len(harness.attempts)
+    harness.advance(MAX_RETRY_DELAY - 1)
+    assert len(harness.attempts) == count
 
 
 @pytest.mark.parametrize("seed_joins_us", [False, True])
