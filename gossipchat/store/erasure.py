@@ -142,12 +142,20 @@ class Eraser:
         self.has_backlog = self._is_anything_queued()
         self.originals: list[bytes] = []
         self.has_left_traces = False
+        self._placeholders: list[Reference] = []
 
     def roll_back(self) -> None:
         """Forget what was erased in a transaction that has been rolled back."""
         self.has_backlog = True
         self.originals = []
         self.has_left_traces = False
+        self._placeholders = []
+
+    def take_placeholders(self) -> list[Reference]:
+        """Return the messages that were given a placeholder since the last call."""
+        placeholders = self._placeholders
+        self._placeholders = []
+        return placeholders
 
     # --- Arriving batches -------------------------------------------------------------
 
@@ -368,6 +376,7 @@ class Eraser:
                 "redaction": redaction.n,
             },
         )
+        self._placeholders.append(Reference(run.batch.feed.entry(seq), entry.hlc))
 
     def _record_traces(self) -> None:
         if not self.has_left_traces:

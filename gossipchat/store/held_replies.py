@@ -96,9 +96,9 @@ class HeldReplies:
         parent = reply.reply_to and _key_of(reply.reply_to)
         return feed_row, reply.id.seq, None, False, encoded, parent
 
-    def wake(self, shown: Iterable[ChatMessage]) -> int:
+    def wake(self, shown: Iterable[ChatMessage | Reference]) -> int:
         """
-        Make the held replies to newly visible messages due.
+        Make the held replies to newly visible messages or placeholders due.
 
         Returns:
             The total size of those replies in bytes, or 0 if there are none.
@@ -107,7 +107,7 @@ class HeldReplies:
             return 0
         woken = []
         size = 0
-        keys = (_pack_key(message.id, message.hlc) for message in shown)
+        keys = (_pack_key(parent.id, parent.hlc or 0) for parent in shown)
         for group in batched(keys, MAX_PARENTS_PER_QUERY):
             cursor = self._database.execute(
                 "SELECT rowid, length(line) FROM future"

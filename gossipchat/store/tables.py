@@ -84,7 +84,7 @@ from gossipchat.store.rows import (
 )
 from gossipchat.store.search import split_words
 from gossipchat.store.statements import SELECT_RULE_CHANGES
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
 
 WAL_BYTES_PER_ROW = 1_500
 """Estimated growth of the write-ahead log (WAL) for each entry that is written."""
@@ -271,10 +271,10 @@ class LogTables:
             rows_by_table[table].append(row)
         for table, rows in rows_by_table.items():
             self._insert(table, rows)
-        has_due_replies = self._wake_replies(
-            arrival.message for arrival in arrivals if arrival.n not in held
-        )
         self.written_bytes += self.eraser.after_write(batches)
+        shown = (arrival.message for arrival in arrivals if arrival.n not in held)
+        placeholders = self.eraser.take_placeholders()
+        has_due_replies = self._wake_replies(chain(shown, placeholders))
         if request.needs_reread:
             set_mark(self.database, "unsettled", 1)
         return events.Persisted(
@@ -290,6 +290,8 @@ class LogTables:
     def erase_queued(self) -> None:
         """Erase deleted messages from a few of the batches that ``put`` left queued."""
         self.written_bytes += self.eraser.step()
+        # Chat is not notified, but its wait for these replies ends with a ``Reveal``.
+        self._wake_replies(self.eraser.take_placeholders())
 
     def _overlapping_feeds(self, batches: Sequence[StoredBatch]) -> set[FeedId]:
         """
@@ -739,7 +741,7 @@ class LogTables:
         self._wake_replies(shown)
         return tuple(shown)
 
-    def _wake_replies(self, shown: Iterable[ChatMessage]) -> bool:
+    def _wake_replies(self, shown: Iterable[ChatMessage | Reference]) -> bool:
         """Make the held replies to messages due, and return whether there were any."""
         size = self._held.wake(shown)
         self.written_bytes += size

@@ -197,6 +197,39 @@ def test_deletion_still_applies_after_its_entry_expires_and_a_database_rebuild(
     assert store.message(last_of(message).id).redacted
 
 
+def test_held_reply_is_shown_as_soon_as_its_deleted_parent_has_a_placeholder(
+    store: BlockingStore,
+) -> None:
+    """Backfill goes newest first, so this is the usual order of these three entries."""
+    ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
+    question = ann.send("question")
+    store.put(bob.send(Say(text="answer", reply_to=last_of(question))))
+    deletion = ann.delete(question)
+    store.put(deletion)
+    erased = StoredBatch(batch=erased_by(deletion, question), messages=())
+
+    done = store.persist(replace(persist_request(), batches=(erased,)))
+
+    assert done.has_due_replies
+    (reply,) = store.reveal(WALL).messages
+    assert (reply.text, reply.gap) == ("answer", False)
+
+
+def test_deleting_a_held_reply_erases_it_and_releases_the_replies_to_it(
+    store: BlockingStore,
+) -> None:
+    ann, bob = Sender(), Sender(make_author(BOB), wall_ms=WALL + 1000)
+    reply = bob.send(Say(text=SENSITIVE, reply_to=last_of(ann.send("missing"))))
+    store.put(reply, bob.send(Say(text="answer", reply_to=last_of(reply))))
+
+    store.put(bob.delete(reply))
+
+    revealed = store.reveal(WALL)
+    assert [message.text for message in revealed.messages] == ["answer"]
+    assert not revealed.has_held_replies
+    assert_is_erased_from_files(store)
+
+
 def test_node_that_missed_a_deletion_learns_of_it_from_an_erased_edit(
     store: BlockingStore,
 ) -> None:
