@@ -261,6 +261,7 @@ def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
 # --- Floods ---------------------------------------------------------------------------
 
 
+@pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
 def test_flood_from_many_identities_causes_only_the_flooders_data_to_be_deleted(
     store: BlockingStore, kind: str
