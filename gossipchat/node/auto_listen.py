@@ -7,6 +7,9 @@ another host shows that the user wants more, so the node then listens on all int
 Once the node has met another member, its address is saved in the data directory. The
 members expect it there after a restart, and the node rejoins them even without a seed.
 Creating or joining a team saves an address too.
+
+``--advertise`` is never reused, because a router's public address can change and a data
+directory can move to another host. It is recorded only to warn if it is left out.
 """
 
 import time
@@ -31,6 +34,9 @@ from gossipchat.types import DEFAULT_PORT, Address
 
 LISTEN_FILE = "listen.json"
 """The file in the data directory that stores an automatically chosen address."""
+
+ADVERTISE_FILE = "advertise.json"
+"""The file in the data directory that records the latest ``--advertise`` option."""
 
 LOOKUP_TIMEOUT = 2.0
 """Maximum seconds that startup waits for the seeds' host names to resolve. Seeds that
@@ -109,6 +115,32 @@ def write_listen_address(data_dir: Path, address: Address, sync: bool = False) -
     """Save the node's listen address for later starts, or raise ``StoreError``."""
     content = {"host": address.host, "port": address.port}
     write_json(data_dir / LISTEN_FILE, content, sync=sync)
+
+
+def track_advertise_option(settings: NodeSettings) -> str | None:
+    """
+    Record ``--advertise``, or return a warning if only an earlier run had that option.
+
+    Without the option, a node behind a forwarded port advertises its private address,
+    and the members that depend on it as their relay may lose contact with each other.
+    """
+    path = settings.data / ADVERTISE_FILE
+    previous = read_json(path, str)
+    if settings.advertise is not None:
+        host, port = settings.advertise
+        option = str(Address(host, port)) if port else host
+        if option != previous:
+            # A failing disk is reported elsewhere.
+            with suppress(StoreError):
+                write_json(path, option)
+        return None
+    if previous is None:
+        return None
+    return (
+        f"this node used to run with --advertise {previous}, but was started without"
+        " it, so members on other networks may be unable to connect; restart it with"
+        f" that option, or delete {path} and restart it if the option is not needed"
+    )
 
 
 def _may_be_remote(host: str) -> bool:

@@ -32,6 +32,7 @@ IDENTITY_FILES = (
     "gossipchat.db*",
     "members.json",
     "listen.json",
+    "advertise.json",
     "credentials.json",
     "conversations",
     "irc.json",

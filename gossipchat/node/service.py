@@ -23,6 +23,7 @@ from gossipchat.node.auto_listen import (
     ListenPlan,
     plan_listen_address,
     save_listen_address,
+    track_advertise_option,
 )
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.data_dir import create_keyring, read_keyring
@@ -155,6 +156,7 @@ class NodeService(Service):
             listen, advertise = self._wait_for_addresses()
             node.open(listen, advertise)
         self._warn_if_open_to_local_users()
+        self._warn_if_advertise_is_missing(configured)
         self._open_invites(configured)
         node.left.wait().addCallback(self._exit_soon)
 
@@ -244,6 +246,12 @@ class NodeService(Service):
                 " For a cluster without a team, run `gossipchat keygen --write`, or"
                 " pass --open to hide this warning"
             )
+
+    def _warn_if_advertise_is_missing(self, configured: NodeSettings) -> None:
+        text = track_advertise_option(configured)
+        if text is not None:
+            self._warn_at_startup(text)
+            self.node.add_warning("advertise", text)
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)

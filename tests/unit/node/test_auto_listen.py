@@ -9,12 +9,14 @@ import pytest
 from gossipchat.errors import AddressUnavailableError
 from gossipchat.net.addresses import canonical_ip
 from gossipchat.node.auto_listen import (
+    ADVERTISE_FILE,
     LISTEN_FILE,
     ListenPlan,
     plan_listen_address,
     save_listen_address,
+    track_advertise_option,
 )
-from gossipchat.node.settings import ALL_INTERFACES
+from gossipchat.node.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.tap import build_settings
 from gossipchat.types import Address
 
@@ -130,3 +132,25 @@ def test_hanging_lookup_does_not_block_startup_or_other_seeds(tmp_path: Path) ->
 
     assert result is not None
     assert result.seed_ips == ("10.0.0.1",)
+
+
+@pytest.mark.parametrize(
+    ("advertise", "option"),
+    [
+        (("203.0.113.1", 443), "203.0.113.1:443"),
+        (("2001:db8::1", 7946), "[2001:db8::1]:7946"),
+        (("chat.example.com", 0), "chat.example.com"),
+    ],
+)
+def test_every_start_without_an_earlier_advertise_option_warns_until_it_is_forgotten(
+    tmp_path: Path, advertise: tuple[str, int], option: str
+) -> None:
+    plain = NodeSettings(tmp_path)
+    assert track_advertise_option(plain) is None
+    assert track_advertise_option(NodeSettings(tmp_path, advertise=advertise)) is None
+
+    for _ in range(2):
+        assert f"--advertise {option}," in str(track_advertise_option(plain))
+
+    (tmp_path / ADVERTISE_FILE).unlink()
+    assert track_advertise_option(plain) is None
