@@ -587,6 +587,8 @@ def format_health_problems(status: schema.StatusInfo) -> str:
         problems.append("this device has been removed from the team")
     if not status.reachable:
         problems.append("other members are not reaching this node")
+    if status.relayed and not status.relays:
+        problems.append("no relay is connected")
     if status.silent_seeds:
         problems.append(f"no seed has responded ({', '.join(status.silent_seeds)})")
 

@@ -185,6 +185,8 @@ class NodeStatus(Struct, frozen=True):
         has_problem = self.unreachable or self.behind or self.silent_seeds
         if self.team is not None and self.team.is_removed:
             return False
+        if self.is_relayed and not self.relays:
+            return False
         return self.store_ok and self.is_reachable and not has_problem
 
 

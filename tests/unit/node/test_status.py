@@ -59,6 +59,23 @@ def test_unreachable_node_is_not_healthy() -> None:
     assert not status.healthy
 
 
+@pytest.mark.parametrize("relays", [(), (NodeName("server"),)])
+def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
+    relays: tuple[NodeName, ...],
+) -> None:
+    status = NodeStatus(
+        members={Status.ALIVE: 2},
+        unreachable=(),
+        linked=(),
+        warnings=(),
+        uptime_s=1.0,
+        is_relayed=True,
+        relays=relays,
+    )
+
+    assert status.healthy == bool(relays)
+
+
 def test_node_without_live_peers_counts_as_reachable() -> None:
     monitor = monitor_of_joined_node(Clock())
 
