@@ -51,6 +51,12 @@ def format_text(message: ChatMessage, nick_of: Callable[[PersonId], str]) -> str
     return text.replace(CTCP_DELIMITER, "")
 
 
+def has_code_block(message: ChatMessage) -> bool:
+    """Return whether a message contains a code block, at any depth."""
+    spans = tree.walk(message.formatting or ())
+    return any(isinstance(span, tree.CodeBlock) for span in spans)
+
+
 def render_spans(spans: Spans) -> str:
     """Render spans as lines of text. No formatting carries over to the next line."""
     writer = _Writer()

@@ -39,7 +39,7 @@ from gossipchat.chat.conversation import (
 )
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.directory import UserDirectory
-from gossipchat.frontends.irc.formatting import format_text
+from gossipchat.frontends.irc.formatting import format_text, has_code_block
 from gossipchat.frontends.irc.protocol import (
     MAX_LINE_BYTES,
     Reply,
@@ -79,6 +79,9 @@ MAX_SEPARATE_LINES = 256
 with ``LINE_SEPARATOR`` and wrapped, so that no text is lost."""
 
 LINE_SEPARATOR = " | "
+
+TAB_WIDTH = 4
+"""Columns between tab stops in a message that contains a code block."""
 
 MAX_TEXT_BYTES = 48 * 1024
 """Size at which rendered text is truncated. A message has at most 30,000 bytes, but
@@ -283,7 +286,12 @@ def _render_text(
     lines = _split_lines(truncate(text, MAX_TEXT_BYTES), offsets)
     command = "NOTICE" if isinstance(message.body, Notice) else "PRIVMSG"
     is_action = isinstance(message.body, Emote)
-    return _render_lines(envelope, command, lines, is_action=is_action)
+    rendered = _render_lines(envelope, command, lines, is_action=is_action)
+    if rendered is None or not has_code_block(message):
+        return rendered
+    # A multiline batch keeps the exact text, so only the separate lines are replaced.
+    padded = _render_lines(envelope, command, _pad_code(text), is_action=is_action)
+    return rendered._replace(replies=(padded or rendered).replies)
 
 
 def _render_attachment(
@@ -383,6 +391,17 @@ def _split_lines(text: str, concat_offsets: set[int]) -> Iterator[_Fragment]:
         continues_previous = not is_line_break
     remaining_lines = filter(None, text[start:].split("\n"))
     yield _Fragment(LINE_SEPARATOR.join(remaining_lines), continues_previous)
+
+
+def _pad_code(text: str) -> Iterator[_Fragment]:
+    """
+    Split a text that contains code into lines, using spaces to preserve its layout.
+
+    irssi shows a tab as an inverted ``I``, and a PRIVMSG cannot be empty.
+    """
+    expanded = text.strip("\n").expandtabs(TAB_WIDTH)
+    for line in _split_lines(truncate(expanded, MAX_TEXT_BYTES), set()):
+        yield line._replace(text=line.text or " ")
 
 
 def _render_lines(

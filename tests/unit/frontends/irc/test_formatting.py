@@ -119,3 +119,18 @@ def test_ctcp_from_a_client_is_refused_and_not_stored(
 
     assert commands(replies) == ["404", "531"]
     assert server.stored_texts == []
+
+
+@pytest.mark.parametrize("intro", ["See", "**See**"])
+def test_code_block_keeps_its_indentation_and_blank_lines_in_any_client(
+    server: Server, anna: FakeClient, intro: str
+) -> None:
+    modern = server.sign_in("cleo", "batch", "draft/multiline", "message-tags")
+    modern.send("JOIN #lobby")
+    anna.receive()
+
+    server.receive_remote("bert", f"{intro}\n```\nall:\n\tcc\ta.c\n\nend:\n```")
+
+    assert texts(anna.receive())[2:-1] == ["all:", "    cc  a.c", " ", "end:"]
+    batch = [line for line in modern.receive() if " PRIVMSG " in line]
+    assert texts(batch)[2:-1] == ["all:", "\tcc\ta.c", "", "end:"]
