@@ -19,6 +19,7 @@ from gossipchat.chat.presence_types import (
 from gossipchat.chat.token_bucket import TokenBucket
 from gossipchat.errors import HandleTakenError, RateLimitError
 from gossipchat.identity.person import (
+    OWNER,
     AccountId,
     Person,
     PersonChanged,
@@ -119,6 +120,12 @@ class PeopleService:
     def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
         """Return the person who uses an account on a device."""
         return self._people.person_on(device, account)
+
+    def host_nick(self, person: Person) -> str | None:
+        """Return who runs the node that a person uses, or None if it is their own."""
+        if person.kind is PersonKind.OWNER or not person.devices:
+            return None
+        return self.get(self.person_on(person.devices[0], OWNER)).nick
 
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices. An unknown person has none."""

@@ -177,7 +177,7 @@ def _describe_membership_changes(
     old_ids = {member.id for member in previous.members}
     new_ids = {member.id for member in room.members}
     added = [
-        notice(f"{member.nick} can now read {room.room}.")
+        notice(_describe_new_member(member, room.room))
         for member in room.members
         if member.id not in old_ids
     ]
@@ -187,3 +187,10 @@ def _describe_membership_changes(
         if member.id not in new_ids
     ]
     return added + removed
+
+
+def _describe_new_member(member: schema.RoomMemberInfo, room: str) -> str:
+    text = f"{member.nick} can now read {room}."
+    if member.host is not None:
+        text += f" So can {member.host}, who runs the node that {member.nick} uses."
+    return text

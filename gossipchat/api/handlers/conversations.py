@@ -28,7 +28,7 @@ from gossipchat.chat.conversation import (
     parse_room,
 )
 from gossipchat.errors import RefusedError, UsageError, as_refusal
-from gossipchat.identity.person import OWNER, Person, PersonId, PersonKind
+from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
     ConversationState,
     MuteTarget,
@@ -338,15 +338,8 @@ def _member_info(caller: Caller, member: RoomMember) -> schema.RoomMemberInfo:
         nick=person.nick,
         rank=rank,
         joined=member.has_joined,
-        host=_host_nick(caller, person),
+        host=caller.node.people.host_nick(person),
     )
-
-
-def _host_nick(caller: Caller, person: Person) -> str | None:
-    if person.kind is PersonKind.OWNER or not person.devices:
-        return None
-    people = caller.node.people
-    return people.get(people.person_on(person.devices[0], OWNER)).nick
 
 
 # --- Rules ----------------------------------------------------------------------------

@@ -179,6 +179,7 @@ class PrivateRoomRelay:
             current = self._directory.user(member.person)
             if previous is None:
                 self._send_join(user, room, member, current)
+                self._report_host(user, room, current)
                 continue
             if previous.is_operator != member.is_operator:
                 self._send_operator_status(user, room, member, current)
@@ -187,6 +188,16 @@ class PrivateRoomRelay:
         for person in old_members:
             user.relay(self._departure(user, room, person, kick), sender=room)
         self._report_void_changes(user, old, new)
+
+    def _report_host(self, user: LocalUser, room: PrivateRoom, added: User) -> None:
+        """Say who else can read a room if its new member uses someone else's node."""
+        host = self._directory.node.people.host_nick(added.person)
+        if host is not None:
+            text = (
+                f"{added.nick} can now read this channel. So can {host}, who runs the"
+                f" node that {added.nick} uses."
+            )
+            self._send_notice(user, room, text)
 
     def _report_void_changes(
         self, user: LocalUser, old: PrivateRoomView | None, new: PrivateRoomView

@@ -312,3 +312,16 @@ def test_membership_changes_of_a_private_room_are_announced(
 
     assert "-- bob can now read &club." in chat.type("/invite bob")
     assert "-- bob is no longer a member of &club." in chat.type("/kick bob")
+
+
+def test_notice_of_an_invited_account_names_the_host_who_can_also_read_the_room(
+    chat: SessionDriver,
+) -> None:
+    chat.node.remote("wren", "bob")
+    chat.refresh()
+    chat.type("/private club")
+
+    assert (
+        "-- wren can now read &club. So can bob, who runs the node that wren uses."
+        in chat.type("/invite wren")
+    )

@@ -135,6 +135,24 @@ def test_client_gets_a_join_when_a_private_room_member_is_invited_or_returns(
     assert "&family" not in repr(anna.send())
 
 
+def test_client_is_told_who_hosts_an_account_that_is_invited_to_a_private_room(
+    server: Server,
+) -> None:
+    anna = server.sign_in("anna")
+    server.node.remote("bert")
+    wren = server.node.remote("wren", "bert")
+    anna.send("JOIN &family")
+    (family,) = server.account("anna").private_rooms()
+
+    result_of(server.account("anna").send(family, Invitation(person=wren.id)))
+    server.advance(SYNC_DELAY)
+
+    assert anna.receive()[-1] == (
+        ":irc.test NOTICE &family :wren can now read this channel. So can bert, who"
+        " runs the node that wren uses."
+    )
+
+
 def test_nick_change_of_an_offline_private_room_member_is_sent_to_the_client(
     server: Server,
 ) -> None:
