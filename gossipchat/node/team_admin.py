@@ -133,7 +133,7 @@ class TeamAdmin:
 
     def find_device(self, person: PersonId, text: str) -> AuthorKey:
         """
-        Return a person's current or former device by its name or a prefix of its ID.
+        Return a person's current or former device by a prefix of its name or its ID.
 
         Raises:
             RefusedError: No device matches, or several do.
@@ -157,6 +157,18 @@ class TeamAdmin:
             if matches:
                 ids = " or ".join(key.hex() for key in matches)
                 raise RefusedError(f"{short_repr(text)} is ambiguous; use {ids}")
+        # Former devices count too. Otherwise, a prefix that was meant for a lost laptop
+        # could select its replacement once someone else has removed the lost one.
+        matches = [
+            key
+            for key in dict.fromkeys([*current, *former])
+            if text and self._people.node_name(key).startswith(text)
+        ]
+        if len(matches) == 1:
+            return matches[0]
+        if matches:
+            names = " or ".join(map(self._people.node_name, matches))
+            raise RefusedError(f"{short_repr(text)} is ambiguous; use {names}")
         names = ", ".join(map(self._people.node_name, current)) or "none"
         raise RefusedError(
             f"{self._people.get(person).nick} has no device named {short_repr(text)};"

@@ -146,8 +146,8 @@ def _roster_person(caller: Caller, reference: str) -> Person:
         raise RefusedError(f"{person.nick} is not in the team")
     host = caller.node.people.node_name(person.devices[0])
     raise RefusedError(
-        f"{person.nick} has no device of their own and signs in to {host}; use"
-        f" `gossipchat account` there, as in `gossipchat account remove {person.nick}`"
+        f"{person.nick} has only an account on {host}, and no device or role; to remove"
+        f" the account, run `gossipchat account remove {person.nick}` on that computer"
     )
 
 

@@ -108,6 +108,28 @@ def test_removing_a_person_from_a_terminal_requires_confirmation(lab: Lab) -> No
     assert set(roster_on(anna)) == {"anna"}
 
 
+def test_remove_accepts_a_device_name_prefix_and_explains_accounts(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    team.link("laptop-old", to="bert")
+    team.link("laptop-new", to="bert")
+    anna, _, _ = lab.start_team(team, "anna", "laptop-old", "laptop-new")
+    remove_device = ("remove", "bert", "--device")
+    assert "is ambiguous" in refusal(anna, *remove_device, "laptop")
+
+    anna.request("remove", user="bert", device="laptop-o")
+
+    _, devices = roster_on(anna)["bert"]
+    assert devices & {"laptop-old", "laptop-new"} == {"laptop-new"}
+    assert "already been removed" in refusal(anna, *remove_device, "laptop-o")
+    # The prefix must not select the remaining laptop now.
+    assert "is ambiguous" in refusal(anna, *remove_device, "laptop")
+
+    anna.request("add_account", account="wren")
+    advice = refusal(anna, "remove", "wren", "--yes")
+    assert "has only an account on anna" in advice
+    assert "run `gossipchat account remove wren`" in advice
+
+
 def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> None:
     """The thief has used the owner's laptop to remove every other device."""
     team = TeamBuilder.of("anna", "bert")
