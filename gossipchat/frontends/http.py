@@ -51,10 +51,22 @@ class SingleRequestChannel(HTTPChannel):
         super().__init__()  # type: ignore[no-untyped-call]
         self.requestFactory = partial(_InMemoryRequest, handle)
         self._received_bytes = 0
+        self._was_reset = False
+
+    def connectionMade(self) -> None:
+        """Set up the connection, or abort it if the client has already reset it."""
+        try:
+            super().connectionMade()  # type: ignore[no-untyped-call]
+        except OSError:
+            # HTTPChannel first sets TCP_NODELAY, which fails on macOS after a reset.
+            self._was_reset = True
+            self.transport.abortConnection()
 
     def dataReceived(self, data: bytes) -> None:
         """Parse the data, or abort the connection if the request is too large."""
         # After an upgrade to WebSocket, Twisted no longer calls this method.
+        if self._was_reset:
+            return
         self._received_bytes += len(data)
         if self._received_bytes > MAX_HTTP_REQUEST_BYTES:
             self.transport.abortConnection()
@@ -213,7 +225,7 @@ class _AnonymousChannel(SingleRequestChannel):
         self._slots = slots
 
     def connectionMade(self) -> None:
-        super().connectionMade()  # type: ignore[no-untyped-call]
+        super().connectionMade()
         self._slot = self._slots.admit(self.transport)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
