@@ -62,6 +62,9 @@ INVITER_OFFLINE = "The inviter is offline. Waiting for their node to come back."
 
 PRIVATE_ADDRESSES = (
     " The code has only private addresses, so it works only on the inviter's network."
+    " From elsewhere, ask for a new code once a node in the team has a public address."
+    " To make this host that node, join through an SSH tunnel: see"
+    ' "Add a server to an existing team" in docs/how-to/connect-remote-members.md.'
 )
 
 _PROBLEMS = {
