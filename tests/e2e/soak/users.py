@@ -252,7 +252,13 @@ class User:
 
     def _check_receipt(self) -> None:
         """Ask who has a public message, and then look for it on each of those nodes."""
-        write = self._choose_recent(lambda write: write.conversation in PUBLIC_ROOMS)
+
+        def is_shown_once_stored(write: Write) -> bool:
+            # A node that has stored a reply shows it only after the parent.
+            is_public = write.conversation in PUBLIC_ROOMS
+            return is_public and write.kind is not WriteKind.REPLY
+
+        write = self._choose_recent(is_shown_once_stored)
         if write is None:
             return
         with self._device.session() as client:
