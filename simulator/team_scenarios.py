@@ -10,10 +10,11 @@ while processes, disks and the network fail. Removed devices keep running::
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Hashable, Mapping
+from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+from gossipchat.chat.events import MessagesHidden
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
@@ -82,6 +83,12 @@ class TeamChecker(InvariantChecker):
             departed = event.previous.devices.keys() - event.roster.devices.keys()
             hosts = self._cluster.nodes.values()
             self.removed |= {host.hostname for host in hosts if host.key in departed}
+        elif isinstance(event, MessagesHidden):
+            # Users no longer see these messages. If they become valid again, the node
+            # has to deliver them again.
+            for message in event.messages:
+                self.delivered[node.hostname].pop(message.id, None)
+                self.loaded_at_startup[node.hostname].discard(message.id)
 
     def send_refused(
         self, node: SimulatedNode, request_id: Hashable, reason: str
@@ -149,7 +156,14 @@ class TeamScenario(FaultScenario):
             self.checker.lost_entries.update(node.sent_ids.values())
             self.destroyed.add(node.hostname)
             self.kill(node)
-        return violations or super().check_recovery()
+        return violations or [*super().check_recovery(), *self._check_hidden_messages()]
+
+    def _check_hidden_messages(self) -> Iterator[Violation]:
+        for node in self.cluster.running_nodes:
+            for entry_id, message in node.disk.hidden_messages.items():
+                if entry_id.author in node.team.roster.devices:
+                    problem = f"{node.name} hides {message.text!r} from a valid device"
+                    yield Violation(Guarantee.DURABILITY, problem, self._now)
 
     def _has_settled(self) -> bool:
         # A change can still be waiting for a slow disk or for a paused process.

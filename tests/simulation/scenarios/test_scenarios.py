@@ -18,7 +18,7 @@ from simulator.scenarios import (
     Action,
     FaultScenario,
 )
-from simulator.team_scenarios import TeamScenario
+from simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import seeds
 
 # These seeds once exposed a bug. A seed only reproduces its scenario with the script
@@ -104,6 +104,12 @@ NAT_SCRIPT_REGRESSIONS = (
     6000246,
 )
 
+TEAM_SCRIPT_REGRESSIONS = (
+    # A new device crashed before it had stored the full roster. It hid the messages of
+    # the devices that it had forgotten, and the checker did not expect them to return.
+    7200071,
+)
+
 
 def assert_no_violations(scenario: FaultScenario) -> None:
     violations = scenario.run()
@@ -159,3 +165,8 @@ def test_scenario_that_once_exposed_a_bug_violates_no_guarantee(
 @pytest.mark.parametrize("seed", NAT_SCRIPT_REGRESSIONS)
 def test_nat_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=NAT_SCRIPT))
+
+
+@pytest.mark.parametrize("seed", TEAM_SCRIPT_REGRESSIONS)
+def test_team_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
+    assert_no_violations(TeamScenario(seed, script=TEAM_SCRIPT))
