@@ -102,6 +102,8 @@ NAT_SCRIPT_REGRESSIONS = (
     5000016,
     # Witnesses that already listed a crashed relay as dead canceled every crash check.
     6000246,
+    # A laptop that woke up probed members that had refuted before one that was dead.
+    7200082,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (
