@@ -244,9 +244,28 @@ class HonestTeam:
 
     def check_history(self) -> None:
         """Check that Anna's node has every honest message, member and rule intact."""
-        self._lab.wait_for_each(
-            self._sent, self._is_intact, "every honest message is intact", timeout=120
-        )
+        damage: dict[str, list[str]] = {}
+        checks = Counter[str]()
+
+        def is_intact(room: str) -> bool:
+            checks[room] += 1
+            damage[room] = self._find_damage(room)
+            return not damage[room]
+
+        try:
+            self._lab.wait_for_each(
+                self._sent, is_intact, "every honest message is intact", timeout=120
+            )
+        except AssertionError as exc:
+            # A low number of checks means that the node was slow to answer.
+            for room, lines in damage.items():
+                exc.add_note(
+                    f"{room}: {len(lines)} of {len(self._sent[room])} messages differ"
+                    f" after {checks[room]} checks"
+                )
+                for line in lines:
+                    exc.add_note(f"  {line}")
+            raise
         (room,) = [
             room
             for room in self.anna.stream("private_rooms")
@@ -274,9 +293,15 @@ class HonestTeam:
         for row, text in zip(node.say_many(texts, SHARED_ROOM), texts, strict=True):
             self._sent[SHARED_ROOM][row["id"]] = text
 
-    def _is_intact(self, room: str) -> bool:
+    def _find_damage(self, room: str) -> list[str]:
+        """Describe each honest message that is missing or changed on Anna's node."""
         expected = self._sent[room]
-        return current_texts(self.anna, room, expected) == expected
+        texts = current_texts(self.anna, room, expected)
+        return [
+            f"{id} ({text[:30]!r}) is {repr(texts[id]) if id in texts else 'missing'}"
+            for id, text in expected.items()
+            if texts.get(id) != text
+        ]
 
     def _say(
         self, node: NodeProcess, room: str, text: str, room_on_annas_node: str = ""
