@@ -327,6 +327,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unsettled``: set while messages in private rooms need to be decrypted again.
     - ``unerased``: set while deleted text may still be present in the files.
+    - ``traffic``: how much each author has sent recently, as MessagePack.
     - ``probe``: random bytes that are written to test a disk that has failed.
     """
     return fetch_value(database, "SELECT value FROM marks WHERE what = ?", name) or 0

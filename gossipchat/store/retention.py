@@ -18,9 +18,10 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from itertools import pairwise
 from math import inf
+from operator import itemgetter
 from typing import NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct, field, msgpack
 
 from gossipchat.chat.entries import EntryKind
 from gossipchat.log.clock import milliseconds
@@ -28,7 +29,7 @@ from gossipchat.replication.events import FloorRaised
 from gossipchat.store import statements
 from gossipchat.store.accounting import EVICTABLE, DiskBudget, UsageAccount, row_cost
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import fetch_value, to_unsigned
+from gossipchat.store.database import fetch_value, get_mark, set_mark, to_unsigned
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 
 MAX_DELETIONS_PER_STEP = 256
@@ -43,6 +44,10 @@ that was updated least recently is evicted first."""
 
 MAX_TRACKED_AUTHORS = 16_384
 """Maximum number of authors whose recent traffic is tracked."""
+
+MAX_SAVED_AUTHORS = 1024
+"""Maximum number of authors whose recent traffic is saved for the next startup. The
+authors who have sent the most are saved."""
 
 MAX_STATE_BYTES = 16 << 20
 """Maximum size of an author's ``UsageAccount.STATE``. Deleting batches does not shrink
@@ -171,6 +176,14 @@ class _Usage(NamedTuple):
     author: AuthorKey
 
 
+class _SavedTraffic(Struct):
+    """The authors' recent traffic, as it is stored in the ``traffic`` mark."""
+
+    hour: int
+    """When the amounts were last halved, in hours since the Unix epoch."""
+    recent_bytes: list[tuple[AuthorKey, int]]
+
+
 class _StoredBatch(NamedTuple):
     last: int
     tip: bytes
@@ -210,6 +223,10 @@ class Retention:
         # The charges for each author's arrivals, halved at the start of every hour.
         self._recent_bytes = BoundedDict[AuthorKey, int](MAX_TRACKED_AUTHORS)
         self._hour = 0
+        if encoded := get_mark(database, "traffic"):
+            saved = msgpack.decode(encoded, type=_SavedTraffic)
+            self._recent_bytes.update(saved.recent_bytes)
+            self._hour = saved.hour
 
     # --- Tracking what authors send ---------------------------------------------------
 
@@ -227,12 +244,28 @@ class Retention:
 
     def record_arrival(self, author: AuthorKey, cost: int, arrived_ms: int) -> None:
         """Add to an author's recent traffic, which ``evict`` uses to detect floods."""
-        hour = arrived_ms // HOUR_MS
+        self.decay_traffic(arrived_ms)
+        self._recent_bytes.put(author, self._recent_bytes.get(author, 0) + cost)
+
+    def decay_traffic(self, wall_ms: int) -> None:
+        """Halve the authors' recent traffic once for each hour that has passed."""
+        hour = wall_ms // HOUR_MS
         if hour > self._hour:
             for known in self._recent_bytes:
                 self._recent_bytes[known] >>= hour - self._hour
         self._hour = hour
-        self._recent_bytes.put(author, self._recent_bytes.get(author, 0) + cost)
+
+    def save_traffic(self) -> None:
+        """
+        Save the authors' recent traffic for the next startup.
+
+        A flood can leave each flooder with less data than a busy honest author. If a
+        restart made the node forget who had flooded it, ``evict`` would then delete the
+        honest author's messages first.
+        """
+        ascending = sorted(self._recent_bytes.items(), key=itemgetter(1))
+        saved = _SavedTraffic(self._hour, ascending[-MAX_SAVED_AUTHORS:])
+        set_mark(self._database, "traffic", msgpack.encode(saved))
 
     def commit(self) -> None:
         """Apply the pending changes to the daily totals after a successful commit."""

@@ -262,6 +262,7 @@ class Store:
         # A failure here loses nothing, because acknowledged writes are in the WAL.
         with suppress(sqlite3.Error):
             startup.record_clean_shutdown(self._connection, self._last_n)
+            self._tables.retention.save_traffic()
             self._checkpoint_and_truncate()
         self.reader.database.close()
         self._checkpoint_connection.close()
@@ -308,6 +309,7 @@ class Store:
             connection, wall_ms, last_n=next_n - 1, local_author=local_author
         )
         self._tables = LogTables(connection, next_n, local_author)
+        self._tables.retention.decay_traffic(wall_ms)
         self._inodes_at_open = self._inodes()
         self._size_limit = SizeLimit(connection, self.path, self._tables.retention)
         self._indexed_up_to = search.indexed_up_to(connection)
@@ -771,6 +773,8 @@ class Store:
             # The entry with the highest arrival number may have been deleted.
             set_mark(self._connection, "n", self._last_n)
             set_mark(self._connection, "unerased", 1)
+            # Saving this only at shutdown would lose it if a flood ended in a crash.
+            self._tables.retention.save_traffic()
             self._tables.written_bytes += step.deleted_bytes.total()
             self._tables.written_bytes += WAL_BYTES_PER_ROW * step.deleted_entries
         return step

@@ -313,6 +313,36 @@ def test_flood_from_identities_that_start_together_does_not_evict_a_busy_author(
     assert len(store.texts()) == 60
 
 
+@pytest.mark.parametrize("crashes", [False, True])
+def test_flooders_still_lose_data_first_after_a_restart(
+    store: BlockingStore, tmp_path_factory: pytest.TempPathFactory, crashes: bool
+) -> None:
+    """
+    After the flood, Ann stores more than most flooders. The database then fills up
+    again with so little from each author that none of them appears to be flooding.
+    """
+    store.write(*(make_entry("x" * 1000) for _ in range(60)))
+    store.enforce(max_bytes=LIMIT)
+    flood_with(store, FLOODS["huge entries"], identities=50, writes=200)
+    assert len(store.texts()) == 60
+    path = store.path
+    if crashes:
+        # A copy of the open database has only what a crash would leave behind.
+        path = tmp_path_factory.mktemp("crashed") / path.name
+        store.read(lambda reader: reader.database.execute("VACUUM INTO ?", [str(path)]))
+    store.raw.close()
+
+    restarted = BlockingStore(path)
+    with closing(restarted.raw):
+        floors = restarted.enforce(max_bytes=LIMIT)
+        for number in range(60):
+            author = make_author(identity(100 + number))
+            restarted.write(raw_entry("x-pad", bytes(10_000)), by=author)
+
+        assert floors
+        assert len(restarted.texts()) == 60
+
+
 def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
     store: BlockingStore,
 ) -> None:
@@ -397,7 +427,7 @@ def test_file_shrinks_when_the_limit_is_lowered(store: BlockingStore) -> None:
     large = [make_author(BOB), make_author(identity(1))]
     for number in range(300):
         store.write(f"{number} {'x' * 20_000}", by=large[number % 3 == 0])
-    store.restart()
+    store.restart(wall_ms=WALL + DAY_MS)  # Recent writes would count as a flood.
     assert directory_bytes(store) > 3 * LIMIT
 
     store.enforce(max_bytes=LIMIT)
