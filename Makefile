@@ -2,7 +2,7 @@
 # `make lint` also needs Node.js 18 or newer and npm, and some tests of the web UI use them.
 #
 #   make run ARGS="--seed HOST:PORT"   run a node in the foreground
-#   make test                          run the main test suite (about five minutes)
+#   make test                          run the main test suite (five to ten minutes)
 #   make test-full                     run the slower tests that CI also requires
 #   make test-trial                    run the integration tests under trial
 #   make test-as-macos                 the same, without the facilities that macOS lacks
@@ -145,7 +145,7 @@ bench-full: .venv/benched
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite all $(SERF)
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite one $(SERF)
 	$(REAL)/false_positives.py --real --members 16 --seconds 60 --seeds 1 $(SERF)
-	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF)
+	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 --relayed 12
 	$(REAL)/nat.py
 	$(REAL)/files.py
