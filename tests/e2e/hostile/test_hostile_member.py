@@ -266,12 +266,13 @@ class HonestTeam:
                 for line in lines:
                     exc.add_note(f"  {line}")
             raise
-        (room,) = [
+        (private_room,) = [
             room
             for room in self.anna.stream("private_rooms")
             if room["room"] == PRIVATE_ROOM
         ]
-        assert sorted(member["nick"] for member in room["members"]) == ["anna", "ben"]
+        nicks = sorted(member["nick"] for member in private_room["members"])
+        assert nicks == ["anna", "ben"]
         assert "troll!*@*" in str(self.anna.request("mode", room=MODERATED_ROOM))
 
     def check_shown_once(self, tail: Follower) -> None:
