@@ -235,10 +235,13 @@ def test_serfclient_gets_the_same_results_as_from_an_agent(
         client = serfclient.SerfClient(host, int(port), TOKEN, timeout=40)
         listener = serfclient.SerfClient(host, int(port), TOKEN, timeout=40)
         events = listener.stream("member-join,user:deploy,query:ask").body
+        # serfclient disables the timeout of a stream, so a missing event would hang.
+        listener.connection._socket.settimeout(40)
         results = [client.join(cluster.second.address).body]
 
+        # An agent may combine its own join and the second member's in a single event.
         joined = next(events).body
-        while joined["Members"][0]["Name"] != "second":
+        while "second" not in [member["Name"] for member in joined["Members"]]:
             joined = next(events).body
         results += [joined["Event"], sorted(joined["Members"][0])]
         (member,) = client.members(name="second").body["Members"]
