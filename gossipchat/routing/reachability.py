@@ -86,7 +86,13 @@ FIRST_INTERVAL = 1.0
 """Seconds until an inconclusive reachability test is repeated. The interval doubles
 each time."""
 
-MAX_DIRECT_INTERVAL = 8.0
+MAX_INCONCLUSIVE_INTERVAL = 3.0
+"""Maximum seconds between reachability tests that have no result. A node that has moved
+to a network that blocks UDP cannot rejoin until one of these tests succeeds, so this
+limits how long the node takes to notice the end of an outage."""
+
+BUSY_TESTER_DELAY = 8.0
+"""Seconds until a member that was too busy to run a test is asked again."""
 
 FIRST_RELAYED_INTERVAL = 15.0
 """Seconds until a node that has become relayed tests its reachability again. The
@@ -210,6 +216,7 @@ def handle_response(
         # The tester is a Serf agent, or this node itself.
         return _join_untested(state, test, is_serf_agent=reply is None)
     test.reply = reply
+    state.tested_networks.put(_network_of(test.tester), None)
     if test.was_reached or not reply.is_connecting:
         return _conclude(state, test, reply, now)
     wait = WAIT_BEHIND_NAT if _shows_nat(test) else WAIT_WITHOUT_NAT
@@ -223,6 +230,8 @@ def handle_failure(
 ) -> list[Effect]:
     """Discard a reachability test because the request for it failed."""
     state.tests.pop(test.nonce, None)
+    # Let ``consider_tester`` ask the next member that appears on that network.
+    state.tested_networks.pop(_network_of(test.tester), None)
     if not test.is_join:
         return []
     return [Notify(membership.JoinFailed(address=test.tester, reason=reason))]
@@ -240,7 +249,6 @@ def _start(
         attempt=attempt,
     )
     state.tests.put(test.nonce, test)
-    state.tested_networks.put(_network_of(tester), None)
     # With ``--reachable no``, the request only finds out the tester's key and our site.
     source = test.address if state.setting is Reachable.AUTO else None
     is_online = _is_relayed_and_online(state, now)
@@ -339,7 +347,7 @@ def _apply_result(
         # Try this tester again later. All nodes of an office ask the first outside
         # member at the same time, so it may only be busy.
         state.next_testers.put(reply.key, None)
-        effects += _schedule(state, MAX_DIRECT_INTERVAL, now)
+        effects += _schedule(state, BUSY_TESTER_DELAY, now)
     return [*effects, *state.announce(), *relays.schedule_review(state, now)]
 
 
@@ -594,7 +602,7 @@ def _schedule_with_backoff(state: RoutingState, now: float) -> list[Effect]:
     else:
         delay = max(schedule.interval, FIRST_INTERVAL)
     is_settled = _tests_periodically(state) and not schedule.is_outdated
-    limit = MAX_RELAYED_INTERVAL if is_settled else MAX_DIRECT_INTERVAL
+    limit = MAX_RELAYED_INTERVAL if is_settled else MAX_INCONCLUSIVE_INTERVAL
     schedule.interval = min(2 * delay, limit)
     return _schedule(state, delay, now)
 

@@ -210,6 +210,7 @@ class RoutingState:
     )
     schedule: ReachabilitySchedule = field(default_factory=ReachabilitySchedule)
     tested_networks: BoundedDict[bytes, None] = field(default_factory=BoundedDict)
+    """The networks on which a member has run a test, or is about to be asked to."""
     next_testers: BoundedDict[AuthorKey, None] = field(default_factory=BoundedDict)
     previous_address: Address | None = None
     """The address that this node still advertises while its new one is tested."""

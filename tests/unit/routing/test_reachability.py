@@ -147,6 +147,30 @@ def test_failed_reachability_request_fails_the_join_without_enabling_relays() ->
     assert not node.routing.is_relayed
 
 
+@pytest.mark.parametrize("request_has_failed", [True, False])
+def test_node_that_learns_of_the_cluster_without_joining_tests_its_address(
+    request_has_failed: bool,
+) -> None:
+    """The seed was unreachable, and a neighbor on the LAN supplied the member list."""
+    node = RoutingHarness()
+    request = request_join(node)
+    if request_has_failed:
+        node.handle(StreamFailed(request.stream, "timed out"))
+
+    node.learn(SEED)
+
+    (retry,) = node.advance(0.5).of(OpenStream)
+    assert retry.to == SEED.address
+
+
+def test_node_that_has_moved_repeats_an_unanswered_test_every_three_seconds() -> None:
+    node = node_in_office()
+    node.handle(Stalled(60.0))
+    node.advance(60)
+
+    assert len(node.advance(30).of(OpenStream)) == 10
+
+
 def test_partition_does_not_make_a_node_relayed() -> None:
     node = node_in_office()
     node.learn(replace(COLLEAGUE, status=Status.DEAD))
