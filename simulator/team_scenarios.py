@@ -167,7 +167,7 @@ class TeamScenario(FaultScenario):
 
     def _has_settled(self) -> bool:
         # A change can still be waiting for a slow disk or for a paused process.
-        if not self.team.has_converged():
+        if self.team.has_pending_change() or not self.team.has_converged():
             return False
         return all(
             node.team_file == node.team.stored() for node in self.cluster.running_nodes

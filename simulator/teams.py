@@ -60,6 +60,8 @@ class SimulatedTeam:
         self.builder = RosterBuilder(OWNER_HOST, seed=cluster.seed)
         self.keys_seen: dict[str, set[bytes]] = defaultdict(set)
         self.leaks: list[str] = []
+        # Each change, with its signer and the generation of the signer's process.
+        self._changes: list[tuple[RosterChangeId, SimulatedNode, int]] = []
         # The same key is sent on every link, and parsing it verifies a signature.
         self._parse_key = cache(partial(ClusterKey.parse, self.builder.team))
         cluster.links.tamper = self._inspect_frame
@@ -139,10 +141,10 @@ class SimulatedTeam:
         self, signer: str, statement: RosterStatement, action: str, name: str
     ) -> None:
         self.cluster.record_action(action, name, "by", signer)
-        request = AddStatementsRequest(
-            request_id=RosterChangeId(statement.id), statements=(statement,)
-        )
-        self.cluster.nodes[signer].handle(request)
+        node = self.cluster.nodes[signer]
+        change = RosterChangeId(statement.id)
+        self._changes.append((change, node, node.host.generation))
+        node.handle(AddStatementsRequest(request_id=change, statements=(statement,)))
 
     def _admit(
         self, name: str, signer: str, statement: RosterStatement, site: Site | None
@@ -196,6 +198,15 @@ class SimulatedTeam:
         """The devices that are not on the owner's roster, running or not."""
         devices = self.roster_of(OWNER_HOST).devices
         return [node for node in self.cluster.nodes.values() if node.key not in devices]
+
+    def has_pending_change(self) -> bool:
+        """Return whether a change is still waiting for its signer's disk."""
+        for change, signer, generation in self._changes:
+            if signer.host.generation != generation or change in signer.refusals:
+                continue
+            if all(response.request_id != change for response in signer.responses):
+                return True
+        return False
 
     def has_converged(self) -> bool:
         """

@@ -474,7 +474,7 @@ TEAM_MUTANTS = {
 
 MUTANTS = {
     "never-refutes": Mutant(
-        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=10
+        Components(membership=NeverRefutes), script=PAUSE_SCRIPT, known_seed=13
     ),
     "declares-suspects-dead": Mutant(
         Components(membership=DeclaresSuspectsDead),
@@ -495,7 +495,7 @@ MUTANTS = {
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
     "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
-    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=4),
+    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=1),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(

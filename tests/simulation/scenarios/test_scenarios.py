@@ -104,12 +104,19 @@ NAT_SCRIPT_REGRESSIONS = (
     6000246,
     # A laptop that woke up probed members that had refuted before one that was dead.
     7200082,
+    # A laptop's seeds were unreachable, and it then learned of the cluster from a
+    # neighbor. It did not test its address, because it had already tried that network.
+    7400037,
+    # A laptop on a network without UDP waited eight seconds between reachability tests.
+    7400059,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (
     # A new device crashed before it had stored the full roster. It hid the messages of
     # the devices that it had forgotten, and the checker did not expect them to return.
     7200071,
+    # The checker did not wait for a removal that was being written to a slow disk.
+    7400125,
 )
 
 
