@@ -74,7 +74,8 @@ class SybilMembers(FakeMember):
         Announce all fake members to the node in a push/pull, ignoring any response.
         """
         push_pull = PushPull(join=True, nodes=tuple(self.states))
-        with socket.create_connection(node.socket_address, timeout=60) as stream:
+        with connect_during_flood(node) as stream:
+            stream.settimeout(60)
             stream.sendall(encode_stream(push_pull, self._keyring))
             while stream.recv(65536):
                 pass
@@ -147,6 +148,23 @@ def flood_connections(
     )
     for connection in connections:
         connection.close()
+
+
+def connect_during_flood(node: NodeProcess) -> socket.socket:
+    """
+    Connect to a node whose accept queue may be full.
+
+    On a busy host, the node cannot keep up with a flood, and the kernel drops most
+    attempts to connect. Its own retries back off so quickly that it makes only six in
+    a minute, so this function starts again every few milliseconds instead.
+    """
+    deadline = time.monotonic() + 120
+    while time.monotonic() < deadline:
+        with contextlib.suppress(TimeoutError):
+            connection = socket.create_connection(node.socket_address, timeout=0.02)
+            connection.settimeout(None)
+            return connection
+    raise AssertionError(f"{node.name} did not accept a connection within 120 s")
 
 
 def open_stalled_connection(node: NodeProcess) -> socket.socket:

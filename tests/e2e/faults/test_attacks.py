@@ -13,7 +13,12 @@ from gossipchat.errors import DecodeError
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Ack, Ping
-from tests.e2e.faults.attackers import SybilMembers, flood_connections, in_background
+from tests.e2e.faults.attackers import (
+    SybilMembers,
+    connect_during_flood,
+    flood_connections,
+    in_background,
+)
 from tests.e2e.faults.malformed_input import datagrams, streams
 from tests.e2e.harness import Lab, NodeProcess
 from tests.interop.fake_member import FakeMember
@@ -127,7 +132,7 @@ def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
             )
             accepted = 0
             for number in range(20):
-                connection = socket.create_connection(nodes[0].socket_address)
+                connection = connect_during_flood(nodes[0])
                 attack.enter_context(connection)
                 accepted += sybils.link(connection, number)
             lab.record_timing("links accepted from fake members", accepted)
