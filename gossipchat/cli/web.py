@@ -81,7 +81,7 @@ def _connect_or_start(data_dir: Path, node_options: Sequence[str]) -> Client:
         node = BackgroundNode(data_dir, node_options, stop_when_idle=False)
         client = node.wait_until_ready()
     option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
-    _print_note(f"Started a background node. Stop it with `gossipchat leave{option}`.")
+    _print_note(f"Started a background node. Stop it with `gossipchat stop{option}`.")
     return client
 
 

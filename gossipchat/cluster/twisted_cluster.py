@@ -698,6 +698,6 @@ def _require_key_if_needed(settings: NodeSettings) -> None:
 
 def _options_to_arguments(message: str) -> str:
     """Rewrite an error message to name ``Cluster`` arguments instead of CLI options."""
-    # The suggested command `gossipchat leave --data DIR` must stay as it is.
-    option = r"(?<!\S)(?<!`gossipchat leave )--(listen|advertise|data)\b ?"
+    # The suggested command `gossipchat stop --data DIR` must stay as it is.
+    option = r"(?<!\S)(?<!`gossipchat stop )--(listen|advertise|data)\b ?"
     return re.sub(option, r"\1=", message).replace("--config FILE", "overrides")

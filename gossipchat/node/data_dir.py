@@ -66,7 +66,7 @@ def lock_data_dir(path: Path) -> int:
     os.close(lock)
     raise StoreError(
         f"{path} is in use by another node; stop that node"
-        " (`gossipchat leave --data DIR`) or choose another directory with --data DIR"
+        " (`gossipchat stop --data DIR`) or choose another directory with --data DIR"
     )
 
 

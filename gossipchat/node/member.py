@@ -427,7 +427,7 @@ class RunningMember:
             return [
                 *errors,
                 "the node is running and will keep trying to join; check on it with"
-                " `gossipchat status`, or stop it with `gossipchat leave`",
+                " `gossipchat status`, or stop it with `gossipchat stop`",
             ]
         await self._wait_for_first_contact()
         return self._reachability_warnings()

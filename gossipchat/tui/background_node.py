@@ -178,7 +178,7 @@ def require_started_with(
         client.close()
         raise RefusedError(
             f"cannot apply {' '.join(options)} because a node is already running"
-            f" in {data_dir}; stop it first with `gossipchat leave`, omit these"
+            f" in {data_dir}; stop it first with `gossipchat stop`, omit these"
             " options, or choose another directory with --data"
         )
 

@@ -34,7 +34,8 @@ def leave(session: NodeSession) -> None:
     """
     Leave the cluster and stop the node.
 
-    The command returns once the other members have been notified.
+    The command returns once the other members have been notified. The node keeps its
+    messages and its place in a team, and rejoins when you start it again.
     """
     session.client.request(schema.LeaveRequest())
     if not session.as_json:

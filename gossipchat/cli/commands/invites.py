@@ -73,7 +73,7 @@ def invite(
     Print a single-use code that lets someone join your team.
 
     If you have no team, one is created. If no node is running, one is started with the
-    NODE OPTIONS (see `gossipchat help node`), and runs until `gossipchat leave`.
+    NODE OPTIONS (see `gossipchat help node`), and runs until `gossipchat stop`.
     """
     from gossipchat.cli.invites import create_invite, explain_invite
 
@@ -160,7 +160,7 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     Leave your team permanently.
 
     The team is asked to remove you. Its messages are moved aside, and the node starts
-    over with a new identity. To only stop the node, use `gossipchat leave`.
+    over with a new identity. To only stop the node, use `gossipchat stop`.
     """
     from gossipchat.cli import invites
 

@@ -64,7 +64,7 @@ def web(
     Chat in your browser.
 
     If no node is running, one is started with the NODE OPTIONS (see `gossipchat help
-    node`). That node runs until you stop it with `gossipchat leave`.
+    node`). That node runs until you stop it with `gossipchat stop`.
 
     The browser is signed in with a link that works once, and stays signed in until you
     revoke its session (see `gossipchat sessions`). Use --link for another browser or
