@@ -400,6 +400,9 @@ def _pad_code(text: str) -> Iterator[_Fragment]:
     irssi shows a tab as an inverted ``I``, and a PRIVMSG cannot be empty.
     """
     expanded = text.strip("\n").expandtabs(TAB_WIDTH)
+    if len(expanded.encode()) > MAX_TEXT_BYTES:
+        # Narrow indentation is better than losing the end of the code.
+        expanded = text.strip("\n").replace("\t", " ")
     for line in _split_lines(truncate(expanded, MAX_TEXT_BYTES), set()):
         yield line._replace(text=line.text or " ")
 

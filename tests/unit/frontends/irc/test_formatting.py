@@ -134,3 +134,13 @@ def test_code_block_keeps_its_indentation_and_blank_lines_in_any_client(
     assert texts(anna.receive())[2:-1] == ["all:", "    cc  a.c", " ", "end:"]
     batch = [line for line in modern.receive() if " PRIVMSG " in line]
     assert texts(batch)[2:-1] == ["all:", "\tcc\ta.c", "", "end:"]
+
+
+def test_long_code_block_is_not_truncated_to_make_room_for_its_indentation(
+    server: Server, anna: FakeClient
+) -> None:
+    code = "\t\t\t\t\tcount += 1\n" * 1700
+
+    server.receive_remote("bert", f"```\n{code}done()\n```")
+
+    assert "done()" in "".join(texts(anna.receive()))
