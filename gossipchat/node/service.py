@@ -251,7 +251,8 @@ class NodeService(Service):
         text = track_advertise_option(configured)
         if text is not None:
             self._warn_at_startup(text)
-            self.node.add_warning("advertise", text)
+            # The text names a path on this host, which guests have no need to see.
+            self.node.warning_sources.append(lambda: [text])
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)
