@@ -4,6 +4,7 @@
 #   make run ARGS="--seed HOST:PORT"   run a node in the foreground
 #   make test                          run the main test suite (five to ten minutes)
 #   make test-full                     run the slower tests that CI also requires
+#   make test-exclusive                run the tests that need the CPUs to themselves
 #   make test-trial                    run the integration tests under trial
 #   make test-as-macos                 the same, without the facilities that macOS lacks
 #   make test-windows                  run the Windows tests under Wine (needs micromamba)
@@ -30,7 +31,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: run test test-full test-trial test-all lint soak chaos bench bench-full clean
 .PHONY: docs lint-web optional-web-tools test-as-macos
-.PHONY: test-windows optional-windows
+.PHONY: test-windows optional-windows test-exclusive
 .DELETE_ON_ERROR:
 
 BIN := .venv/bin
@@ -57,7 +58,10 @@ test: .venv/tested optional-web-tools
 	@$(PYTEST) -m "not soak and $(MAIN_SUITE)" $(PYTEST_ARGS)
 
 test-full: .venv/fully-tested optional-web-tools
-	@$(PYTEST) -m "not soak and not $(MAIN_SUITE)" $(PYTEST_ARGS)
+	@$(PYTEST) -m "not soak and not exclusive and not $(MAIN_SUITE)" $(PYTEST_ARGS)
+
+test-exclusive: .venv/tested
+	@$(PYTEST) -n 0 -m "not soak and exclusive" tests/e2e $(PYTEST_ARGS)
 
 # Trial reports success when it finds no tests, so check that some of them ran.
 test-as-macos: TRIAL_ENV := PYTHONPATH="$(CURDIR)/tests/as_macos"

@@ -71,14 +71,24 @@ class SybilMembers(FakeMember):
 
     def join(self, node: NodeProcess) -> None:
         """
-        Announce all fake members to the node in a push/pull, ignoring any response.
+        Announce all fake members to the node in a push/pull, ignoring the response.
+
+        An overloaded node may time out before it has read the request, so this repeats
+        the request until the node responds.
         """
         push_pull = PushPull(join=True, nodes=tuple(self.states))
-        with connect_during_flood(node) as stream:
-            stream.settimeout(60)
-            stream.sendall(encode_stream(push_pull, self._keyring))
-            while stream.recv(65536):
-                pass
+        request = encode_stream(push_pull, self._keyring)
+
+        def gets_response() -> bool:
+            received = 0
+            with connect_during_flood(node) as stream, contextlib.suppress(OSError):
+                stream.settimeout(60)
+                stream.sendall(request)
+                while data := stream.recv(65536):
+                    received += len(data)
+            return received > 0
+
+        node.lab.wait_for(gets_response, f"{node.name} answers the push/pull", 180)
 
     def ack_pings(self, stop: threading.Event) -> None:
         """Ack every ping until `stop` is set."""

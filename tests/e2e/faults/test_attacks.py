@@ -102,7 +102,7 @@ def test_idle_connections_do_not_prevent_a_new_node_from_joining(lab: Lab) -> No
         connection.close()
 
 
-@pytest.mark.minute
+@pytest.mark.exclusive
 @pytest.mark.parametrize("failures", [20, pytest.param(100, marks=pytest.mark.soak)])
 def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
     lab: Lab, failures: int
@@ -136,6 +136,7 @@ def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(
                 attack.enter_context(connection)
                 accepted += sybils.link(connection, number)
             lab.record_timing("links accepted from fake members", accepted)
+            assert accepted > 0
 
         # Probing detects about one failure per second.
         lab.wait_for_each(
