@@ -42,7 +42,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-from gossipchat.types import AuthorKey, EntryId, room_name
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, room_name
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
@@ -109,6 +109,9 @@ class BatchDecoder:
         self._rooms = rooms
         self._queue: deque[_PartialBatch] = deque()
         self._microseconds_left = 0
+        self._erased_gaps = BoundedDict[FeedId, set[EntryId]]()
+        """By feed, the missing dependencies of an erased message. That message cannot
+        carry the ``gap`` flag, so the next message of its feed inherits them."""
 
     @property
     def is_idle(self) -> bool:
@@ -177,6 +180,8 @@ class BatchDecoder:
             self._state.clock.witness(entry.hlc)
 
         if entry.is_erased:
+            if missing := current.incoming.missing.intersection(entry.after):
+                self._erased_gaps.put(id.feed, missing)
             return
         if self._state.hidden.hides(id):
             # Replication rejects hidden entries, but this entry was accepted before the
@@ -268,14 +273,19 @@ class BatchDecoder:
             message = postponed(message)
         if state.wall_ms - message.wall_ms > LATE_MS and state.heads.has_newer(message):
             message = replace(message, late=True)
-        if incoming.missing:
-            dependencies = set(dependencies_of(incoming.batch, message.id.seq))
-            if message.reply_to is not None:
-                # The store waits for the parent, and sets the flag if it has to.
-                dependencies.discard(message.reply_to.id)
-            if not incoming.missing.isdisjoint(dependencies):
-                message = replace(message, gap=True)
+        if (incoming.missing or self._erased_gaps) and self._has_gap(message, incoming):
+            message = replace(message, gap=True)
         return message
+
+    def _has_gap(self, message: ChatMessage, incoming: IncomingBatch) -> bool:
+        dependencies = dependencies_of(incoming.batch, message.id.seq)
+        missing = incoming.missing.intersection(dependencies)
+        inherited = self._erased_gaps.pop(message.id.feed, ())
+        missing.update(id for id in inherited if not self._state.log.holds(id))
+        if message.reply_to is not None:
+            # The store waits for the parent, and sets the flag if it has to.
+            missing.discard(message.reply_to.id)
+        return bool(missing)
 
 
 def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> IncomingBatch:

@@ -12,6 +12,7 @@ from simulator.file_scenarios import FileScenario
 from simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
 from simulator.scenarios import (
     FIRST_SCRIPT,
+    FOURTH_SCRIPT,
     PAUSE_SCRIPT,
     SECOND_SCRIPT,
     THIRD_SCRIPT,
@@ -82,6 +83,12 @@ THIRD_SCRIPT_REGRESSIONS = (
     1798222346796,
     # The simulated disk lost writes that a clean shutdown had synced.
     1798231635141,
+)
+
+FOURTH_SCRIPT_REGRESSIONS = (
+    # A message's only reference to a missing one was in a deleted message before it, so
+    # it was delivered first without a gap marker.
+    9001272,
 )
 
 NAT_SCRIPT_REGRESSIONS = (
@@ -162,6 +169,7 @@ def test_random_pauses_violate_no_guarantee(seed: int) -> None:
         *((FIRST_SCRIPT, seed) for seed in FIRST_SCRIPT_REGRESSIONS),
         *((SECOND_SCRIPT, seed) for seed in SECOND_SCRIPT_REGRESSIONS),
         *((THIRD_SCRIPT, seed) for seed in THIRD_SCRIPT_REGRESSIONS),
+        *((FOURTH_SCRIPT, seed) for seed in FOURTH_SCRIPT_REGRESSIONS),
     ],
 )
 def test_scenario_that_once_exposed_a_bug_violates_no_guarantee(

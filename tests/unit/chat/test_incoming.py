@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
@@ -13,6 +14,7 @@ from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
 from gossipchat.effects import BatchesPersisted
 from gossipchat.identity.person import AccountId, person_id
+from gossipchat.log.entry import lock_of
 from gossipchat.log.feed import NEWEST_FIRST_ENTRIES, Author
 from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
@@ -87,6 +89,34 @@ def test_out_of_order_message_is_marked_as_late_only_if_it_is_old(
     ann.feed(say("now"), after=seconds)
     ann.receive(BATCHES["question"])
     assert ann.messages[-1].late is late
+
+
+@pytest.mark.parametrize(
+    ("meanwhile", "expected"),
+    [((), "new next* last"), (("question",), "new question next last")],
+)
+def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
+    meanwhile: tuple[str, ...], expected: str
+) -> None:
+    """Only the deleted message records that Carl had already seen the question."""
+    key = bytes(16)
+    carl = Author(CARL, 3)
+    answer = replace(
+        lobby_entry(Say(text="answer")),
+        after=(BATCHES["question"].feed.entry(1),),
+        lock=lock_of(key),
+        salt=bytes(16),
+    )
+    ann = FakeChatNode()
+    ann.receive(BATCHES["new"])  # The other messages are now too old to be held back.
+
+    ann.receive(carl.compose([answer]).erase({lock_of(key): key}))
+    for name in meanwhile:
+        ann.receive(BATCHES[name])
+    ann.receive(next_batch(carl, "next"))
+    ann.receive(next_batch(carl, "last"))
+
+    assert shown_texts(ann) == expected
 
 
 MALFORMED_BODIES = (
