@@ -89,6 +89,7 @@ FOURTH_SCRIPT_REGRESSIONS = (
     # A message's only reference to a missing one was in a deleted message before it, so
     # it was delivered first without a gap marker.
     9001272,
+    9002629,
 )
 
 NAT_SCRIPT_REGRESSIONS = (
