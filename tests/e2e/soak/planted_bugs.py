@@ -52,7 +52,8 @@ PLANTED_BUGS = {
             "messages=tuple(self.messages),",
             "messages=tuple(self.messages) if self.next_seq % 16 else (),",
         ),
-        caught_by=("no_message_is_lost",),
+        # The node also confirms the lost messages, which may be noticed first.
+        caught_by=("no_message_is_lost", "receipts_are_honest"),
     ),
     "repeats_a_message_after_a_restart": PlantedBug(
         SourceEdit(

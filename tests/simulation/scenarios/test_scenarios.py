@@ -90,6 +90,7 @@ FOURTH_SCRIPT_REGRESSIONS = (
     # it was delivered first without a gap marker.
     9001272,
     9002629,
+    9006255,
 )
 
 NAT_SCRIPT_REGRESSIONS = (
