@@ -306,7 +306,7 @@ class LifecycleTests(IntegrationTestCase):
             ),
             (
                 TwistedCluster(data=data_dir),
-                "leave --data DIR`. or choose another directory with data=DIR",
+                "stop --data DIR`. or choose another directory with data=DIR",
             ),
             (
                 TwistedCluster("0.0.0.0:0", data=parent / ("x" * 300)),
