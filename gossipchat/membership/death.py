@@ -236,7 +236,9 @@ def handle_tcp_failure(
         case _:
             return []
     suspect = _current_suspect(state, check)
-    if suspect is None or check.answered or not failure.silent:
+    if suspect is None or check.answered:
+        return []
+    if not pause.looks_paused(state, suspect, check, failure):
         return []
     return pause.mark_paused(state, suspect, now)
 

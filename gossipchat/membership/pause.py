@@ -23,9 +23,9 @@ network" (SOSP 2011), which also asks the layer below the process.
 
 from gossipchat.effects import Count, SendOverLinks
 from gossipchat.membership import probe, round_trips
-from gossipchat.membership.events import Effect, Suspected
+from gossipchat.membership.events import Effect, StreamFailed, Suspected
 from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.state import MembershipState, PauseCheck
+from gossipchat.membership.state import Check, MembershipState, PauseCheck
 from gossipchat.membership.updates import apply_suspect
 from gossipchat.types import AuthorKey
 from gossipchat.wire.frames import Claims
@@ -59,6 +59,28 @@ def check_agent(
     )
     timeout = round_trips.verification_window(state, suspect)
     return [probe.ping_over_tcp(state, check, timeout)]
+
+
+def record_silent_probe(member: MemberRecord | None, now: float) -> None:
+    """Record that a member's host accepted a probe's TCP ping, and did not respond."""
+    if member is not None:
+        member.seemed_paused_at = now
+
+
+def looks_paused(
+    state: MembershipState, suspect: MemberRecord, check: Check, failure: StreamFailed
+) -> bool:
+    """
+    Return whether the failure of a check's TCP ping suggests that a suspect is paused.
+
+    TCP waits a second before it retransmits a handshake, so two lost segments are
+    enough to make a paused process look like a vanished host. The TCP ping of the probe
+    that raised the suspicion therefore counts as evidence too.
+    """
+    if failure.refused:
+        return False
+    probe_ended_after = check.started_at - state.config.probe_interval
+    return failure.silent or suspect.seemed_paused_at >= probe_ended_after
 
 
 def handle_pause_report(

@@ -75,6 +75,25 @@ def test_tcp_ping_that_fails_without_signs_of_a_pause_does_not_delay_death(
     assert node.status_after(seconds, BOB) is Status.DEAD
 
 
+@pytest.mark.parametrize(
+    ("probe_was_accepted", "status"), [(True, Status.SUSPECT), (False, Status.DEAD)]
+)
+def test_pause_that_the_probe_saw_counts_even_if_the_verifiers_connection_is_lost(
+    probe_was_accepted: bool, status: Status
+) -> None:
+    node = Harness(CONFIG, auto_ack=True).start().add_nodes(*OTHERS, BOB)
+    node.unresponsive.add(b.address_of(BOB))
+    while node.status(BOB) is Status.ALIVE:
+        node.advance(0.1)
+    fail_tcp_pings(node, silent=probe_was_accepted)
+    node.receive(*(suspect(BOB, by=name) for name in OTHERS))
+
+    (verification,) = node.advance(1.3).of(OpenStream)
+    node.handle(StreamFailed(verification.stream, "timed out"))
+
+    assert node.status_after(2, BOB) is status
+
+
 def test_paused_member_is_declared_dead_without_delay_if_the_pause_limit_is_zero() -> (
     None
 ):
