@@ -94,6 +94,8 @@ INITIAL_JOIN_RETRY_DELAY = 0.5
 
 MAX_JOIN_RETRY_DELAY = 15.0
 
+MAX_JOIN_RETRY_DELAY_WHEN_ALONE = 4.0
+
 DIAL_RETRY_DELAY = 1.0
 """Seconds between attempts to connect to a host that does not respond."""
 
@@ -1328,7 +1330,8 @@ def _join(
         if address not in alive:
             node.handle(membership.JoinClusterRequest(address))
     if candidates:
-        next_delay = min(MAX_JOIN_RETRY_DELAY, 2 * retry_delay)
+        limit = MAX_JOIN_RETRY_DELAY_WHEN_ALONE if is_alone else MAX_JOIN_RETRY_DELAY
+        next_delay = min(limit, 2 * retry_delay)
         node.call_later(retry_delay, partial(_join, node, seeds, stored, next_delay))
 
 

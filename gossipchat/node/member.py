@@ -1005,6 +1005,7 @@ class RunningMember:
             request_join=self._request_join,
             is_live_at=self._has_live_member_at,
             warnings=self._warnings.local,
+            has_peers=self._has_live_peers,
             is_own_address=self._is_own_address,
             on_own_seed=self._own_seed_found,
         )
@@ -1041,11 +1042,13 @@ class RunningMember:
         """
         if self.joined.has_fired:
             return
-        has_peers = self.peer.membership.state.members.live_count > 1
         is_complete = has_member_list or not self._seeds.is_joining
-        if not self._other_seeds or (has_peers and is_complete):
+        if not self._other_seeds or (self._has_live_peers() and is_complete):
             # Let the owner receive the remaining events of this turn first.
             self.transport.call_later(0, self.joined.fire, None)
+
+    def _has_live_peers(self) -> bool:
+        return self.peer.membership.state.members.live_count > 1
 
     def _has_live_member_at(self, address: Address) -> bool:
         if self.peer.membership.has_live_member_at(address):
@@ -1258,7 +1261,7 @@ class RunningMember:
         self._on_event(MemberReaped(member))
 
     def _update_has_peers(self) -> None:
-        self._inbound.set_has_peers(self.peer.membership.state.members.live_count > 1)
+        self._inbound.set_has_peers(self._has_live_peers())
 
     def _user_event_received(self, received: events.UserEventReceived) -> None:
         event = UserEvent(

@@ -34,6 +34,11 @@ MAX_RETRY_DELAY = 15.0
 """Maximum seconds between attempts to join through a seed. This is also the interval
 once the node has joined."""
 
+MAX_RETRY_DELAY_WHEN_ALONE = 4.0
+"""Maximum seconds between attempts while the node knows no other live member. The
+members may know this node under an old address, or not at all, in which case only these
+attempts can end its isolation."""
+
 REMEMBERED_PER_ATTEMPT = 3
 """Number of members from the previous run that are contacted in each attempt."""
 
@@ -57,6 +62,8 @@ class Seeds(Struct):
     """Returns whether a live member, including this node, has the given address."""
     warnings: dict[str, str]
     """The node's active warnings. Each unreachable seed has an entry."""
+    has_peers: Callable[[], bool]
+    """Returns whether any other member is live."""
     is_own_address: Callable[[Address], bool] = lambda address: False
     """Returns whether a connection to an address would reach this node itself."""
     on_own_seed: Callable[[tuple[str, int]], None] = lambda seed: None
@@ -223,7 +230,8 @@ class Seeds(Struct):
         delay = MIN_RETRY_DELAY
         while True:
             yield MAX_RETRY_DELAY if self._has_joined else delay
-            delay = min(MAX_RETRY_DELAY, 2 * delay)
+            limit = MAX_RETRY_DELAY if self.has_peers() else MAX_RETRY_DELAY_WHEN_ALONE
+            delay = min(limit, 2 * delay)
 
 
 @dataclass(eq=False)

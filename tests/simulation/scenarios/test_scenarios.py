@@ -91,6 +91,11 @@ FOURTH_SCRIPT_REGRESSIONS = (
     9001272,
     9002629,
     9006255,
+    # A node restarted during a partition, and waited 15 seconds to try its members
+    # again, while they pinged the address of its clone.
+    9007210,
+    # Packet loss hid a pause from the verifier, although its probe had seen the pause.
+    9008317,
 )
 
 NAT_SCRIPT_REGRESSIONS = (

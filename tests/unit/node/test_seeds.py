@@ -12,6 +12,7 @@ from gossipchat.errors import AddressUnavailableError
 from gossipchat.node.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
+    MAX_RETRY_DELAY_WHEN_ALONE,
     MIN_RETRY_DELAY,
     REMEMBERED_PER_ATTEMPT,
     AdvertisedAddress,
@@ -50,6 +51,7 @@ class Harness(Clock):
             request_join=self.attempts.append,
             is_live_at=lambda address: address in self.live,
             warnings={},
+            has_peers=lambda: bool(self.live),
         )
         Deferred.fromCoroutine(self.seeds.keep_trying("db1", 1))
         Deferred.fromCoroutine(self.seeds.try_remembered(remembered))
@@ -128,8 +130,24 @@ def test_every_remembered_member_is_tried_once_before_the_retries_slow_down() ->
     assert set(harness.attempts) == set(remembered)
     harness.retry(10)
     count = len(harness.attempts)
-    harness.advance(MAX_RETRY_DELAY - 1)
+    harness.advance(MAX_RETRY_DELAY_WHEN_ALONE - 1)
     assert len(harness.attempts) == count
+
+
+@pytest.mark.parametrize(
+    ("live", "interval"), [(set(), MAX_RETRY_DELAY_WHEN_ALONE), ({B}, MAX_RETRY_DELAY)]
+)
+def test_node_that_is_alone_retries_its_seed_more_often_than_a_node_with_peers(
+    live: set[Address], interval: float
+) -> None:
+    harness = Harness([A])
+    harness.live.update(live)
+    harness.retry(10)
+    harness.attempts.clear()
+
+    harness.pump([1] * 60)
+
+    assert len(harness.attempts) == 60 / interval
 
 
 @pytest.mark.parametrize("seed_joins_us", [False, True])
