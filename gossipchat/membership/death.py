@@ -238,7 +238,7 @@ def handle_tcp_failure(
     suspect = _current_suspect(state, check)
     if suspect is None or check.answered:
         return []
-    if not pause.looks_paused(state, suspect, check, failure):
+    if not pause.looks_paused(state, check, failure):
         return []
     return pause.mark_paused(state, suspect, now)
 

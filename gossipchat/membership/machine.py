@@ -358,8 +358,8 @@ class Membership:
         match stream:
             case ProbeRound(name) if event.refused and probe.is_running(state, stream):
                 return death.check_for_crash(state, state.members.get(name), now)
-            case ProbeRound(name) if event.silent:
-                pause.record_silent_probe(state.members.get(name), now)
+            case ProbeRound() if event.silent:
+                state.probing.last_silent = stream
             case Check():
                 return death.handle_tcp_failure(state, stream, event, now)
             case PushPullStream(Purpose.JOIN, address):

@@ -150,8 +150,6 @@ class MemberRecord(Struct, eq=False):
     """The network coordinate from the member's most recent ack."""
     acked_at: float = NEVER
     """When the member last acked one of our probes directly."""
-    seemed_paused_at: float = NEVER
-    """When the member's host last accepted a probe's TCP ping and stayed silent."""
     digest: bytes = b""
     """The digest of the member's own member list, from its most recent ack."""
     rtts: tuple[float, ...] = ()

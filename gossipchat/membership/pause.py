@@ -61,15 +61,7 @@ def check_agent(
     return [probe.ping_over_tcp(state, check, timeout)]
 
 
-def record_silent_probe(member: MemberRecord | None, now: float) -> None:
-    """Record that a member's host accepted a probe's TCP ping, and did not respond."""
-    if member is not None:
-        member.seemed_paused_at = now
-
-
-def looks_paused(
-    state: MembershipState, suspect: MemberRecord, check: Check, failure: StreamFailed
-) -> bool:
+def looks_paused(state: MembershipState, check: Check, failure: StreamFailed) -> bool:
     """
     Return whether the failure of a check's TCP ping suggests that a suspect is paused.
 
@@ -77,10 +69,23 @@ def looks_paused(
     enough to make a paused process look like a vanished host. The TCP ping of the probe
     that raised the suspicion therefore counts as evidence too.
     """
-    if failure.refused:
+    if failure.silent:
+        return True
+    probe = state.probing.last_silent
+    if probe is None or failure.refused:
         return False
-    probe_ended_after = check.started_at - state.config.probe_interval
-    return failure.silent or suspect.seemed_paused_at >= probe_ended_after
+    if probe.address.is_relayed:
+        # Such a ping uses an existing link, and a probe ends before anyone could notice
+        # that the host at the other end has vanished.
+        return False
+    is_same_process = (
+        probe.name == check.name
+        and probe.address == check.address
+        and probe.incarnation == check.incarnation
+    )
+    probe_ended_at = probe.started_at + probe.duration
+    is_recent = check.started_at - probe_ended_at <= state.config.probe_interval
+    return is_same_process and is_recent
 
 
 def handle_pause_report(

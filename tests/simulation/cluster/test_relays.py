@@ -289,6 +289,25 @@ def test_office_lan_starts_using_relays_when_one_member_joins_a_public_node(
 
 
 @seeds(2)
+def test_relayed_member_whose_host_vanishes_is_not_mistaken_for_a_paused_one(
+    seed: int,
+) -> None:
+    """Its link still appears to work when the first probe fails."""
+    cluster = SimulatedCluster(seed, INTERNET)
+    cluster.start("relay0")
+    cluster.start("relay1", ["relay0"])
+    cluster.start("bob", ["relay0"], site=cluster.add_site("home"))
+    cluster.run(8)
+    assert is_relayed(cluster, "bob")
+
+    cluster.lose_power("bob")
+    cluster.run(6)
+
+    views = [node.member("bob") for node in cluster.running_nodes]
+    assert all(view and view.status is DEAD for view in views)
+
+
+@seeds(2)
 def test_members_move_to_a_third_relay_when_both_of_theirs_vanish(seed: int) -> None:
     cluster = start_team(seed, relay_count=4)
 

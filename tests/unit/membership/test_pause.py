@@ -47,6 +47,16 @@ def fail_tcp_pings(node: Harness, *, silent: bool) -> None:
         node.handle(StreamFailed(opened.stream, "timed out", silent=silent))
 
 
+def node_whose_probe_of_bob_failed(*, silent: bool) -> Harness:
+    """Start a node, and advance until its own probe makes it suspect Bob."""
+    node = Harness(CONFIG, auto_ack=True).start().add_nodes(*OTHERS, BOB)
+    node.unresponsive.add(b.address_of(BOB))
+    while node.status(BOB) is Status.ALIVE:
+        node.advance(0.1)
+    fail_tcp_pings(node, silent=silent)
+    return node
+
+
 @bob_as_node_or_agent
 def test_accepted_but_unanswered_tcp_ping_delays_death_and_is_reported_as_a_pause(
     is_agent: bool,
@@ -81,17 +91,24 @@ def test_tcp_ping_that_fails_without_signs_of_a_pause_does_not_delay_death(
 def test_pause_that_the_probe_saw_counts_even_if_the_verifiers_connection_is_lost(
     probe_was_accepted: bool, status: Status
 ) -> None:
-    node = Harness(CONFIG, auto_ack=True).start().add_nodes(*OTHERS, BOB)
-    node.unresponsive.add(b.address_of(BOB))
-    while node.status(BOB) is Status.ALIVE:
-        node.advance(0.1)
-    fail_tcp_pings(node, silent=probe_was_accepted)
+    node = node_whose_probe_of_bob_failed(silent=probe_was_accepted)
     node.receive(*(suspect(BOB, by=name) for name in OTHERS))
 
     (verification,) = node.advance(1.3).of(OpenStream)
     node.handle(StreamFailed(verification.stream, "timed out"))
 
     assert node.status_after(2, BOB) is status
+
+
+def test_pause_that_the_probe_saw_does_not_count_after_a_refutation() -> None:
+    node = node_whose_probe_of_bob_failed(silent=True)
+    node.receive(b.signed_alive(BOB, incarnation=2))
+    node.receive(*(suspect(BOB, incarnation=2, by=name) for name in OTHERS))
+
+    for opened in node.advance(1.3).of(OpenStream):
+        node.handle(StreamFailed(opened.stream, "timed out"))
+
+    assert node.status_after(2, BOB) is Status.DEAD
 
 
 def test_paused_member_is_declared_dead_without_delay_if_the_pause_limit_is_zero() -> (
