@@ -30,7 +30,7 @@ UNKNOWN_KEY_WINDOW = 300.0
 
 OWN_DEATH_WINDOW = 90.0
 """Seconds within which reports of this node's own death are counted together. This
-covers several attempts by a node that retries its seed every 15 seconds."""
+covers several attempts by a node that retries its seed at the longest interval."""
 
 SENDER_LOOKUP_INTERVAL = 0.1
 """Minimum seconds between searches for the sender of an undecryptable packet. Without a

@@ -229,9 +229,9 @@ class Seeds(Struct):
     def _retry_delays(self) -> Iterator[float]:
         delay = MIN_RETRY_DELAY
         while True:
-            yield MAX_RETRY_DELAY if self._has_joined else delay
             limit = MAX_RETRY_DELAY if self.has_peers() else MAX_RETRY_DELAY_WHEN_ALONE
-            delay = min(limit, 2 * delay)
+            yield limit if self._has_joined else min(delay, limit)
+            delay = min(MAX_RETRY_DELAY, 2 * delay)
 
 
 @dataclass(eq=False)

@@ -137,11 +137,14 @@ def test_every_remembered_member_is_tried_once_before_the_retries_slow_down() ->
 @pytest.mark.parametrize(
     ("live", "interval"), [(set(), MAX_RETRY_DELAY_WHEN_ALONE), ({B}, MAX_RETRY_DELAY)]
 )
+@pytest.mark.parametrize("has_joined", [False, True])
 def test_node_that_is_alone_retries_its_seed_more_often_than_a_node_with_peers(
-    live: set[Address], interval: float
+    live: set[Address], interval: float, has_joined: bool
 ) -> None:
     harness = Harness([A])
     harness.live.update(live)
+    if has_joined:
+        harness.seeds.join_finished(A, error=None)
     harness.retry(10)
     harness.attempts.clear()
 
