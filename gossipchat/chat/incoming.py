@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import MarkedUp, Void, attachment_of
+from gossipchat.chat.bodies import MarkedUp, Void, Written, attachment_of
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
 from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.decoding import (
@@ -71,6 +71,10 @@ fixed cost ``MARKUP_MICROSECONDS``."""
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
 """Estimated number of characters without markup that are processed per microsecond."""
 
+MAX_UNREPORTED_PER_FEED = 16
+"""Maximum number of missing dependencies per feed that wait for a message to carry the
+``gap`` flag. The most recent ones are kept."""
+
 
 class _PartialBatch(Struct):
     """A batch whose entries before ``next_seq`` have been decoded."""
@@ -109,9 +113,11 @@ class BatchDecoder:
         self._rooms = rooms
         self._queue: deque[_PartialBatch] = deque()
         self._microseconds_left = 0
-        self._erased_gaps = BoundedDict[FeedId, set[EntryId]]()
-        """By feed, the missing dependencies of an erased message. That message cannot
-        carry the ``gap`` flag, so the next message of its feed inherits them."""
+        self._unreported = BoundedDict[FeedId, BoundedDict[EntryId, int]]()
+        """By feed, the missing dependencies that no ``gap`` flag has reported yet, each
+        with the sequence number of the entry that needs it. Users never see that entry
+        if it is erased, undecryptable or not a message, so the feed's next written
+        message inherits its dependencies."""
 
     @property
     def is_idle(self) -> bool:
@@ -179,9 +185,9 @@ class BatchDecoder:
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
             self._state.clock.witness(entry.hlc)
 
+        if current.incoming.missing:
+            self._record_missing(current.incoming, id)
         if entry.is_erased:
-            if missing := current.incoming.missing.intersection(entry.after):
-                self._erased_gaps.put(id.feed, missing)
             return
         if self._state.hidden.hides(id):
             # Replication rejects hidden entries, but this entry was accepted before the
@@ -198,7 +204,7 @@ class BatchDecoder:
     ) -> None:
         if message := self._decode_message(current.incoming.batch, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
-            current.messages.append(self._mark(message, current.incoming, ahead_ms))
+            current.messages.append(self._mark(message, ahead_ms))
         elif entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
@@ -264,24 +270,52 @@ class BatchDecoder:
         )
         return items
 
-    def _mark(
-        self, message: ChatMessage, incoming: IncomingBatch, ahead_ms: int
-    ) -> ChatMessage:
+    def _mark(self, message: ChatMessage, ahead_ms: int) -> ChatMessage:
         """Mark a message if it is future-dated, late, or missing a dependency."""
         state = self._state
         if ahead_ms > MAX_FUTURE_MS:
             message = postponed(message)
         if state.wall_ms - message.wall_ms > LATE_MS and state.heads.has_newer(message):
             message = replace(message, late=True)
-        if (incoming.missing or self._erased_gaps) and self._has_gap(message, incoming):
+        if self._unreported and self._report_gap(message):
             message = replace(message, gap=True)
         return message
 
-    def _has_gap(self, message: ChatMessage, incoming: IncomingBatch) -> bool:
-        dependencies = dependencies_of(incoming.batch, message.id.seq)
-        missing = incoming.missing.intersection(dependencies)
-        inherited = self._erased_gaps.pop(message.id.feed, ())
-        missing.update(id for id in inherited if not self._state.log.holds(id))
+    def _record_missing(self, incoming: IncomingBatch, id: EntryId) -> None:
+        """Record the dependencies of an entry that did not arrive in time."""
+        for dependency in dependencies_of(incoming.batch, id.seq):
+            if dependency not in incoming.missing:
+                continue
+            if id.feed not in self._unreported:
+                self._unreported.put(id.feed, BoundedDict(MAX_UNREPORTED_PER_FEED))
+            self._unreported[id.feed].put(dependency, id.seq)
+
+    def _report_gap(self, message: ChatMessage) -> bool:
+        """
+        Return whether a message needs the ``gap`` flag.
+
+        A written message settles the missing dependencies that its flag reports. Other
+        kinds, such as reactions, leave them for the next message of the feed, because
+        clients do not display their flags.
+        """
+        feed = message.id.feed
+        unreported = self._unreported.get(feed)
+        if unreported is None:
+            return False
+        # History arrives newest first, so some of them may be needed by later entries.
+        needed = {id: seq for id, seq in unreported.items() if seq <= message.id.seq}
+        if isinstance(message.body, Written):
+            for id in needed:
+                del unreported[id]
+            if not unreported:
+                del self._unreported[feed]
+
+        # An earlier entry's dependency may have arrived since that entry was decoded.
+        missing = {
+            id
+            for id, seq in needed.items()
+            if seq == message.id.seq or not self._state.log.holds(id)
+        }
         if message.reply_to is not None:
             # The store waits for the parent, and sets the flag if it has to.
             missing.discard(message.reply_to.id)

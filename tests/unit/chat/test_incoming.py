@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.bodies import ModeChange, ModeChanges, Say
+from gossipchat.chat.bodies import ModeChange, ModeChanges, Say, TagsOnly
 from gossipchat.chat.causal_buffer import MAX_RELEASED_ENTRIES
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
@@ -117,6 +117,47 @@ def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
     ann.receive(next_batch(carl, "last"))
 
     assert shown_texts(ann) == expected
+
+
+UNSEEN_ENTRIES = {
+    "direct message for someone else": raw_entry(EntryKind.DIRECT_MESSAGE, bytes(99)),
+    "malformed message": raw_entry(EntryKind.MESSAGE, b""),
+    "tags without text": lobby_entry(TagsOnly()),
+}
+
+
+@pytest.mark.parametrize("kind", UNSEEN_ENTRIES)
+def test_missing_dependency_of_an_unseen_entry_is_reported_by_the_next_message(
+    kind: str,
+) -> None:
+    """A second unseen entry, whose dependency does arrive, must not hide the first."""
+    carl = Author(CARL, 3)
+    ann = FakeChatNode()
+    ann.receive(BATCHES["new"])  # The other messages are now too old to be held back.
+
+    for name in ("question", "other"):
+        after = (BATCHES[name].feed.entry(1),)
+        ann.receive(carl.compose([replace(UNSEEN_ENTRIES[kind], after=after)]))
+    ann.receive(BATCHES["other"])
+    ann.receive(next_batch(carl, "next"))
+    ann.receive(next_batch(carl, "last"))
+
+    assert shown_texts(ann).endswith(" next* last")
+
+
+def test_missing_dependency_of_an_unseen_entry_does_not_flag_earlier_messages() -> None:
+    """Backfill delivers a feed newest first."""
+    carl = Author(CARL, 3)
+    earlier = next_batch(carl, "earlier")
+    after = (BATCHES["question"].feed.entry(1),)
+    unseen = replace(UNSEEN_ENTRIES["malformed message"], after=after)
+    ann = FakeChatNode()
+    ann.receive(BATCHES["new"])
+
+    ann.receive(carl.compose([unseen]))
+    ann.receive(earlier)
+
+    assert shown_texts(ann) == "new earlier"
 
 
 MALFORMED_BODIES = (
