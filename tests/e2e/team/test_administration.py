@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.auto_listen import ADVERTISE_FILE
 from gossipchat.node.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.irc import WITH_GUESTS, irc_port
@@ -196,6 +197,16 @@ def test_removal_by_a_concurrently_removed_admin_is_undone_and_can_be_repeated(
     assert anna.stream("team")[0]["void_changes"] == []
 
 
+def status_for_guest(node: NodeProcess) -> str:
+    """Connect to a node's IRC server as a guest, and return the node's status."""
+    with socket.create_connection(("127.0.0.1", irc_port(node)), 40) as guest:
+        guest.sendall(b"NICK gus\r\nUSER gus 0 * :gus\r\n")
+        with guest.makefile() as lines:
+            next(line for line in lines if " 001 " in line)
+            guest.sendall(b"PRIVMSG *status :status\r\n")
+            return "".join(takewhile(lambda line: "Status: " not in line, lines))
+
+
 def test_guest_learns_nothing_about_the_recovery_key_from_the_status(lab: Lab) -> None:
     team = TeamBuilder.of("anna")
     (anna,) = lab.start_team(team, options=WITH_GUESTS)
@@ -203,11 +214,21 @@ def test_guest_learns_nothing_about_the_recovery_key_from_the_status(lab: Lab) -
 
     assert RECOVERY_KEY_FILE in str(anna.status()["warnings"])
     assert team.team.id.hex() not in str(anna.stream("team"))
-    with socket.create_connection(("127.0.0.1", irc_port(anna)), 40) as guest:
-        guest.sendall(b"NICK gus\r\nUSER gus 0 * :gus\r\n")
-        with guest.makefile() as lines:
-            next(line for line in lines if " 001 " in line)
-            guest.sendall(b"PRIVMSG *status :status\r\n")
-            reply = "".join(takewhile(lambda line: "Status: " not in line, lines))
+    reply = status_for_guest(anna)
     assert "members alive" in reply
     assert "recovery" not in reply
+
+
+def test_only_the_owner_sees_the_warning_about_a_missing_advertise_option(
+    lab: Lab,
+) -> None:
+    """The warning names a file in the data directory."""
+    (anna,) = lab.start_team(TeamBuilder.of("anna"), options=WITH_GUESTS)
+    anna.stop()
+    (anna.data_dir / ADVERTISE_FILE).write_text('"203.0.113.1:443"')
+    anna.restart()
+
+    assert "--advertise 203.0.113.1:443" in str(anna.status()["warnings"])
+    reply = status_for_guest(anna)
+    assert "members alive" in reply
+    assert "--advertise" not in reply
