@@ -125,37 +125,39 @@ bench: .venv/benched
 	$(REAL)/throughput.py --seconds 6 --single-seconds 10 --rates 100,300
 	@$(BENCH)/results_index.py
 
-# The simulations come first. Other load on the machine slows them down but does not
-# change their results, whereas the real-process benchmarks need an idle machine.
+# These commands produce the figures in docs/reference/benchmarks.md and
+# docs/explanation/scaling.md. The simulations come first. Other load on the machine slows
+# them down but does not change their results, whereas the others need an idle machine.
+bench-full: ABLATED := --scenarios killed,vanished,short-partition,long-partition
 bench-full: .venv/benched
 	$(BENCH)/partition_recovery.py
-	$(BENCH)/partition_recovery.py --members 128 --seeds 1
-	$(BENCH)/crash_detection.py --sizes 16,32,128 --seeds 10
+	$(BENCH)/scale.py --sizes 16,64,250
+	$(BENCH)/scale.py --scenarios start --sizes 2000 --workers 1 --name 2000
 	$(BENCH)/false_positives.py --members 128 --scenarios stall,crash --seeds 3
-	$(BENCH)/ablation.py
-	$(BENCH)/scale.py --sizes 16,64,250,500 --seconds 60
-	$(BENCH)/scale.py --scenarios start --sizes 2000 --name 2000
-	$(BENCH)/large_list.py
-	$(BENCH)/broadcast.py --sizes 16,32,128
-	$(BENCH)/reactor_stalls.py
-	$(BENCH)/startup.py
-	$(BENCH)/message_path.py --messages 300 --history 200000
+	$(BENCH)/ablation.py --seeds 30 $(ABLATED)
+	$(BENCH)/ablation.py --no-links --seeds 30 $(ABLATED)
+	$(BENCH)/ablation.py --members 128 --seeds 2 $(ABLATED)
+	$(BENCH)/ablation.py --members 128 --no-links --seeds 2 $(ABLATED)
+	$(BENCH)/message_path.py
 	$(BENCH)/irc_load.py
-	$(BENCH)/rebalance.py
-	$(REAL)/scale.py --real --members 16,64,250 $(SERF) --with kinship
+	$(BENCH)/private_rooms.py
+	$(BENCH)/large_list.py --seconds 60
+	$(BENCH)/frontends.py web --messages 100000 --members 500
+	$(BENCH)/frontends.py terminal --messages 100000 --members 500
+	$(REAL)/throughput.py --seconds 8 --single-seconds 60 --rates 100,300 $(SERF)
+	$(REAL)/throughput.py --workloads light --seconds 60 $(SERF)
+	$(REAL)/files.py
+	$(REAL)/scale.py --real --members 16,64,128 $(SERF) --with kinship
+	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
+	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
-	$(REAL)/crash_detection.py --real --members 16 --seeds 5 --faults killed,vanished --satellite one
+	$(REAL)/crash_detection.py --real --members 16 --seeds 4 --faults killed,vanished --satellite one
+	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults frozen,loss40 $(SERF) --with kinship
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 120 --faults frozen8 $(SERF)
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite all $(SERF)
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults none --satellite one $(SERF)
-	$(REAL)/false_positives.py --real --members 16 --seconds 60 --seeds 1 $(SERF)
-	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
-	$(REAL)/partition_recovery.py --real --durations 30 --shapes half,one --seeds 2 --relayed 12
 	$(REAL)/nat.py
-	$(REAL)/files.py
-	$(REAL)/removal.py
-	$(REAL)/broadcast.py --real --sizes 16 --losses 0,5 --killed 50 --seeds 1 $(SERF)
-	$(REAL)/throughput.py --seconds 8 --single-seconds 60 $(SERF)
+	$(REAL)/removal.py --trials 1
 
 clean:
 	rm -rf .venv .venv-* build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis
