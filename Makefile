@@ -147,7 +147,7 @@ bench-full: .venv/benched
 	$(REAL)/throughput.py --seconds 8 --single-seconds 60 --rates 100,300 $(SERF)
 	$(REAL)/throughput.py --workloads light --seconds 60 $(SERF)
 	$(REAL)/files.py
-	$(REAL)/scale.py --real --members 16,64,128 $(SERF) --with kinship
+	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
