@@ -23,6 +23,8 @@ SEEDS ?= 1000
 WORKERS ?= 4
 # Extra options for pytest, for example: make test PYTEST_ARGS="-k serf -s"
 PYTEST_ARGS ?=
+# Another checkout, with which `make bench-full` compares the message path.
+BASELINE ?=
 # The interpreter for a new .venv. By default, the newest one on the PATH is used.
 PYTHON :=
 
@@ -138,7 +140,8 @@ bench-full: .venv/benched
 	$(BENCH)/ablation.py --no-links --seeds 30 $(ABLATED)
 	$(BENCH)/ablation.py --members 128 --seeds 2 $(ABLATED)
 	$(BENCH)/ablation.py --members 128 --no-links --seeds 2 $(ABLATED)
-	$(BENCH)/message_path.py
+	$(BENCH)/message_path.py $(addprefix --with ,$(BASELINE))
+	$(BENCH)/rebalance.py
 	$(BENCH)/irc_load.py
 	$(BENCH)/private_rooms.py
 	$(BENCH)/large_list.py --seconds 60

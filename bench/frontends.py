@@ -30,6 +30,7 @@ from statistics import median
 
 from bench.harness import options
 from bench.harness.hosts import resident_bytes
+from bench.harness.results import markdown_table, save_results
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, State, encode
 from gossipchat.wire.packets import PacketCodec
@@ -173,7 +174,7 @@ SCENARIOS = {
 
 
 def main(argv: Sequence[str] | None = None) -> None:
-    """Run one scenario and print its report."""
+    """Run one scenario, print its report and save it."""
     args = _parse_args(argv)
     if args.scenario == "faults":
         args.messages = 0
@@ -183,7 +184,11 @@ def main(argv: Sequence[str] | None = None) -> None:
         rate_limit = lab.config_option("[chat]\nsay_rate = 1000.0")
         node = lab.start("alice", *WEB_UI_OPTIONS, *rate_limit)
         with _fake_members(node, args.members - 1):
-            print(json.dumps(SCENARIOS[args.scenario](lab, node)))
+            report = SCENARIOS[args.scenario](lab, node)
+    print(json.dumps(report))
+    rows = [[name, json.dumps(value)] for name, value in report.items()]
+    table = markdown_table(["Measurement", "Result"], rows)
+    save_results(f"frontends-{args.scenario}", report, table)
 
 
 def _time_page_load(lab: Lab, browser: Browser, *, is_cold: bool = False) -> float:

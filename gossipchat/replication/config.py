@@ -92,9 +92,9 @@ class ReplicationConfig:
     about 500 bytes each. The same limit applies to the feeds queued for sending. Each
     link gets an equal share."""
 
-    max_register_bytes: int = 10 * MIB
-    """Memory for other nodes' registers and the users that they list. The default is
-    enough for about 3,500 users who are each in a few rooms."""
+    max_register_bytes: int = field(default=10 * MIB, metadata={"least": 1})
+    """Memory for the registers in which other nodes publish their users' presence. The
+    default is enough for about 3,500 users who are each in a few rooms."""
 
     def links_for(self, members: int) -> int:
         """Return the target number of links for a cluster size, counting this node."""

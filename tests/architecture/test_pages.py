@@ -1,10 +1,12 @@
 """Check that the files, tests, settings and links mentioned in the docs exist."""
 
 import re
+from dataclasses import fields
 from pathlib import Path
 
 import pytest
 
+from gossipchat.node.settings import TABLES, table_config
 from tests.architecture.rules import ROOT
 from tests.architecture.settings_page import render_settings_page
 
@@ -55,6 +57,18 @@ def test_settings_cited_in_the_docs_exist() -> None:
     settings_page = render_settings_page()
     assert cited
     assert {name for name in cited if f"`{name}`" not in settings_page} == set()
+
+
+def test_docs_name_no_config_field_that_the_settings_file_rejects() -> None:
+    """The node refuses to start if a reader tries to set such a field."""
+    internal_fields = {
+        field.name
+        for table in TABLES
+        for field in fields(table_config(table))
+        if not field.metadata and "_" in field.name
+    }
+    assert internal_fields
+    assert find_in_pages(r"`([a-z_]+)`") & internal_fields == set()
 
 
 def test_tests_cited_in_the_docs_exist() -> None:

@@ -36,7 +36,6 @@ IGNORE_NON_SOURCE_FILES = shutil.ignore_patterns(
     "dist",
     "dropin.cache*",
     "node_modules",
-    "scratch",
 )
 
 
