@@ -93,9 +93,10 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     ben.say(
         "请看https://a.example/x。 [https://bank.example](https://evil.example/)", room
     )
-    ben.say("```\n" + "line\n" * 100 + "the end\n```", room)
+    ben.say("```\n" + "line\n" * 100 + "the end\n```\nDo not run this", room)
+    ben.say("prose\n" * 100 + "the last word", room)
 
-    ui.wait_for(lambda: len(ui.messages) == 5, "all messages")
+    ui.wait_for(lambda: len(ui.messages) == 6, "all messages")
     assert ui.texts(".message-header .name") == ["anna", "ben"]
     assert len(ui.texts(".message > .avatar")) == 2
     assert ui.texts(".message-text strong") == ["broke", "two"]
@@ -106,8 +107,12 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     assert "https://evil.example/" in ui.messages[3]
 
     assert "the end" not in ui.messages[4]
-    activate(ui, "Show all")
+    assert "Do not run this" in ui.messages[4]
+    activate(ui, "Show all code")
     ui.wait_for_text("the end", ".code-block")
+    assert "the last word" not in ui.messages[5]
+    activate(ui, "Show all")
+    ui.wait_for_text("the last word", ".message-text")
 
     grant(ui, "clipboardReadWrite", "clipboardSanitizedWrite")
     activate(ui, "Copy code")

@@ -58,6 +58,25 @@ test("long messages are truncated by characters, lines and list items", () => {
   assert.equal(preview({ type: "list", children: Array(99).fill(item) }), "x  x…");
 });
 
+test("text after a long code block stays in the preview", () => {
+  const code = { type: "code_block", text: "x\n".repeat(99) };
+
+  const result = truncateSpans([code, text("Do not run this")], { characters: 99, lines: 9 });
+
+  assert.equal(result.spans[0].text, "x\nx\nx\nx\nx\nx");
+  assert.equal(result.spans[1].text, "Do not run this");
+  assert.equal(result.isTruncated, false);
+});
+
+test("many code blocks together stay within the limits of the preview", () => {
+  const code = { type: "code_block", text: "x\n".repeat(99) };
+
+  const result = truncateSpans(Array(50).fill(code), { characters: 99, lines: 9 });
+
+  assert.equal(plainText(result.spans).match(/x/g).length, 8);
+  assert.equal(result.isTruncated, true);
+});
+
 test("times are local, and dates include the year unless it is the current one", () => {
   const then = new Date(2025, 6, 6, 9, 5);
 

@@ -30,7 +30,7 @@ import { renderSpans, truncateSpans } from "./spans.js";
 const QUICK_REACTIONS = ["👍", "👀", "🎉"];
 
 /** Longer messages are truncated, with a button that shows the rest. */
-const PREVIEW_LIMITS = { characters: 3000, lines: 30 };
+const PREVIEW_LIMITS = { characters: 4000, lines: 40 };
 
 const MAX_NAMES_PER_REACTION = 10;
 

@@ -52,6 +52,9 @@ const IRC_HUES = {
 const EXCERPT_LEAD = 40;
 const EXCERPT_LENGTH = 240;
 
+/** The fraction of the remaining space in a message's preview that a code block may use. */
+const CODE_BLOCK_SHARE = 0.75;
+
 const COPIED_FEEDBACK_MS = 2000;
 
 /**
@@ -106,6 +109,9 @@ export function renderExcerpt(spans) {
 /**
  * Return the start of a long message, so that it cannot fill the screen or stall the page.
  *
+ * A long code block is truncated separately, so that the text after it stays visible.
+ * `isTruncated` does not cover such a block, because the block has its own button.
+ *
  * @param {Span[]} spans
  * @param {{characters: number, lines: number}} limits
  */
@@ -113,14 +119,27 @@ export function truncateSpans(spans, limits) {
   let { characters, lines } = limits;
   let isTruncated = false;
 
-  /** @param {string} text */
-  function truncateText(text) {
-    const keptLines = cutText(text, characters).split("\n", lines);
+  /**
+   * @param {string} text
+   * @param {number} share The fraction of the remaining space that the text may use.
+   */
+  function take(text, share) {
+    const keptText = cutText(text, Math.ceil(characters * share));
+    const keptLines = keptText.split("\n", Math.ceil(lines * share));
     const kept = keptLines.join("\n");
     characters -= kept.length;
     lines -= keptLines.length - 1;
-    isTruncated ||= kept.length < text.length;
     return kept;
+  }
+
+  /** @param {Span & {text: string}} span */
+  function truncateText(span) {
+    if (span.type === "code_block") {
+      return { ...span, text: take(span.text, CODE_BLOCK_SHARE), fullText: span.text };
+    }
+    const text = take(span.text, 1);
+    isTruncated ||= text.length < span.text.length;
+    return { ...span, text };
   }
 
   /** @type {(siblings: Span[]) => any[]} */
@@ -131,7 +150,7 @@ export function truncateSpans(spans, limits) {
       isTruncated ||= characters <= 0 || lines <= 0;
       if (isTruncated) break;
       if ("children" in span) kept.push({ ...span, children: truncateAll(span.children) });
-      else kept.push({ ...span, text: truncateText(span.text), fullText: span.text });
+      else kept.push(truncateText(span));
     }
     return kept;
   }
@@ -153,7 +172,7 @@ function renderSpan(span) {
       if (!(span.color in IRC_HUES)) return content;
       return html`<span class="irc-color" style=${{ "--hue": IRC_HUES[span.color] }}>${content}</span>`;
     case "code_block":
-      return html`<${CodeBlock} shownText=${content} fullText=${span.fullText ?? span.text} />`;
+      return html`<${CodeBlock} preview=${span.text} fullText=${span.fullText ?? span.text} />`;
     case "list":
       return typeof span.start === "number"
         ? html`<ol start=${span.start}>${content}</ol>`
@@ -163,9 +182,11 @@ function renderSpan(span) {
   }
 }
 
-/** @param {{shownText: string, fullText: string}} props */
-function CodeBlock({ shownText, fullText }) {
+/** @param {{preview: string, fullText: string}} props */
+function CodeBlock({ preview, fullText }) {
   const [isCopied, setCopied] = useState(false);
+  const [isExpanded, setExpanded] = useState(false);
+  const isTruncated = !isExpanded && preview.length < fullText.length;
 
   async function copy() {
     // Hidden control characters must not reach a terminal that the user pastes into.
@@ -174,7 +195,8 @@ function CodeBlock({ shownText, fullText }) {
   }
 
   return html`<div class="code-block" dir="ltr">
-    <pre tabindex="0">${shownText}</pre>
+    <pre tabindex="0">${safeText(isTruncated ? preview : fullText)}</pre>
+    ${isTruncated && html`<button type="button" class="link show-all-code" onClick=${() => setExpanded(true)}>Show all code</button>`}
     <${Button} icon=${isCopied ? "check" : "copy"} aria-label=${isCopied ? "Copied" : "Copy code"} onClick=${copy}>
       <span class="desktop-only">${isCopied ? "Copied" : "Copy"}</span>
     <//>
