@@ -11,12 +11,13 @@ instead of ``IS_WINDOWS`` to guard a name that does not exist everywhere.
 import errno
 import os
 import select
+import shlex
 import signal
 import socket
 import struct
 import sys
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -73,6 +74,15 @@ def user_data_dir() -> Path:
     except RuntimeError:
         home = Path("/")
     return home / ".local" / "share" / "gossipchat"
+
+
+def shell_command(arguments: Sequence[str]) -> str:
+    """Join and quote arguments, so that a user can paste them into their shell."""
+    if IS_WINDOWS:
+        import subprocess
+
+        return subprocess.list2cmdline(arguments)
+    return shlex.join(arguments)
 
 
 def create_private_directory(path: Path) -> None:

@@ -25,6 +25,7 @@ from gossipchat.errors import (
     RefusedError,
 )
 from gossipchat.tui.background_node import BackgroundNode, require_started_with
+from gossipchat.tui.network import describe_warning
 
 CREATE_TEAM = (
     "This node is not in a team yet. To invite someone, it must create one, with you as"
@@ -66,9 +67,11 @@ def create_invite(
     Raises:
         RefusedError: The user has not agreed to a new team, or the node cannot invite.
     """
-    with _connect_or_start(data_dir, node_options, stop_when_idle=False) as client:
+    with _connect_or_start(data_dir, node_options, stop_when_idle=False) as (client, _):
         with suppress(NoTeamError):
-            return client.request(request)
+            invite = client.request(request)
+            _print_warnings(client)
+            return invite
         if not assume_yes:
             _confirm(CREATE_TEAM, "gossipchat invite --yes")
         team = client.request(schema.CreateTeamRequest(name=team_name))
@@ -97,15 +100,15 @@ def accept_invite(
     request: schema.AcceptRequest,
     *,
     stop_when_idle: bool,
-) -> None:
+) -> BackgroundNode | None:
     """
     Join a team with an invite code, and wait for the node to restart as a member.
 
-    If no node is running, one is started first.
+    Returns:
+        The node that was started for this, or None if one was already running.
     """
-    with _connect_or_start(
-        data_dir, node_options, stop_when_idle=stop_when_idle
-    ) as client:
+    session = _connect_or_start(data_dir, node_options, stop_when_idle=stop_when_idle)
+    with session as (client, started_node):
         try:
             _join(client, request)
         except ConfirmationNeededError as exc:
@@ -113,6 +116,7 @@ def accept_invite(
             _confirm(f"{reason[:1].upper()}{reason[1:]}.", "gossipchat accept --yes")
             _join(client, replace(request, leave_team=True))
         _wait_for_restart(client)
+    return started_node
 
 
 def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
@@ -141,11 +145,11 @@ def _join(client: Client, request: schema.AcceptRequest) -> None:
 @contextmanager
 def _connect_or_start(
     data_dir: Path, node_options: Sequence[str], *, stop_when_idle: bool
-) -> Iterator[Client]:
+) -> Iterator[tuple[Client, BackgroundNode | None]]:
     """
     Connect to the node, starting it if necessary.
 
-    A node that was started here is stopped again on failure.
+    A node that was started here is yielded too, and is stopped again on failure.
     """
     node = None
     try:
@@ -159,11 +163,23 @@ def _connect_or_start(
         if node is None:
             require_started_with(client, data_dir, node_options)
         try:
-            yield client
+            yield client, node
         except BaseException:
             if node is not None:
                 node.stop()
             raise
+
+
+def _print_warnings(client: Client) -> None:
+    """
+    Print the node's warnings about itself, which may explain why a code will not work.
+
+    For example, a node that was restarted without ``--advertise`` puts its private
+    address in the code.
+    """
+    for warning in client.request(schema.StatusRequest()).warnings:
+        if warning.member is None:
+            _tell(describe_warning(warning))
 
 
 def _confirm(explanation: str, command: str) -> None:

@@ -14,7 +14,7 @@ import segno
 
 from gossipchat.api import schema
 from gossipchat.cli.output import print_line
-from gossipchat.client.connection import Client, connect, default_data_dir
+from gossipchat.client.connection import Client, command_for, connect
 from gossipchat.errors import NodeNotRunningError, RefusedError
 from gossipchat.platforms import URL_OPENER, has_display, open_private
 from gossipchat.tui.background_node import BackgroundNode
@@ -80,8 +80,8 @@ def _connect_or_start(data_dir: Path, node_options: Sequence[str]) -> Client:
     except NodeNotRunningError:
         node = BackgroundNode(data_dir, node_options, stop_when_idle=False)
         client = node.wait_until_ready()
-    option = "" if data_dir == default_data_dir() else f" --data {data_dir}"
-    _print_note(f"Started a background node. Stop it with `gossipchat stop{option}`.")
+    stop_command = command_for(data_dir, "stop")
+    _print_note(f"Started a background node. Stop it with `{stop_command}`.")
     return client
 
 

@@ -87,6 +87,7 @@ from gossipchat.node.status import (
 )
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
+from gossipchat.platforms import shell_command
 from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
@@ -424,10 +425,12 @@ class RunningMember:
         """Wait for the first attempt to join, and describe what went wrong with it."""
         errors = await self._seeds.first_attempt_errors(max_wait)
         if errors:
+            option = shell_command(["--data", str(self.settings.data)])
             return [
                 *errors,
                 "the node is running and will keep trying to join; check on it with"
-                " `gossipchat status`, or stop it with `gossipchat stop`",
+                f" `gossipchat status {option}`, or stop it with `gossipchat stop"
+                f" {option}`",
             ]
         await self._wait_for_first_contact()
         return self._reachability_warnings()

@@ -252,7 +252,8 @@ class NodeService(Service):
         if text is not None:
             self._warn_at_startup(text)
             # The text names a path on this host, which guests have no need to see.
-            self.node.warning_sources.append(lambda: [text])
+            # It comes first because the terminal UI has room for only one warning.
+            self.node.warning_sources.insert(0, lambda: [text])
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from gossipchat.api import schema
-from gossipchat.client.connection import Client, connect
+from gossipchat.client.connection import Client, command_for, connect
 from gossipchat.errors import (
     NodeNotRunningError,
     NodeStartingError,
@@ -178,8 +178,8 @@ def require_started_with(
         client.close()
         raise RefusedError(
             f"cannot apply {' '.join(options)} because a node is already running"
-            f" in {data_dir}; stop it first with `gossipchat stop`, omit these"
-            " options, or choose another directory with --data"
+            f" in {data_dir}; stop it first with `{command_for(data_dir, 'stop')}`,"
+            " omit these options, or choose another directory with --data"
         )
 
 

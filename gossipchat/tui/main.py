@@ -20,7 +20,13 @@ NO_FULL_SCREEN_NOTICE = (
 )
 
 
-def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> None:
+def run_chat(
+    data_dir: Path,
+    node_options: Sequence[str],
+    *,
+    plain: bool,
+    started_node: BackgroundNode | None = None,
+) -> None:
     """
     Run the terminal UI until the user quits or the input ends.
 
@@ -30,6 +36,8 @@ def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> Non
         node_options: Command-line options for the node, if one has to be started.
         plain: Whether to use the plain mode even if the terminal supports the
             full-screen mode.
+        started_node: The node, if this process has already started it. It is restarted
+            if it crashes.
 
     Raises:
         GossipChatError: The node could not be started, is already running with
@@ -39,7 +47,7 @@ def run_chat(data_dir: Path, node_options: Sequence[str], *, plain: bool) -> Non
         signal.signal(signal_number, _exit_on_signal)
     if IS_WINDOWS and not plain and _is_interactive():
         print(NO_FULL_SCREEN_NOTICE, file=sys.stderr)
-    client, restart_node = _connect_or_start_node(data_dir, node_options)
+    client, restart_node = _connect_or_start_node(data_dir, node_options, started_node)
 
     # Each mode is imported on demand, because importing urwid is slow.
     with client:
@@ -60,7 +68,7 @@ def _exit_on_signal(signal_number: int, frame: FrameType | None) -> None:
 
 
 def _connect_or_start_node(
-    data_dir: Path, node_options: Sequence[str]
+    data_dir: Path, node_options: Sequence[str], started_node: BackgroundNode | None
 ) -> tuple[Client, Callable[[], None]]:
     """
     Connect to the node, starting it first if necessary.
@@ -75,6 +83,8 @@ def _connect_or_start_node(
         node = BackgroundNode(data_dir, node_options)
         return node.wait_until_ready(), node.restart_if_crashed
     require_started_with(client, data_dir, node_options)
+    if started_node is not None:
+        return client, started_node.restart_if_crashed
     return client, lambda: None
 
 

@@ -21,9 +21,12 @@ from gossipchat.client.formatting import escape_controls, sessions_table
 @click.option(
     "--name", default="", callback=clean_text, help="The display name of a new account."
 )
+@click.option("--yes", is_flag=True, help="Do not ask before removing an account.")
 # Setup scripts add accounts right after starting the node in the background.
 @partial(pass_session, is_node_expected=True)
-def account(session: NodeSession, operation: str, nick: str | None, name: str) -> None:
+def account(
+    session: NodeSession, operation: str, nick: str | None, name: str, yes: bool
+) -> None:
     """
     Manage the accounts of other people on this node.
 
@@ -38,6 +41,8 @@ def account(session: NodeSession, operation: str, nick: str | None, name: str) -
     if operation != "list":
         if not nick:
             raise click.UsageError(f"`account {operation}` requires a NICK")
+        if operation == "remove" and sys.stdin.isatty() and not yes:
+            click.confirm(f"Remove {nick}?", abort=True, err=True)
         lines.append(_change_account(session, operation, nick, name))
     nicks = [each.nick for each in session.client.stream(schema.AccountsRequest())]
     lines.append(f"Accounts: {', '.join(nicks) or 'none'}")

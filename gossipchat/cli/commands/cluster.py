@@ -9,6 +9,7 @@ from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
+from gossipchat.client.connection import command_for
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
@@ -40,7 +41,8 @@ def leave(session: NodeSession) -> None:
     session.client.request(schema.LeaveRequest())
     if not session.as_json:
         name = escape_controls(session.client.hello.name)
-        print_line(f"{name} has left the cluster.")
+        start_command = command_for(session.client.data_dir, "node")
+        print_line(f"Stopped {name}. To rejoin, run `{start_command}`.")
 
 
 @click.command()

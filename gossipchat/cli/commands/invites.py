@@ -147,9 +147,9 @@ def accept(
             " and then paste the code"
         )
     request = schema.AcceptRequest(code=_read_code(), nick=nick, leave_team=yes)
-    accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)
+    node = accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)
     if not no_open:
-        run_chat(data_dir, (), plain=plain)
+        run_chat(data_dir, (), plain=plain, started_node=node)
 
 
 @click.command("leave-team")

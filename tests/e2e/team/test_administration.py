@@ -109,6 +109,22 @@ def test_removing_a_person_from_a_terminal_requires_confirmation(lab: Lab) -> No
     assert set(roster_on(anna)) == {"anna"}
 
 
+def test_removing_an_account_from_a_terminal_requires_confirmation(lab: Lab) -> None:
+    (anna,) = lab.start_team(TeamBuilder.of("anna"))
+    anna.request("add_account", account="pia")
+
+    def remove_pia(answer: str) -> list[str]:
+        command = ("gossipchat", "account", "remove", "pia")
+        with closing(PtyProcess(lab, *command, f"--data={anna.data_dir}")) as terminal:
+            terminal.wait_for("Remove pia? [y/N]")
+            terminal.type(answer)
+            terminal.wait_for_exit()
+        return list(anna.run_json("account", "list")[0]["accounts"])
+
+    assert remove_pia("") == ["pia"]
+    assert remove_pia("y") == []
+
+
 def test_remove_accepts_a_device_name_prefix_and_explains_accounts(lab: Lab) -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("laptop-old", to="bert")
@@ -228,7 +244,8 @@ def test_only_the_owner_sees_the_warning_about_a_missing_advertise_option(
     (anna.data_dir / ADVERTISE_FILE).write_text('"203.0.113.1:443"')
     anna.restart()
 
-    assert "--advertise 203.0.113.1:443" in str(anna.status()["warnings"])
+    assert "--advertise 203.0.113.1:443" in anna.status()["warnings"][0]["text"]
+    assert "--advertise 203.0.113.1:443" in anna.run_in_process("invite").stderr
     reply = status_for_guest(anna)
     assert "members alive" in reply
     assert "--advertise" not in reply

@@ -1,16 +1,20 @@
 """Tests for creating, joining and leaving teams with real nodes and commands."""
 
+import os
+import signal
 import stat
 from collections.abc import Iterator
+from contextlib import closing
 
 import pytest
 
-from tests.e2e.harness import NO_FRONTENDS, Lab
+from tests.e2e.harness import NO_FRONTENDS, Lab, child_pids
 from tests.e2e.harness.invites import found_team, invite, start_alone
 from tests.e2e.harness.namespaces import INTERFACE, NamespaceLab, ip
 from tests.e2e.harness.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
 from tests.e2e.harness.output import CommandResult
 from tests.e2e.harness.processes import find_program
+from tests.e2e.harness.terminal import PtyProcess
 
 pytestmark = pytest.mark.processes
 
@@ -77,6 +81,25 @@ def test_two_people_who_each_created_a_team_can_end_up_in_the_same_team(
     assert "just for me" not in anna.output("tail") + bert.output("tail")
     assert (bert.data_dir / "former/1/recovery-key.txt").exists()
     assert bert.output("status").startswith("bert has been up")
+
+
+def test_chat_that_accept_opened_restarts_its_node_after_a_crash(
+    wired: NamespaceLab, laptops: list[Laptop]
+) -> None:
+    anna, bert = laptops
+    code = anna.output("invite", "--yes", "--name", "anna", *NO_FRONTENDS).strip()
+    accept = ("accept", "--plain", "--data", str(bert.data_dir), *NO_FRONTENDS)
+    command = (*wired.command_prefix("bert"), find_program("gossipchat"), *accept)
+
+    with closing(PtyProcess(wired, *command)) as terminal:
+        terminal.wait_for("Invite code:")
+        terminal.type(code)
+        anna.output("say", "lobby", "welcome")
+        terminal.wait_for("welcome")
+        (node_pid,) = child_pids(terminal.process.pid)
+        os.kill(node_pid, signal.SIGKILL)
+
+        terminal.wait_for("Reconnected.")
 
 
 def test_host_without_an_address_cannot_invite_until_it_has_one(

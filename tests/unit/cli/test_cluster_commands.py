@@ -145,7 +145,8 @@ async def test_leave_and_stop_commands_make_the_node_leave(
 ) -> None:
     command = await run_on(served, name)
 
-    assert command.lines == ["alice has left the cluster."]
+    (line,) = command.lines
+    assert line.startswith("Stopped alice. To rejoin, run `gossipchat node --data /")
     assert served.node.has_left
 
 

@@ -16,7 +16,7 @@ from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
 from gossipchat.chat.spans import Text
-from gossipchat.client.connection import Client, connect, default_data_dir
+from gossipchat.client.connection import Client, command_for, connect, default_data_dir
 from gossipchat.errors import (
     NodeNotRunningError,
     RefusedError,
@@ -198,6 +198,11 @@ async def test_idle_stream_raises_broken_pipe_when_the_output_is_closed(
     with pytest.raises(BrokenPipeError):
         await following
     os.close(write_fd)
+
+
+def test_suggested_command_names_and_quotes_only_a_nondefault_directory() -> None:
+    assert command_for(default_data_dir(), "stop") == "gossipchat stop"
+    assert command_for(Path("/my team"), "stop") == "gossipchat stop --data '/my team'"
 
 
 def test_connecting_without_a_node_explains_how_to_start_one(tmp_path: Path) -> None:
