@@ -39,6 +39,9 @@ MIN_REDIAL_DELAY = 0.2
 
 MAX_REDIAL_DELAY = 30.0
 
+REDIAL_JITTER = 0.25
+"""The fraction by which each redial delay is randomly shortened or lengthened."""
+
 URGENT_REDIAL_DELAY = 0.5
 """Upper limit of the redial delay, in seconds, while this node has no relay and is
 therefore unreachable."""
@@ -226,7 +229,7 @@ def _record_failure(state: RoutingState, peer: AuthorKey, now: float) -> None:
     failures = state.dial_history.get(peer, DialHistory()).failures
     limit = _redial_limit(state, now)
     delay = min(MIN_REDIAL_DELAY * 2 ** min(failures, 16), limit)
-    retry_at = now + delay * state.rng.uniform(0.75, 1.25)
+    retry_at = now + delay * state.rng.uniform(1 - REDIAL_JITTER, 1 + REDIAL_JITTER)
     state.dial_history.put(peer, DialHistory(failures=failures + 1, retry_at=retry_at))
 
 
@@ -247,6 +250,7 @@ def _review(state: RoutingState, due: float, now: float) -> list[Effect]:
     if due != state.review_due or state.is_leaving:
         return []
     state.review_due = inf
+    _shorten_backoffs(state, now)
     peers = _choose_relays(state, now)
     peers += _choose_foreign_relays(state)
     peers += _choose_lan_peers(state, now)
@@ -260,6 +264,18 @@ def _review(state: RoutingState, due: float, now: float) -> list[Effect]:
     if state.keepalive_due == inf:
         effects.append(_schedule_keepalives(state, KEEPALIVE_INTERVAL, now))
     return effects
+
+
+def _shorten_backoffs(state: RoutingState, now: float) -> None:
+    """
+    Apply the current limit on the redial delay to earlier failures too.
+
+    A delay that was chosen while this node had a relay would otherwise keep it from
+    dialing the only other relay for half a minute after losing the first.
+    """
+    latest = now + _redial_limit(state, now) * (1 + REDIAL_JITTER)
+    for history in state.dial_history.values():
+        history.retry_at = min(history.retry_at, latest)
 
 
 def _dial_missing(state: RoutingState, now: float) -> list[Effect]:

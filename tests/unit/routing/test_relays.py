@@ -92,6 +92,19 @@ def test_offline_node_keeps_dialing_dead_members_at_a_limited_rate() -> None:
     assert 5 <= count_failing_dials(node, seconds=10) <= 20
 
 
+def test_long_redial_delay_is_cut_short_when_the_last_relay_is_lost() -> None:
+    node = RoutingHarness.behind_nat("r1", "r2")
+    node.advance(10)
+    node.break_link("r1")
+    count_failing_dials(node, seconds=120)
+    while not count_failing_dials(node, seconds=1):
+        pass  # Wait for the start of a long delay.
+
+    node.break_link("r2")
+
+    assert "r1" in node.advance(1).dials()
+
+
 def test_links_are_reopened_when_the_host_changes_networks() -> None:
     node = RoutingHarness.behind_nat("r1", "r2")
     node.advance(10)
