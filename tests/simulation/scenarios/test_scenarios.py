@@ -123,6 +123,13 @@ NAT_SCRIPT_REGRESSIONS = (
     7400037,
     # A laptop on a network without UDP waited eight seconds between reachability tests.
     7400059,
+    # A laptop lost its relay, but waited out an earlier delay before dialing the other.
+    11001433,
+)
+
+FILE_SCENARIO_REGRESSIONS = (
+    # A laptop that woke up waited for a crashed relay to confirm its own crash.
+    11001330,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (
@@ -189,6 +196,12 @@ def test_scenario_that_once_exposed_a_bug_violates_no_guarantee(
 @pytest.mark.parametrize("seed", NAT_SCRIPT_REGRESSIONS)
 def test_nat_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=NAT_SCRIPT))
+
+
+@pytest.mark.full
+@pytest.mark.parametrize("seed", FILE_SCENARIO_REGRESSIONS)
+def test_file_scenario_that_once_exposed_a_bug_violates_no_guarantee(seed: int) -> None:
+    assert_no_violations(FileScenario(seed))
 
 
 @pytest.mark.parametrize("seed", TEAM_SCRIPT_REGRESSIONS)
