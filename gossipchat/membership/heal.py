@@ -227,12 +227,19 @@ def handle_member_returned(
     ended. Every node sees it return, but only the node that is responsible for it
     compares member lists with it.
     """
-    if not state.config.heal or _compared_recently(state, now):
-        return []
     member = state.members.get(name)
-    if member is None or not member.key or not _is_responsible_for(state, member):
+    if not state.config.heal or member is None or not member.key:
         return []
-    effects = _start_heal(state, now)
+
+    effects: list[Effect] = []
+    if member.key in state.links:
+        # A neighbor that restarted may have lost its member list. If it is our only
+        # relay, nobody can reach us until it knows us again.
+        for frame in _claims_frames([state.local]):
+            effects.append(SendOverLinks(frame, to=(member.key,)))
+    if _compared_recently(state, now) or not _is_responsible_for(state, member):
+        return effects
+    effects += _start_heal(state, now)
     effects.append(WantLink(peer=member.key, address=member.address))
     effects += _request_member_list(state, member.address, Purpose.HEAL, now)
     return effects

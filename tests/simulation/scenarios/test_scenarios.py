@@ -128,8 +128,8 @@ NAT_SCRIPT_REGRESSIONS = (
 )
 
 FILE_SCENARIO_REGRESSIONS = (
-    # A laptop that woke up waited for a crashed relay to confirm its own crash.
-    11001330,
+    # A relay restarted without its member list, and a laptop never introduced itself.
+    12000742,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (

@@ -20,6 +20,7 @@ from gossipchat.wire.memberlist import (
     PushPull,
     State,
     Suspect,
+    decode,
     encode,
 )
 from gossipchat.wire.serf import LeaveIntent
@@ -412,6 +413,20 @@ def test_node_tries_to_rejoin_dead_members_over_tcp_as_serf_does(
         assert opened.to == b.address_of(BOB)
         assert request.join
         assert node.status(BOB) is Status.ALIVE
+
+
+def test_node_introduces_itself_to_a_neighbor_that_returns_from_the_dead() -> None:
+    """The neighbor may have restarted without its member list."""
+    node = node_with_bob_dead(EVE)
+    node.handle(LinkMade(BOBS_KEY))
+
+    effects = node.receive(signed_alive(BOB, incarnation=2))
+
+    (sent,) = [each for each in effects.of(SendOverLinks) if each.to == (BOBS_KEY,)]
+    assert isinstance(sent.frame, Claims)
+    (message,) = map(decode, sent.frame.messages)
+    assert isinstance(message, Alive)
+    assert message.node == ME
 
 
 def test_member_restored_from_disk_is_dead_until_it_returns_with_its_key() -> None:
