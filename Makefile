@@ -2,7 +2,7 @@
 # `make lint` also needs Node.js 18 or newer and npm, and some tests of the web UI use them.
 #
 #   make run ARGS="--seed HOST:PORT"   run a node in the foreground
-#   make test                          run the main test suite (five to ten minutes)
+#   make test                          run the main test suite (about five minutes)
 #   make test-full                     run the slower tests that CI also requires
 #   make test-exclusive                run the tests that need the CPUs to themselves
 #   make test-trial                    run the integration tests under trial
@@ -151,6 +151,7 @@ bench-full: .venv/benched
 	$(REAL)/throughput.py --workloads light --seconds 60 $(SERF)
 	$(REAL)/files.py
 	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship
+	$(REAL)/scale.py --real --members 128 --name 128 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
