@@ -914,11 +914,7 @@ def _handle_witness_timeout(
     """Finish a crash check using only the witnesses that responded in time."""
     if state.crash_checks.get(check.name) is not check:
         return []
-    # If our link to the member is still open, the member may be a witness itself. It
-    # can deny the crash, but it cannot be expected to confirm it.
-    member = state.members.get(check.name)
-    others = [key for key in check.witnesses if member is None or key != member.key]
-    effects = _confirm_crash(state, check, min(MIN_CONFIRMATIONS, len(others)), now)
+    effects = _confirm_crash(state, check, MIN_CONFIRMATIONS, now)
     return effects or _abandon_crash_check(state, check)
 
 

@@ -606,23 +606,6 @@ def test_ack_to_any_ping_cancels_a_crash_check(acked: str) -> None:
     assert node.status_after(0.8, BOB) is Status.ALIVE
 
 
-def test_accused_member_with_a_stale_link_does_not_count_as_a_witness() -> None:
-    """This node was asleep when Bob crashed, and has not noticed the broken link."""
-    witness = OTHERS[0]
-    node = node_linked_to_bob_and(witness)
-    (probe,) = node.advance(1.5).of(OpenStream)
-    node.handle(StreamFailed(probe.stream, "refused", refused=True))
-    tcp_ping = node.effects.of(OpenStream)[-1]
-    assert tcp_ping.to == b.address_of(BOB)
-
-    effects = node.handle(StreamFailed(tcp_ping.stream, "refused", refused=True))
-    (request,) = effects.frames(Verify)
-    node.receive_frame(b.key_of(witness), Verified(request.nonce, gone=True))
-    node.advance(0.6)
-
-    assert node.member(BOB).crash_confirmed
-
-
 def test_crash_check_is_discarded_if_the_member_restarts_in_the_meantime() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     break_link_to_bob(node)
