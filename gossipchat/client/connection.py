@@ -159,7 +159,6 @@ class Client:
 
     Attributes:
         hello: The node's greeting, with its name and the person that we act as.
-        data_dir: The node's data directory.
     """
 
     hello: schema.Greeting
@@ -171,7 +170,7 @@ class Client:
         self.closing_error: GossipChatError | None = None
         """The reason that the node has given for closing the connection, if any."""
         self._socket = sock
-        self.data_dir = data_dir
+        self._data_dir = data_dir
         self._request_ids = itertools.count(1)
         self._result_types: dict[int, Any] = {}
         """The result type of each request that has not had its last response."""
@@ -202,7 +201,7 @@ class Client:
 
     def connect_again(self) -> Client:
         """Open a second connection to the same node."""
-        return connect(self.data_dir, startup_wait=0)
+        return connect(self._data_dir, startup_wait=0)
 
     # --- One request at a time --------------------------------------------------------
 
@@ -351,7 +350,7 @@ class Client:
         self.closing_error = None
         self._result_types.clear()
         self._is_greeted = False
-        self._socket = _open_socket(self.data_dir)
+        self._socket = _open_socket(self._data_dir)
         self.check_peer_user()
         self.read_greeting()
         if self.hello.id != previous_id and not allow_new_identity:
@@ -391,9 +390,9 @@ class Client:
         if sys.platform == "win32":
             return
         peer_uid = peer_user_id(self._socket)
-        if peer_uid not in (None, 0, os.geteuid(), self.data_dir.stat().st_uid):
+        if peer_uid not in (None, 0, os.geteuid(), self._data_dir.stat().st_uid):
             raise RefusedError(
-                f"the process listening in {self.data_dir} belongs to user {peer_uid},"
+                f"the process listening in {self._data_dir} belongs to user {peer_uid},"
                 " who does not own that directory; check the directory's permissions"
             )
 
@@ -410,12 +409,12 @@ class Client:
         version = greeting.get("v")
         if isinstance(version, int) and version > API_VERSION:
             raise RefusedError(
-                f"the node in {self.data_dir} is newer than this client; upgrade to"
+                f"the node in {self._data_dir} is newer than this client; upgrade to"
                 f" gossipchat {greeting.get('gossipchat')}"
             )
         if version != API_VERSION:
             raise RefusedError(
-                f"the node in {self.data_dir} is older than this client; restart it"
+                f"the node in {self._data_dir} is older than this client; restart it"
                 " with the installed version of gossipchat"
             )
         self.hello = self._convert(greeting, schema.Greeting)
@@ -446,7 +445,7 @@ class Client:
             return msgspec.convert(fields, result_type)
         except msgspec.ValidationError as exc:
             raise RefusedError(
-                f"cannot read a response from the node in {self.data_dir} ({exc});"
+                f"cannot read a response from the node in {self._data_dir} ({exc});"
                 " restart it with the installed version of gossipchat"
             ) from None
 
@@ -468,7 +467,7 @@ class Client:
         writers = readers if is_writing else []
         readable, writable = wait_for_io(readers, writers, timeout, self.output_fd)
         if not readable and not writable:
-            raise _timeout_error(self.data_dir)
+            raise _timeout_error(self._data_dir)
         return bool(readable), bool(writable)
 
     def _write(self, data: memoryview) -> int:
@@ -537,7 +536,7 @@ class Client:
             response = None
         if not isinstance(response, dict):
             raise RefusedError(
-                f"the process listening on {self.data_dir / API_FILE_NAME} is not a"
+                f"the process listening on {self._data_dir / API_FILE_NAME} is not a"
                 " gossipchat node"
             )
         return response
@@ -545,12 +544,12 @@ class Client:
     def _disconnect_error(self) -> NodeStoppedError:
         if not self._is_greeted:
             return NodeStoppedError(
-                f"the node in {self.data_dir} closed the connection immediately; it"
+                f"the node in {self._data_dir} closed the connection immediately; it"
                 " may be shutting down or out of file descriptors (`ulimit -n`)"
             )
         return NodeStoppedError(
-            f"the node in {self.data_dir} has stopped; restart it with"
-            f" `{command_for(self.data_dir, 'node')}`"
+            f"the node in {self._data_dir} has stopped; restart it with"
+            f" `{command_for(self._data_dir, 'node')}`"
         )
 
 

@@ -252,7 +252,8 @@ class NodeService(Service):
         if text is not None:
             self._warn_at_startup(text)
             # The text names a path on this host, which guests have no need to see.
-            # It comes first because the terminal UI has room for only one warning.
+            # The terminal UI shows one warning at a time, and the reminder about the
+            # recovery key must not hide this one.
             self.node.warning_sources.insert(0, lambda: [text])
 
     def _warn_at_startup(self, text: str) -> None:

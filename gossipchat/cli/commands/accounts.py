@@ -41,7 +41,8 @@ def account(
     if operation != "list":
         if not nick:
             raise click.UsageError(f"`account {operation}` requires a NICK")
-        if operation == "remove" and sys.stdin.isatty() and not yes:
+        is_interactive = sys.stdin.isatty() and not session.as_json
+        if operation == "remove" and is_interactive and not yes:
             click.confirm(f"Remove {nick}?", abort=True, err=True)
         lines.append(_change_account(session, operation, nick, name))
     nicks = [each.nick for each in session.client.stream(schema.AccountsRequest())]

@@ -9,7 +9,6 @@ from gossipchat.cli.completion import complete_members
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
-from gossipchat.client.connection import command_for
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
@@ -41,8 +40,7 @@ def leave(session: NodeSession) -> None:
     session.client.request(schema.LeaveRequest())
     if not session.as_json:
         name = escape_controls(session.client.hello.name)
-        start_command = command_for(session.client.data_dir, "node")
-        print_line(f"Stopped {name}. To rejoin, run `{start_command}`.")
+        print_line(f"Stopped {name}. It will rejoin when you start it again.")
 
 
 @click.command()

@@ -145,8 +145,7 @@ async def test_leave_and_stop_commands_make_the_node_leave(
 ) -> None:
     command = await run_on(served, name)
 
-    (line,) = command.lines
-    assert line.startswith("Stopped alice. To rejoin, run `gossipchat node --data /")
+    assert command.lines == ["Stopped alice. It will rejoin when you start it again."]
     assert served.node.has_left
 
 
