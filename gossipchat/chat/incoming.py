@@ -118,6 +118,10 @@ class BatchDecoder:
         with the sequence number of the entry that needs it. Users never see that entry
         if it is erased, undecryptable or not a message, so the feed's next written
         message inherits its dependencies."""
+        self._undecoded = BoundedDict[EntryId, None]()
+        """The missing dependencies that have not been decoded since they were missed.
+        The log cannot tell, because it also holds the batches that are still waiting in
+        the causal buffer or in the queue."""
 
     @property
     def is_idle(self) -> bool:
@@ -185,6 +189,8 @@ class BatchDecoder:
         if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
             self._state.clock.witness(entry.hlc)
 
+        if self._undecoded:
+            self._undecoded.pop(id, None)
         if current.incoming.missing:
             self._record_missing(current.incoming, id)
         if entry.is_erased:
@@ -289,6 +295,7 @@ class BatchDecoder:
             if id.feed not in self._unreported:
                 self._unreported.put(id.feed, BoundedDict(MAX_UNREPORTED_PER_FEED))
             self._unreported[id.feed].put(dependency, id.seq)
+            self._undecoded.put(dependency, None)
 
     def _report_gap(self, message: ChatMessage) -> bool:
         """
@@ -303,7 +310,7 @@ class BatchDecoder:
         if unreported is None:
             return False
         # History arrives newest first, so some of them may be needed by later entries.
-        needed = {id: seq for id, seq in unreported.items() if seq <= message.id.seq}
+        needed = [id for id, seq in unreported.items() if seq <= message.id.seq]
         if isinstance(message.body, Written):
             for id in needed:
                 del unreported[id]
@@ -311,11 +318,8 @@ class BatchDecoder:
                 del self._unreported[feed]
 
         # An earlier entry's dependency may have arrived since that entry was decoded.
-        missing = {
-            id
-            for id, seq in needed.items()
-            if seq == message.id.seq or not self._state.log.holds(id)
-        }
+        holds = self._state.log.holds
+        missing = {id for id in needed if id in self._undecoded or not holds(id)}
         if message.reply_to is not None:
             # The store waits for the parent, and sets the flag if it has to.
             missing.discard(message.reply_to.id)

@@ -686,9 +686,16 @@ class Chat:
         """
         Flag a message as ``gap`` if an entry that it depends on could not be written.
         """
-        if all(map(self._has_or_skips, dependencies_of(batch, message.id.seq))):
-            return message
-        return replace(message, gap=True)
+        if any(map(self._is_unwritten, dependencies_of(batch, message.id.seq))):
+            return replace(message, gap=True)
+        return message
+
+    def _is_unwritten(self, entry: EntryId) -> bool:
+        """Return whether an entry is missing, or has arrived but is not yet on disk."""
+        if not self._has_or_skips(entry):
+            return True
+        batches = self._unpersisted_batches(entry.feed)
+        return any(batch.first <= entry.seq <= batch.last for batch in batches)
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)
@@ -706,11 +713,15 @@ class Chat:
 
     def _persisted_up_to(self, feed: FeedId) -> int:
         """Return the sequence number up to which a feed is on disk without gaps."""
-        unpersisted = self._buffer.waiting(feed) + self._decoder.waiting()
-        for write in self._pending_writes.values():
-            unpersisted += _batches_of(write)
-        ends = [batch.first - 1 for batch in unpersisted if batch.feed == feed]
+        ends = [batch.first - 1 for batch in self._unpersisted_batches(feed)]
         return min([self._log.contiguous_end(feed), *ends])
+
+    def _unpersisted_batches(self, feed: FeedId) -> list[Batch]:
+        """Return the batches of a feed that have arrived but are not yet on disk."""
+        batches = self._buffer.waiting(feed) + self._decoder.waiting()
+        for write in self._pending_writes.values():
+            batches += _batches_of(write)
+        return [batch for batch in batches if batch.feed == feed]
 
     # --- Rules ------------------------------------------------------------------------
 

@@ -96,6 +96,9 @@ FOURTH_SCRIPT_REGRESSIONS = (
     9007210,
     # Packet loss hid a pause from the verifier, although its probe had seen the pause.
     9008317,
+    # A deleted message depended on a batch that had arrived but was still held back, so
+    # the next message was delivered before that batch without a gap marker.
+    14005090,
 )
 
 NAT_SCRIPT_REGRESSIONS = (

@@ -119,6 +119,23 @@ def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
     assert shown_texts(ann) == expected
 
 
+def test_gap_flag_moves_to_the_next_message_if_the_dependency_is_still_held_back() -> (
+    None
+):
+    """Carl's "more" has arrived, but cannot be shown until his "answer" does."""
+    bob = Author(BOB, 3)
+    after = (BATCHES["more"].feed.entry(BATCHES["more"].last),)
+    unseen = replace(raw_entry(EntryKind.MESSAGE, b""), after=after)
+    ann = FakeChatNode()
+
+    ann.receive(bob.compose([unseen, lobby_entry(Say(text="next"))]))
+    ann.feed(after=1)
+    ann.receive(BATCHES["more"])
+    ann.feed(after=5)
+
+    assert shown_texts(ann) == "next* more*"
+
+
 UNSEEN_ENTRIES = {
     "direct message for someone else": raw_entry(EntryKind.DIRECT_MESSAGE, bytes(99)),
     "malformed message": raw_entry(EntryKind.MESSAGE, b""),
@@ -371,6 +388,19 @@ def test_message_is_flagged_as_missing_context_if_its_dependency_cannot_be_saved
     ann.fail_write(first)
     ann.finish_write(second)
     assert shown_texts(ann) == following + "*"
+
+
+def test_message_is_flagged_if_its_unsaved_dependency_arrives_again_behind_it() -> None:
+    ann = FakeChatNode(causal_wait=0)
+    failed = ann.begin_write(BATCHES["question"])
+    answer = ann.begin_write(BATCHES["answer"])
+    ann.fail_write(failed)
+    retried = ann.begin_write(BATCHES["question"])
+
+    ann.finish_write(answer)
+    ann.finish_write(retried)
+
+    assert shown_texts(ann) == "answer* question"
 
 
 def test_old_batches_resent_after_a_failed_write_are_shown_in_order() -> None:
