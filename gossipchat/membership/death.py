@@ -607,7 +607,8 @@ def ping_accused(
     state.accused_ping_times.append(now)
     state.members.probe_soon(member.name)
     suspicion = Suspect(incarnation=incarnation, node=member.name, by=state.local.name)
-    return [member.packet(state.ping(member.name), suspicion)]
+    prompt = member.packet(state.ping(member.name), suspicion)
+    return [prompt, *probe.start_extra_probe(state, now)]
 
 
 def _was_recently_unreachable(

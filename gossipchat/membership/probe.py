@@ -4,7 +4,8 @@ Probe one member per period, and respond to other members' pings (SWIM, section 
 A probe starts with a direct ping. If the ack is late, the node asks helpers to ping the
 target and also pings it over TCP. If all of that fails, the target becomes a suspect.
 Timeouts adapt to the target's round-trip time (see ``round_trips``). Only one probe
-runs at a time, except that probes on slow paths run in the background.
+runs at a time, except that probes on slow paths run in the background, as do the
+*extra probes* of members that another node has reported dead.
 
 With a purely random probe order, some members go unprobed for several periods by
 chance. Every other probe therefore goes to this node's successor on the ring, so each
@@ -74,29 +75,30 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     if target is None:
         return []
 
+    probe, effects = _start_probe(state, target, now)
     timeout = round_trips.ack_timeout(state, target)
-    probe = ProbeRound(
-        name=target.name,
-        address=target.address,
-        incarnation=target.incarnation,
-        started_at=now,
-        duration=_probe_duration(state, target, timeout),
-    )
-    if target.state is State.SUSPECT:
-        packet = ping_suspect(state, target, probe)
-    else:
-        packet = _with_gossip(state, target.address, state.ping(target.name, probe))
-    probe.seq_no = state.last_seq_no
-    state.probing.rounds[probe.seq_no] = probe
     # Waiting for a slow member would delay the detection of other members' failures.
     if _min_probe_duration(state, target, timeout) <= state.config.probe_interval:
         state.probing.blocking = probe
-    return [
-        Count("probes"),
-        packet,
-        after(timeout, _send_indirect_pings, probe),
-        after(probe.duration, _handle_probe_timeout, probe),
-    ]
+    return effects
+
+
+def start_extra_probe(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Probe the next member that ``Members.probe_soon`` has queued, in the background.
+
+    The regular probes would take two periods for each queued member. Extra probes run
+    one at a time, so that the reports from a large partition cannot cause a burst of
+    indirect and TCP pings. Each one starts the next when it finishes.
+    """
+    current = state.probing.extra
+    if current is not None and is_running(state, current):
+        return []
+    target = state.members.next_extra_probe()
+    if target is None:
+        return []
+    state.probing.extra, effects = _start_probe(state, target, now)
+    return effects
 
 
 def is_running(state: MembershipState, probe: ProbeRound) -> bool:
@@ -130,9 +132,7 @@ def handle_probe_ack(
     state.adjust_health_score(-1)
     state.isolated = False
     _end_probe(state, probe)
-    if probe.next_is_due:
-        effects += start_next_probe(state, now)
-    return effects
+    return effects + _start_waiting_probe(state, probe, now)
 
 
 def handle_nack(state: MembershipState, nack: Nack) -> None:
@@ -205,6 +205,40 @@ def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
         if successor is not None and state.members.can_reach(successor):
             return successor
     return state.members.next_to_probe(died_by=now - state.config.gossip_to_the_dead)
+
+
+def _start_probe(
+    state: MembershipState, target: MemberRecord, now: float
+) -> tuple[ProbeRound, list[Effect]]:
+    timeout = round_trips.ack_timeout(state, target)
+    probe = ProbeRound(
+        name=target.name,
+        address=target.address,
+        incarnation=target.incarnation,
+        started_at=now,
+        duration=_probe_duration(state, target, timeout),
+    )
+    if target.state is State.SUSPECT:
+        packet = ping_suspect(state, target, probe)
+    else:
+        packet = _with_gossip(state, target.address, state.ping(target.name, probe))
+    probe.seq_no = state.last_seq_no
+    state.probing.rounds[probe.seq_no] = probe
+    return probe, [
+        Count("probes"),
+        packet,
+        after(timeout, _send_indirect_pings, probe),
+        after(probe.duration, _handle_probe_timeout, probe),
+    ]
+
+
+def _start_waiting_probe(
+    state: MembershipState, finished: ProbeRound, now: float
+) -> list[Effect]:
+    """Start the probe, if any, that had to wait for another one to finish."""
+    if finished is state.probing.extra:
+        return start_extra_probe(state, now)
+    return start_next_probe(state, now) if finished.next_is_due else []
 
 
 def _end_probe(state: MembershipState, probe: ProbeRound) -> None:
@@ -303,9 +337,7 @@ def _handle_probe_timeout(
         state.adjust_health_score(missing_nacks if probe.nacks_expected else 1)
         suspicion = state.suspicion_of(probe)
         effects = [Count("probes.failed"), *apply_suspect(state, suspicion, now)]
-    if probe.next_is_due:
-        effects += start_next_probe(state, now)
-    return effects
+    return effects + _start_waiting_probe(state, probe, now)
 
 
 # --- Responding to pings and relaying them --------------------------------------------

@@ -210,6 +210,8 @@ class ProbeState(Struct):
     """The probes in progress, by sequence number."""
     blocking: ProbeRound | None = None
     """The probe that must finish before the next one starts, if any."""
+    extra: ProbeRound | None = None
+    """The most recent extra probe, which may have finished."""
     last_silent: ProbeRound | None = None
     """The latest probe whose TCP ping was accepted but not answered (see ``pause``)."""
     turns: int = 0

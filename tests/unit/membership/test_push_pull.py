@@ -273,6 +273,35 @@ def test_push_pull_merge_accepts_a_departure_but_treats_a_death_as_a_suspicion(
     assert node.incarnation(ME) == 8
 
 
+def report_dead(node: Harness, names: list[NodeName]) -> None:
+    """Deliver a push/pull that lists some gossipchat nodes as dead."""
+    records = (b.listed(name, State.DEAD, meta=b.signed_meta(name)) for name in names)
+    node.receive_push_pull(*records)
+
+
+def test_silent_member_that_a_push_pull_lists_as_dead_is_probed_out_of_turn() -> None:
+    """The members listed before it are probed first, and respond."""
+    names = b.numbered_names(30)
+    node = Harness(b.quiet_config(MembershipConfig()), auto_ack=True).start()
+    node.add_nodes(*names).advance(60)
+    node.unresponsive.add(b.address_of(names[4]))
+
+    report_dead(node, names[:5])
+    node.advance(0.6)
+
+    statuses = [node.status(name) for name in names[:5]]
+    assert statuses == [Status.ALIVE] * 4 + [Status.SUSPECT]
+
+
+def test_members_that_a_push_pull_lists_as_dead_are_probed_one_at_a_time() -> None:
+    names = b.numbered_names(5)
+    node = Harness(b.quiet_config(MembershipConfig())).start().add_nodes(*names)
+
+    report_dead(node, names)
+
+    assert node.effects.counters().count("probes") == 1
+
+
 @pytest.mark.parametrize(
     ("state", "vsn", "is_rejected"),
     [
