@@ -8,6 +8,7 @@ from gossipchat.chat.events import ReceiptChanged
 from gossipchat.effects import LinkLost
 from gossipchat.membership import events
 from gossipchat.routing.events import ReachabilityChanged
+from gossipchat.types import Address
 from simulator.cluster import SimulatedCluster
 from simulator.network import NetworkConditions
 from tests.simulation.builders import (
@@ -103,6 +104,32 @@ def test_members_reconnect_quickly_when_their_only_relay_leaves_and_returns(
 
     assert cluster.run_until(cluster.membership_converged, timeout=3)
     assert delivers_within(cluster, 1, "bob")
+
+
+@seeds(2)
+@pytest.mark.parametrize("is_behind_nat", [True, False])
+def test_lone_laptop_that_moves_finds_a_member_that_left_and_has_restarted(
+    seed: int, is_behind_nat: bool
+) -> None:
+    """The server knows only the laptop's old address, and the seed is gone for good."""
+    cluster = SimulatedCluster(seed, INTERNET)
+    office = cluster.add_site("office", subnet="10.1.0")
+    cluster.start("seed")
+    cluster.start("server", ["seed"])
+    laptop = cluster.start("laptop", ["seed"])
+    cluster.run(10)
+    cluster.crash("seed")
+    cluster.leave("server")
+    cluster.run(10)
+
+    laptop.public_address = Address("203.0.113.77", laptop.address.port)
+    cluster.move("laptop", office if is_behind_nat else None)
+    cluster.run(10)
+    cluster.start("server")
+
+    assert cluster.run_until(cluster.membership_converged, timeout=5)
+    assert laptop.running_peer.routing.is_relayed == is_behind_nat
+    assert delivers_within(cluster, 1, "server")
 
 
 @seeds(1)

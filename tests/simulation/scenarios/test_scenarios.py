@@ -128,11 +128,16 @@ NAT_SCRIPT_REGRESSIONS = (
     7400059,
     # A laptop lost its relay, but waited out an earlier delay before dialing the other.
     11001433,
+    # A laptop moved behind NAT while the only relay was restarting, and never tried it.
+    16000111,
 )
 
 FILE_SCENARIO_REGRESSIONS = (
     # A relay restarted without its member list, and a laptop never introduced itself.
     12000742,
+    # A node was told that a member was dead, but waited for its turn to probe it.
+    11001330,
+    12000860,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (
