@@ -119,7 +119,7 @@ class BatchDecoder:
         if it is erased, undecryptable or not a message, so the feed's next written
         message inherits its dependencies."""
         self._undecoded = BoundedDict[EntryId, None]()
-        """The missing dependencies that have not been decoded since they were missed.
+        """The dependencies that did not arrive in time and have not been decoded yet.
         The log cannot tell, because it also holds the batches that are still waiting in
         the causal buffer or in the queue."""
 
@@ -317,7 +317,8 @@ class BatchDecoder:
             if not unreported:
                 del self._unreported[feed]
 
-        # An earlier entry's dependency may have arrived since that entry was decoded.
+        # A dependency that has since been decoded is no longer missing, unless writing
+        # it failed.
         holds = self._state.log.holds
         missing = {id for id in needed if id in self._undecoded or not holds(id)}
         if message.reply_to is not None:

@@ -50,7 +50,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
@@ -161,6 +161,9 @@ class Chat:
         """The number of the last write that may depend on a failed one, because its
         batches had already left the causal buffer at the time of the failure. This is
         infinite while such batches are still being decoded."""
+        self._unwritten = BoundedDict[EntryId, None]()
+        """The latest entries whose write failed and has not been repeated yet. The log
+        cannot tell, because it holds them as soon as they have arrived again."""
         self._hiding = Hiding(
             state, self._hidden_entries_changed, stored.restricted_devices
         )
@@ -678,6 +681,9 @@ class Chat:
     def _index(self, stored: StoredBatch) -> None:
         incoming.index_batch(self._state, stored)
         self.private_rooms.handle_write_done(stored.batch)
+        if self._unwritten:
+            for entry in _entry_ids(stored.batch):
+                self._unwritten.pop(entry, None)
         for message in stored.messages:
             if message.due_ms is not None:
                 self._next_due_ms = min(self._next_due_ms, message.due_ms)
@@ -686,16 +692,10 @@ class Chat:
         """
         Flag a message as ``gap`` if an entry that it depends on could not be written.
         """
-        if any(map(self._is_unwritten, dependencies_of(batch, message.id.seq))):
-            return replace(message, gap=True)
+        for entry in dependencies_of(batch, message.id.seq):
+            if entry in self._unwritten or not self._has_or_skips(entry):
+                return replace(message, gap=True)
         return message
-
-    def _is_unwritten(self, entry: EntryId) -> bool:
-        """Return whether an entry is missing, or has arrived but is not yet on disk."""
-        if not self._has_or_skips(entry):
-            return True
-        batches = self._unpersisted_batches(entry.feed)
-        return any(batch.first <= entry.seq <= batch.last for batch in batches)
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)
@@ -709,19 +709,18 @@ class Chat:
         last_write = self._next_write_number - 1
         self._last_write_at_risk = last_write if self._decoder.is_idle else inf
         self._buffer.handle_write_failed(batches)
+        for batch in batches:
+            for entry in _entry_ids(batch):
+                self._unwritten.put(entry, None)
         return [effects.BatchesNotPersisted(batches)]
 
     def _persisted_up_to(self, feed: FeedId) -> int:
         """Return the sequence number up to which a feed is on disk without gaps."""
-        ends = [batch.first - 1 for batch in self._unpersisted_batches(feed)]
-        return min([self._log.contiguous_end(feed), *ends])
-
-    def _unpersisted_batches(self, feed: FeedId) -> list[Batch]:
-        """Return the batches of a feed that have arrived but are not yet on disk."""
-        batches = self._buffer.waiting(feed) + self._decoder.waiting()
+        unpersisted = self._buffer.waiting(feed) + self._decoder.waiting()
         for write in self._pending_writes.values():
-            batches += _batches_of(write)
-        return [batch for batch in batches if batch.feed == feed]
+            unpersisted += _batches_of(write)
+        ends = [batch.first - 1 for batch in unpersisted if batch.feed == feed]
+        return min([self._log.contiguous_end(feed), *ends])
 
     # --- Rules ------------------------------------------------------------------------
 
@@ -846,6 +845,10 @@ class Chat:
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:
     retry_after = exc.retry_after if isinstance(exc, RateLimitError) else None
     return RequestRejected(request.request_id, str(exc), retry_after=retry_after)
+
+
+def _entry_ids(batch: Batch) -> Iterator[EntryId]:
+    return map(batch.feed.entry, range(batch.first, batch.last + 1))
 
 
 def _batches_of(write: Persist) -> tuple[Batch, ...]:

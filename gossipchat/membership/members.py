@@ -494,15 +494,6 @@ class Members:
         """Undo ``probe_soon``, so that members that are still in doubt come first."""
         self._extra_probes.pop(name, None)
 
-    def next_extra_probe(self) -> MemberRecord | None:
-        """Remove and return the next live member that ``probe_soon`` has queued."""
-        for name in list(self._extra_probes):
-            del self._extra_probes[name]
-            member = self._by_name.get(name)
-            if member is not None and member.is_live and self.can_reach(member):
-                return member
-        return None
-
     def next_to_probe(self, died_by: float) -> MemberRecord | None:
         """
         Return the next live member to probe, or None if this node is the only one.
@@ -513,9 +504,11 @@ class Members:
             died_by: Members that died at or before this time are dropped from the table
                 at the end of a pass.
         """
-        queued = self.next_extra_probe()
-        if queued is not None:
-            return queued
+        for name in list(self._extra_probes):
+            del self._extra_probes[name]
+            member = self._by_name.get(name)
+            if member is not None and member.is_live and self.can_reach(member):
+                return member
 
         # This is enough steps to finish the current pass and complete another one.
         for _ in range(2 * len(self._table) + 1):

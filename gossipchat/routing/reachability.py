@@ -315,18 +315,12 @@ def _handle_timeout(
 def _conclude(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester, now: float
 ) -> list[Effect]:
-    """
-    Act on the result of a reachability test, and continue any waiting join.
-
-    A tester that is listed as left has evidently restarted, so we join through it too.
-    """
+    """Act on the result of a reachability test, and continue any waiting join."""
     state.has_made_contact = True
     effects: list[Effect] = []
     if test.address == state.local_address and not state.is_leaving:
         effects += _apply_result(state, test, reply, now)
-    tester = state.members.get(reply.key)
-    has_returned = tester is not None and tester.status is Status.LEFT
-    if not test.is_join and (not has_returned or state.is_leaving):
+    if not test.is_join:
         return effects
     test.is_join = False
     if state.is_relayed:
@@ -659,14 +653,7 @@ def _testers_for_direct_node(state: RoutingState) -> Sequence[AuthorKey]:
     Every other turn is reserved for members with public addresses, if there are any.
     Otherwise, alive members are preferred.
     """
-    if any(member.is_live for member in state.members):
-        reachable = [member for member in state.members if member.can_relay]
-    else:
-        # Include members that have left. They normally rejoin through us when they
-        # restart, but they cannot if this host has moved.
-        reachable = [
-            member for member in state.members if not member.address.is_relayed
-        ]
+    reachable = [member for member in state.members if member.can_relay]
     # After a move, the members that we can still reach are probably public ones.
     public = [member for member in reachable if not member.address.is_private]
     if public and state.schedule.turn % 2 == 1:
