@@ -196,7 +196,7 @@ def restart_checks(state: MembershipState, now: float) -> list[Effect]:
     state.probing.predecessor_seen_at = now
     restart_suspicions(state, now)
 
-    effects: list[Effect] = []
+    effects = probe.probe_reported_member(state, now)
     for verification in list(state.verifications.values()):
         suspect = _current_suspect(state, verification)
         if suspect and not suspect.is_paused and not verification.inconclusive:
@@ -587,7 +587,8 @@ def ping_accused(
     """
     Prompt a live member to refute another node's report that it is dead or suspect.
 
-    Each member is pinged at most once per second, and the total rate is also limited.
+    The member is also queued for a probe, in case the report is true. Each member is
+    pinged at most once per second, and the total rate is also limited.
 
     Args:
         state: The membership state.
@@ -605,10 +606,11 @@ def ping_accused(
     if len(state.accused_ping_times) >= MAX_ACCUSED_PINGS:
         return []
     state.accused_ping_times.append(now)
-    state.members.probe_soon(member.name)
+    state.probing.reported.put(member.name, incarnation)
     suspicion = Suspect(incarnation=incarnation, node=member.name, by=state.local.name)
     prompt = member.packet(state.ping(member.name), suspicion)
-    return [prompt, *probe.start_extra_probe(state, now)]
+    # The timer lets the caller finish first, because it may suspect the member itself.
+    return [prompt, after(0, probe.probe_reported_member)]
 
 
 def _was_recently_unreachable(

@@ -490,10 +490,6 @@ class Members:
         if len(self._extra_probes) < MAX_EXTRA_PROBES:
             self._extra_probes[name] = None
 
-    def cancel_extra_probe(self, name: NodeName) -> None:
-        """Undo ``probe_soon``, so that members that are still in doubt come first."""
-        self._extra_probes.pop(name, None)
-
     def next_to_probe(self, died_by: float) -> MemberRecord | None:
         """
         Return the next live member to probe, or None if this node is the only one.

@@ -5,7 +5,7 @@ A probe starts with a direct ping. If the ack is late, the node asks helpers to 
 target and also pings it over TCP. If all of that fails, the target becomes a suspect.
 Timeouts adapt to the target's round-trip time (see ``round_trips``). Only one probe
 runs at a time, except that probes on slow paths run in the background, as do the
-*extra probes* of members that another node has reported dead.
+probes of members that another node has reported dead.
 
 With a purely random probe order, some members go unprobed for several periods by
 chance. Every other probe therefore goes to this node's successor on the ring, so each
@@ -83,22 +83,27 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     return effects
 
 
-def start_extra_probe(state: MembershipState, now: float) -> list[Effect]:
+def probe_reported_member(state: MembershipState, now: float) -> list[Effect]:
     """
-    Probe the next member that ``Members.probe_soon`` has queued, in the background.
+    Probe the next member that another node has reported dead, in the background.
 
-    The regular probes would take two periods for each queued member. Extra probes run
-    one at a time, so that the reports from a large partition cannot cause a burst of
-    indirect and TCP pings. Each one starts the next when it finishes.
+    These probes run one at a time, so that the reports from a large partition cannot
+    cause a burst of indirect and TCP pings. Each one starts the next when it finishes.
+    Members that have refuted or become suspects since the report are skipped.
     """
-    current = state.probing.extra
+    probing = state.probing
+    current = probing.reported_probe
     if current is not None and is_running(state, current):
-        return []
-    target = state.members.next_extra_probe()
-    if target is None:
-        return []
-    state.probing.extra, effects = _start_probe(state, target, now)
-    return effects
+        if _is_still_relevant(state, current):
+            return []
+        _end_probe(state, current)
+    for name, incarnation in list(probing.reported.items()):
+        target = state.members.get(name)
+        if target is not None and _is_still_in_doubt(state, target, incarnation):
+            probing.reported_probe, effects = _start_probe(state, target, now)
+            return effects
+        del probing.reported[name]
+    return []
 
 
 def is_running(state: MembershipState, probe: ProbeRound) -> bool:
@@ -186,6 +191,14 @@ def _is_still_relevant(state: MembershipState, probe: ProbeRound) -> bool:
     return target.incarnation <= probe.incarnation
 
 
+def _is_still_in_doubt(
+    state: MembershipState, member: MemberRecord, reported_incarnation: int
+) -> bool:
+    if member.state is not State.ALIVE or not state.members.can_reach(member):
+        return False
+    return member.incarnation <= reported_incarnation
+
+
 def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
     """
     Choose the next member to probe.
@@ -236,8 +249,9 @@ def _start_waiting_probe(
     state: MembershipState, finished: ProbeRound, now: float
 ) -> list[Effect]:
     """Start the probe, if any, that had to wait for another one to finish."""
-    if finished is state.probing.extra:
-        return start_extra_probe(state, now)
+    if finished is state.probing.reported_probe:
+        state.probing.reported.pop(finished.name, None)
+        return probe_reported_member(state, now)
     return start_next_probe(state, now) if finished.next_is_due else []
 
 

@@ -36,6 +36,9 @@ from gossipchat.wire.memberlist import NO_NAME, Alive, Dead, Ping, Suspect
 Args = TypeVarTuple("Args")
 Handler = Callable[["MembershipState", *Args, float], list[Effect]]
 
+MAX_REPORTED_MEMBERS = 64
+"""Maximum number of members that wait for a probe after being reported dead."""
+
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
 
@@ -210,8 +213,13 @@ class ProbeState(Struct):
     """The probes in progress, by sequence number."""
     blocking: ProbeRound | None = None
     """The probe that must finish before the next one starts, if any."""
-    extra: ProbeRound | None = None
-    """The most recent extra probe, which may have finished."""
+    reported: BoundedDict[NodeName, int] = msgspec.field(
+        default_factory=lambda: BoundedDict(MAX_REPORTED_MEMBERS)
+    )
+    """The members that other nodes have reported dead and that this node has yet to
+    probe, each with the incarnation in the report."""
+    reported_probe: ProbeRound | None = None
+    """The latest probe of a member in ``reported``, which may have finished."""
     last_silent: ProbeRound | None = None
     """The latest probe whose TCP ping was accepted but not answered (see ``pause``)."""
     turns: int = 0

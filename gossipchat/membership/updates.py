@@ -340,7 +340,6 @@ def _mark_alive(
     member.key = key
     member.crash_confirmed = False
     state.members.set_state(member, claim.incarnation, State.ALIVE, now)
-    state.members.cancel_extra_probe(member.name)
 
     effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
     if verdict is not None:

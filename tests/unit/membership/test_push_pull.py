@@ -298,6 +298,7 @@ def test_members_that_a_push_pull_lists_as_dead_are_probed_one_at_a_time() -> No
     node = Harness(b.quiet_config(MembershipConfig())).start().add_nodes(*names)
 
     report_dead(node, names)
+    node.advance(0)
 
     assert node.effects.counters().count("probes") == 1
 
