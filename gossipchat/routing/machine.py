@@ -9,6 +9,7 @@ This module dispatches them to the parts of the package:
 - ``paths`` sends, forwards and receives packets.
 - ``streams`` substitutes for the TCP connections that NAT prevents.
 - ``identities`` substitutes for the handshakes that verify new addresses.
+- ``departed`` looks for members that have left, after this host has moved.
 - ``udp`` notices a firewall that blocks only UDP.
 - ``serf`` hides relayed members from Serf agents.
 """
@@ -25,6 +26,7 @@ from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, Status
 from gossipchat.replication import events as replication
 from gossipchat.routing import (
+    departed,
     events,
     identities,
     paths,
@@ -316,7 +318,8 @@ class Routing:
         if address == state.local_address:
             return []
         effects = reachability.handle_new_address(state, address, now)
-        return effects + relays.close_all_links(state, now)
+        effects += relays.close_all_links(state, now)
+        return effects + departed.handle_move(state, now)
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         state = self.state

@@ -195,6 +195,10 @@ class RoutingState:
     had_relay_at: float = 0.0
     announced: AddressChanged | None = None
 
+    # Used by ``departed``.
+    moved_at: float = -inf
+    """When this host's address last changed."""
+
     # Used by ``identities``.
     checks: dict[tuple[AuthorKey, int], PendingCheck] = field(default_factory=dict)
 

@@ -1,0 +1,42 @@
+"""
+Rejoin through members that have left, after this host has moved.
+
+A member leaves whenever it is stopped cleanly. When it restarts, it rejoins through the
+addresses that it remembers, so nobody has to look for it. That fails if this node is
+the only other one running and has a new address, and this node then has to make the
+contact. A relayed node needs none of this, because it dials every possible relay.
+"""
+
+from gossipchat.membership.events import JoinClusterRequest, Status
+from gossipchat.routing import reachability
+from gossipchat.routing.events import Effect
+from gossipchat.routing.state import RoutingState, after
+
+RETRY_INTERVAL = 3.0
+"""Seconds between attempts to rejoin through a member that has left."""
+
+
+def handle_move(state: RoutingState, now: float) -> list[Effect]:
+    """Start watching the members that left before this host's address changed."""
+    state.moved_at = now
+    return [after(0, _try_one, now)]
+
+
+def _try_one(state: RoutingState, moved_at: float, now: float) -> list[Effect]:
+    """If no member is live, try to join through one that left before the move."""
+    if moved_at != state.moved_at or state.is_leaving:
+        return []
+    departed = [
+        member
+        for member in state.members
+        if member.status is Status.LEFT
+        and not member.address.is_relayed
+        and state.members.changed_at(member.key) <= moved_at
+    ]
+    if not departed:
+        return []
+    effects: list[Effect] = [after(RETRY_INTERVAL, _try_one, moved_at)]
+    if state.is_relayed or any(member.is_live for member in state.members):
+        return effects
+    request = JoinClusterRequest(state.rng.choice(departed).address)
+    return effects + reachability.handle_join_request(state, request, now)
