@@ -611,8 +611,8 @@ class WriteBackDisk(SimulatedDisk):
         if not self.is_failing:
             self._journal.append(lambda disk: disk.remember(write))
 
-    def close(self) -> None:
-        """Sync all writes, as the real store does on a clean shutdown."""
+    def sync(self) -> None:
+        """Sync all writes, as a node does on a clean shutdown or a roster change."""
         if not self.write_error:
             self._sync()
 

@@ -482,7 +482,7 @@ def leave(scenario: FaultScenario) -> None:
         # The node was paused, so it was killed before it could leave.
         scenario.allow_link_drops([node.hostname])
     elif isinstance(node.disk, WriteBackDisk):
-        node.disk.close()
+        node.disk.sync()
 
 
 def restart(scenario: FaultScenario) -> None:

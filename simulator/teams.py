@@ -26,6 +26,7 @@ from gossipchat.team.keys import ClusterKey
 from gossipchat.team.stored import StoredTeam
 from gossipchat.wire.frames import Frame, SignedKey
 from simulator.cluster import SimulatedCluster, SimulatedNode
+from simulator.disk import WriteBackDisk
 from simulator.roster_builder import RosterBuilder
 from simulator.sites import Site
 
@@ -142,6 +143,8 @@ class SimulatedTeam:
     ) -> None:
         self.cluster.record_action(action, name, "by", signer)
         node = self.cluster.nodes[signer]
+        if isinstance(node.disk, WriteBackDisk):
+            node.disk.sync()  # As ``TeamAdmin`` does before it publishes a statement.
         change = RosterChangeId(statement.id)
         self._changes.append((change, node, node.host.generation))
         node.handle(AddStatementsRequest(request_id=change, statements=(statement,)))

@@ -15,7 +15,7 @@ from twisted.internet.defer import DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.errors import GossipChatError, RefusedError, short_repr
+from gossipchat.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.edits import (
@@ -34,7 +34,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     public_key_of,
 )
-from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.async_utils import Unsubscribe, Watchers, call_in_worker, deferred
 from gossipchat.node.data_dir import read_json, write_json
 from gossipchat.node.member import RunningMember
 from gossipchat.node.people import PeopleService
@@ -374,6 +374,11 @@ class TeamAdmin:
         return PendingReview(changes=changes, warning=warning)
 
     async def _publish(self, statements: Iterable[RosterStatement]) -> None:
+        # A removal names the device's last valid entries, and this node may have their
+        # only copy. If a power failure lost them, no node could verify, and therefore
+        # fetch, the entries before them. A failing database must not prevent a removal.
+        with suppress(StoreError):
+            await call_in_worker(self._reactor, self._member.store.sync)
         request = AddStatementsRequest(
             request_id=object(), statements=tuple(statements)
         )

@@ -328,7 +328,8 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``unsettled``: set while messages in private rooms need to be decrypted again.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``traffic``: how much each author has sent recently, as MessagePack.
-    - ``probe``: random bytes that are written to test a disk that has failed.
+    - ``probe``: random bytes that are written to force a sync, or to test a disk
+      that has failed.
     """
     return fetch_value(database, "SELECT value FROM marks WHERE what = ?", name) or 0
 

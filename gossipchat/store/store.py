@@ -353,6 +353,11 @@ class Store:
         )
         self._queue(self._write_queue, job)
 
+    def sync(self, done: Callback[None]) -> None:
+        """Sync all earlier writes to disk, including those of remote batches."""
+        job = _Job(work=self._write_random_page, done=done, needs_sync=True)
+        self._queue(self._write_queue, job)
+
     def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
         """Make the postponed messages that are now due visible to queries."""
         self._queue_write(lambda: self._tables.reveal(request), done)
@@ -584,11 +589,11 @@ class Store:
 
     def _probe_disk(self) -> None:
         """Attempt a synced write, which clears ``failure`` if it succeeds."""
+        self._write([_Job(work=self._write_random_page, done=_ignore, needs_sync=True)])
 
-        def write_random_page() -> None:
-            set_mark(self._connection, "probe", os.urandom(4096))
-
-        self._write([_Job(work=write_random_page, done=_ignore, needs_sync=True)])
+    def _write_random_page(self) -> None:
+        # SQLite does not touch the disk for a transaction that changes nothing.
+        set_mark(self._connection, "probe", os.urandom(4096))
 
     def _write_within_limit(self, jobs: Sequence[_Job]) -> None:
         """Write jobs in as many transactions as it takes, making room before each."""

@@ -146,6 +146,9 @@ TEAM_SCRIPT_REGRESSIONS = (
     7200071,
     # The checker did not wait for a removal that was being written to a slow disk.
     7400125,
+    # An admin lost power just after a removal, and with it the only copy of the entry
+    # that the removal named. A node could then never fetch the entries before that one.
+    17001671,
 )
 
 

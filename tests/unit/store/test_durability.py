@@ -43,8 +43,11 @@ def trace_writes(
 
 
 @requires_strace
-@pytest.mark.parametrize(("origin", "is_synced"), [("local", True), ("remote", False)])
-def test_only_local_batches_are_synced_before_they_are_acknowledged(
+@pytest.mark.parametrize(
+    ("origin", "is_synced"),
+    [("local", True), ("remote", False), ("remote-then-sync", True)],
+)
+def test_local_batches_are_always_synced_but_remote_ones_only_on_request(
     tmp_path: Path, origin: str, is_synced: bool
 ) -> None:
     results, trace = trace_writes(
