@@ -1,10 +1,12 @@
 """Test joining, leaving, restarts, pauses and name conflicts in a whole cluster."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.effects import WarningRaised
-from gossipchat.membership.events import PacketReceived
-from gossipchat.wire.memberlist import Dead
+from gossipchat.membership.events import PacketReceived, StreamResponseReceived
+from gossipchat.membership.push_pull import Purpose, PushPullStream
+from gossipchat.wire.memberlist import Dead, PushPull, State
 from simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import (
     ALIVE,
@@ -248,3 +250,33 @@ def test_name_conflict_after_a_partition_is_resolved_in_favor_of_the_majority(
     assert len(names) == 2
     assert "n2" in names
     assert owns_its_name(namesake)
+
+
+@seeds(1)
+def test_false_death_reports_cause_no_storm_of_probes_behind_a_firewall(
+    seed: int,
+) -> None:
+    """
+    Each refused TCP ping starts a crash check, and each abandoned crash check asks for
+    another probe. Those probes must not run back to back, as the reported ones do.
+    """
+    cluster = start_cluster(seed, size=6)
+    node = cluster.nodes["n0"]
+    blocked = ["n1", "n2", "n3"]
+    cluster.reject(["n0"], blocked)
+    cluster.run(5)
+
+    members = node.running_peer.membership.state.members
+    reports = tuple(
+        replace(member.as_node_state(), state=State.DEAD)
+        for member in members
+        if member.name in blocked
+    )
+    stream = PushPullStream(Purpose.ROUTINE, cluster.nodes["n5"].address)
+    response = PushPull(join=False, nodes=reports, user_state=b"")
+    node.handle(StreamResponseReceived(stream, response))
+    cluster.run(10)
+    probes_before = node.counters["probes"]
+    cluster.run(10)
+
+    assert node.counters["probes"] - probes_before <= 20

@@ -482,7 +482,7 @@ MUTANTS = {
     ),
     "no-failure-detection": Mutant(config=NO_FAILURE_DETECTION, known_seed=1),
     "no-active-healing": Mutant(
-        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=58
+        config=MembershipConfig(reconnect_pings=0.0, heal=False), known_seed=246
     ),
     "delivers-before-persisting": Mutant(Components(chat=DeliversBeforePersisting)),
     "delivers-only-local-messages": Mutant(Components(chat=DeliversOnlyLocalMessages)),
