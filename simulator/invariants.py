@@ -217,6 +217,9 @@ class InvariantChecker:
         # This is the case during and after partitions, and after a restart.
         if any(self._links_may_drop(node, now) for node in (subject, observer)):
             return
+        # A node and its clone compete for their links, over which pauses are reported.
+        if sum(node.is_running for node in self._nodes_named(observer.name)) > 1:
+            return
         if (subject.site or observer.site) and not self._has_steady_relay():
             return
         settled_by = now - paused_for - SETTLING_TIME

@@ -99,6 +99,8 @@ FOURTH_SCRIPT_REGRESSIONS = (
     # A deleted message depended on a batch that had arrived but was still held back, so
     # the next message was delivered before that batch without a gap marker.
     14005090,
+    # The checker expected a clone without links to receive the report of a pause.
+    18000640,
 )
 
 NAT_SCRIPT_REGRESSIONS = (
