@@ -87,6 +87,9 @@ RECOVERY_TIMEOUT = 120.0
 QUIET_PERIOD = 15.0
 """Seconds without faults at the end, in which no running node may be declared dead."""
 
+IN_TRANSIT_GRACE = 2.0
+"""Seconds that the final check waits for entries that are still in transit."""
+
 POLL_INTERVAL = 0.5
 """Seconds between checks for recovery, which are too slow to run after every event."""
 
@@ -194,6 +197,9 @@ class FaultScenario:
 
         quiet_since = max(self._now, clone_grace_ends)
         self.cluster.run(QUIET_PERIOD)
+        # A node may have just written an entry of its own accord, such as its name.
+        logs_match = partial(entries_match, self.cluster, self.checker)
+        self.cluster.run_until(logs_match, timeout=IN_TRANSIT_GRACE)
         violations += check_final_state(self.cluster, self.checker)
         violations += false_positives(self.cluster, quiet_since)
         return violations

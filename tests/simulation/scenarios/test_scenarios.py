@@ -101,6 +101,8 @@ FOURTH_SCRIPT_REGRESSIONS = (
     14005090,
     # The checker expected a clone without links to receive the report of a pause.
     18000640,
+    # The final check ran 54 ms after a node had published its name again.
+    19002311,
 )
 
 NAT_SCRIPT_REGRESSIONS = (
