@@ -347,7 +347,7 @@ class Peer:
                 return [notify, *self._deliver(event, moment, *machines)]
             case effects.LinkLost():
                 return [notify, *self._deliver(event, moment, MEMBERSHIP, TEAM)]
-            case effects.WarningRaised():
+            case effects.WarningRaised() | membership.UserEventReceived():
                 return [notify, *self._deliver(event, moment, ROUTING)]
             case membership.NameChanged(name):
                 local = self.membership.state.local_node

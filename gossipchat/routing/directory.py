@@ -41,6 +41,8 @@ _EMPTY_FIELD = "-"
 
 _PRECEDENCE = {Status.ALIVE: 2, Status.SUSPECT: 1}
 
+_LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
+
 
 class RouteTag(Struct, frozen=True):
     """The contents of a ``gc-route`` tag."""
@@ -82,7 +84,7 @@ class KnownNode(Struct, frozen=True):
     @property
     def is_live(self) -> bool:
         """Whether the member is alive or suspect."""
-        return self.status in (Status.ALIVE, Status.SUSPECT)
+        return self.status in _LIVE_STATUSES
 
     @property
     def uses_relays(self) -> bool:
@@ -134,10 +136,12 @@ class RouteDirectory:
 
     Attributes:
         relayed: The members that use relays, including dead ones.
+        live_agents: The addresses of the Serf agents that are alive or suspect.
     """
 
     def __init__(self) -> None:
         self.relayed: dict[AuthorKey, KnownNode] = {}
+        self.live_agents: dict[NodeName, Address] = {}
         self._by_name: dict[NodeName, Member] = {}
         self._by_address = _MemberIndex()
         self._names_by_key = _MemberIndex()
@@ -191,6 +195,8 @@ class RouteDirectory:
         if member.key is not None:
             self._names_by_key.add(member.key, member)
             self._reindex(member.key)
+        elif member.status in _LIVE_STATUSES and not member.address.is_relayed:
+            self.live_agents[member.name] = member.address
 
     def forget(self, name: NodeName) -> None:
         """Remove a member. Unknown names are ignored."""
@@ -198,6 +204,7 @@ class RouteDirectory:
         if member is None:
             return
         self._by_address.discard(member.address, member)
+        self.live_agents.pop(name, None)
         if member.key is not None:
             self._names_by_key.discard(member.key, member)
             self._reindex(member.key)

@@ -111,6 +111,7 @@ Incoming = (
 
 Observed = (
     membership.MemberChanged
+    | membership.UserEventReceived
     | shared.MemberForgotten
     | shared.LinkMade
     | shared.WarningRaised

@@ -369,6 +369,8 @@ class Routing:
         match event:
             case membership.MemberChanged(member) if member.key != state.key:
                 return self._member_changed(member, now)
+            case membership.UserEventReceived():
+                return serf.bridge_event(state, event)
             case shared.MemberForgotten(name):
                 state.members.forget(name)
                 self._live_members.discard(name)

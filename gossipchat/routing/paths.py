@@ -60,7 +60,7 @@ def send_packet(state: RoutingState, packet: SendPacket, now: float) -> list[Eff
     if target is None:
         return [Count("routing.no_route")]
     effects: list[Effect] = []
-    for parts in _split(packet.parts):
+    for parts in split_into_packets(packet.parts):
         state.last_serial = state.last_serial % MAX_SERIAL + 1
         routed = Routed(
             origin=state.key,
@@ -124,6 +124,24 @@ def send_to_hop(
     return [SendIfRoom(link=link.number, frame=message)] if link else []
 
 
+def split_into_packets(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
+    """Group encoded messages into packets, dropping any that is too long for one."""
+    group: list[bytes] = []
+    size = 0
+    for part in parts:
+        if len(part) > MAX_ROUTED_BYTES:
+            continue
+        is_full = len(group) == MAX_ROUTED_PARTS
+        if group and (is_full or size + len(part) > TARGET_ROUTED_BYTES):
+            yield tuple(group)
+            group = []
+            size = 0
+        group.append(part)
+        size += len(part)
+    if group:
+        yield tuple(group)
+
+
 def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect]:
     target = routed.target
     effects: list[Effect] = []
@@ -142,23 +160,6 @@ def _send_routed(state: RoutingState, routed: Routed, now: float) -> list[Effect
     for hop in hops:
         effects += send_to_hop(state, hop, routed, now)
     return effects
-
-
-def _split(parts: Sequence[bytes]) -> Iterator[tuple[bytes, ...]]:
-    group: list[bytes] = []
-    size = 0
-    for part in parts:
-        if len(part) > MAX_ROUTED_BYTES:
-            continue
-        is_full = len(group) == MAX_ROUTED_PARTS
-        if group and (is_full or size + len(part) > TARGET_ROUTED_BYTES):
-            yield tuple(group)
-            group = []
-            size = 0
-        group.append(part)
-        size += len(part)
-    if group:
-        yield tuple(group)
 
 
 def _usable_hops(

@@ -1,18 +1,41 @@
 """
-Hide relayed members from Serf agents.
+Hide relayed members from Serf agents, and carry user events between the two groups.
 
 A Serf agent cannot send packets through a relay. If it knew of a relayed member, it
 would suspect the member over and over, and log an error for each attempt to reach it.
+
+Gossip assumes that any member can send to any other, so it does not reliably cross from
+one group to the other. The only node between them may spend all of an event's
+transmissions on the group that the event came from, or first learn of the event from a
+push/pull and not gossip it at all. Each node that has a link to a relayed member
+therefore *bridges* new events, by sending them straight to some members of both groups.
 """
 
 from msgspec.structs import replace
 
+from gossipchat.effects import Count
 from gossipchat.errors import DecodeError
-from gossipchat.membership.events import SendPacket
+from gossipchat.membership.events import SendPacket, UserEventReceived
+from gossipchat.routing import paths
 from gossipchat.routing.events import Effect
+from gossipchat.routing.state import RoutingState, after
 from gossipchat.types import RELAYED_PREFIX_BYTES, Address
 from gossipchat.wire import memberlist, serf
 from gossipchat.wire.memberlist import Alive, IndirectPing, PushPull, UserMessage
+
+BRIDGE_FANOUT = 2
+"""Number of agents, and of relayed members, to which each event is bridged. They gossip
+it within their own groups."""
+
+BRIDGE_DELAY = 0.05
+"""Seconds for which events are collected, so that a burst of them shares packets."""
+
+MAX_BRIDGED_BYTES = 16_384
+"""Maximum size of the events that are bridged at a time. Any others are left to gossip
+and push/pulls."""
+
+
+# --- Hiding relayed members -----------------------------------------------------------
 
 
 def filter_packet(packet: SendPacket) -> list[Effect]:
@@ -64,3 +87,45 @@ def _address_to_contact(message: memberlist.Message) -> Address | None:
                 case serf.Relay() as relay:
                     return relay.address
     return None
+
+
+# --- Bridging user events -------------------------------------------------------------
+
+
+def bridge_event(state: RoutingState, event: UserEventReceived) -> list[Effect]:
+    """Queue a new user event for both groups, if this node is between them."""
+    if state.is_relayed or not state.members.live_agents or not state.members.relayed:
+        return []
+    message = serf.UserEventMessage(
+        ltime=event.ltime,
+        name=event.name,
+        payload=event.payload or None,
+        coalesce=event.coalesce,
+    )
+    part = serf.user_message(serf.encode_serf(message))
+    queue = state.events_to_bridge
+    if sum(map(len, queue)) + len(part) > MAX_BRIDGED_BYTES:
+        return [Count("routing.events_not_bridged")]
+    queue.append(part)
+    return [after(BRIDGE_DELAY, _send_bridged_events)] if len(queue) == 1 else []
+
+
+def _send_bridged_events(state: RoutingState, now: float) -> list[Effect]:
+    parts = tuple(state.events_to_bridge)
+    state.events_to_bridge.clear()
+    linked = (state.members.relayed.get(peer) for peer in state.links)
+    relayed = [member.address for member in linked if member and member.is_live]
+    if not relayed:
+        return []
+
+    effects: list[Effect] = []
+    for address in _choose_recipients(state, relayed):
+        effects += paths.send_packet(state, SendPacket(to=address, parts=parts), now)
+    for address in _choose_recipients(state, list(state.members.live_agents.values())):
+        for group in paths.split_into_packets(parts):
+            effects.append(SendPacket(to=address, parts=group))
+    return effects
+
+
+def _choose_recipients(state: RoutingState, addresses: list[Address]) -> list[Address]:
+    return state.rng.sample(addresses, min(BRIDGE_FANOUT, len(addresses)))

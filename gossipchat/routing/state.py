@@ -202,6 +202,10 @@ class RoutingState:
     # Used by ``identities``.
     checks: dict[tuple[AuthorKey, int], PendingCheck] = field(default_factory=dict)
 
+    # Used by ``serf``.
+    events_to_bridge: list[bytes] = field(default_factory=list)
+    """Encoded user events that are about to be sent to agents and relayed members."""
+
     # Used by ``udp``.
     lacks_udp: bool = False
     """Whether this node accepts connections, but no UDP packets are reaching it."""

@@ -211,7 +211,8 @@ def _handle_user_event(
         return [Count("dropped.ltime")]
     effects = clock.witness(event.ltime)
 
-    content = (event.name, event.payload)
+    # As in Serf, an empty payload is the same as none.
+    content = (event.name, event.payload or None)
     if not seen.is_new(event.ltime, content):
         return effects
     payload = event.payload or b""

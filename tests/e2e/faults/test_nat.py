@@ -4,6 +4,8 @@ Tests for members behind masquerading routers. ``bench/nat.py`` times these scen
 A busy host can cause suspicions, so only the soak tests rule those out.
 """
 
+from operator import methodcaller
+
 import pytest
 
 from tests.e2e.harness import NodeProcess
@@ -166,8 +168,13 @@ def test_relayed_member_is_declared_dead_if_it_fails_but_not_if_it_pauses(
     nodes = [hub, anna, cleo]
     internet.wait_for_all_alive(nodes)
 
-    anna.run_json("event", "deploy")
-    internet.wait_for_each(agents, lambda agent: agent.log_lines("user-event: deploy"))
+    # An agent logs this line only if the event arrives in a packet, not if a push/pull
+    # brings it later.
+    for number in range(20):
+        anna.run_json("event", f"deploy-{number}")
+    for number in range(20):
+        line = f"messageUserEventType: deploy-{number}$"
+        internet.wait_for_each(agents, methodcaller("log_lines", line), line)
 
     cleo.freeze()
     internet.assert_holds(

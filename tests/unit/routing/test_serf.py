@@ -1,17 +1,22 @@
-"""Tests that Serf agents never hear of relayed members."""
+"""Tests that Serf agents never hear of relayed members, but share their events."""
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.membership.events import (
     Member,
     OpenStream,
     RespondOnStream,
     SendPacket,
+    Status,
     StreamFailed,
     StreamReceived,
+    UserEventReceived,
 )
-from gossipchat.routing.events import Reachable
+from gossipchat.routing.events import Reachable, SendIfRoom
+from gossipchat.routing.serf import MAX_BRIDGED_BYTES
 from gossipchat.wire import memberlist, serf
+from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import (
     OUR_VSN,
     Alive,
@@ -22,8 +27,10 @@ from gossipchat.wire.memberlist import (
     State,
     UserMessage,
 )
+from gossipchat.wire.packets import PACKET_BYTES
 from tests.unit.routing.builders import (
     PART,
+    Output,
     RoutingHarness,
     reachable,
     relayed,
@@ -122,3 +129,57 @@ def test_relayed_node_sends_nothing_to_an_agent() -> None:
     assert output.of(StreamFailed)
     assert not output.of(OpenStream)
     assert node.hops(node.send(AGENT)) == []
+
+
+def relay_of_bob() -> RoutingHarness:
+    node = mixed_cluster_node()
+    node.link("bob", dialed=False)
+    return node
+
+
+def bridge(node: RoutingHarness, *payloads: bytes) -> Output:
+    """Report a new event for each payload, and return what the node then sends."""
+    for payload in payloads:
+        node.handle(UserEventReceived(5, "deploy", payload, coalesce=True))
+    return node.advance(1)
+
+
+def encoded_event(payload: bytes | None) -> bytes:
+    event = serf.UserEventMessage(5, "deploy", payload, coalesce=True)
+    return serf.user_message(serf.encode_serf(event))
+
+
+def test_relay_sends_new_events_to_agents_and_relayed_members_in_one_packet() -> None:
+    node = relay_of_bob()
+    parts = (encoded_event(b"v1"), encoded_event(None))
+
+    output = bridge(node, b"v1", b"")
+
+    assert SendPacket(AGENT.address, parts) in output
+    (sent,) = output.of(SendIfRoom)
+    assert sent.link == node.link_to("bob")
+    assert isinstance(sent.frame, Routed)
+    assert sent.frame.parts == parts
+
+
+def test_node_without_a_link_to_a_relayed_member_bridges_nothing() -> None:
+    assert bridge(mixed_cluster_node(), b"v1") == []
+
+
+def test_relay_bridges_nothing_once_the_last_agent_is_dead() -> None:
+    node = relay_of_bob()
+    node.learn(replace(AGENT, status=Status.DEAD))
+
+    assert bridge(node, b"v1") == []
+
+
+def test_flood_of_events_is_bridged_in_a_limited_number_of_ordinary_packets() -> None:
+    node = relay_of_bob()
+
+    output = bridge(node, bytes(2000), *[bytes(500)] * 100)
+
+    packets = [sent for sent in output.of(SendPacket) if sent.to == AGENT.address]
+    sizes = [sum(map(len, packet.parts)) for packet in packets]
+    assert max(sizes) < PACKET_BYTES
+    assert MAX_BRIDGED_BYTES / 2 < sum(sizes) <= MAX_BRIDGED_BYTES
+    assert SendPacket(AGENT.address, (encoded_event(b"v2"),)) in bridge(node, b"v2")

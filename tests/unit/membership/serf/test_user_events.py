@@ -48,8 +48,8 @@ def push_serf_state(node: Harness, remote: SerfState) -> None:
     [
         pytest.param([event(5), event(6), event(5)], [5, 6], [5, 6], id="duplicate"),
         pytest.param(
-            [event(5), event(5, name="f"), event(5, None), event(5, b"")],
-            [5] * 4,
+            [event(5), event(5, name="f"), event(5, None)],
+            [5] * 3,
             [5],
             id="same-time-different-content",
         ),
@@ -90,6 +90,10 @@ def test_only_new_events_are_delivered_gossiped_and_buffered(
         counter.what: counter.value for counter in node.effects.of(PersistCounter)
     }
     assert counters["event-heard"] == max(delivered_times)
+
+
+def test_event_with_an_empty_payload_is_a_duplicate_of_one_without_a_payload() -> None:
+    assert delivered(b.idle_node(BOB), event(5, b""), event(5, None)) == [5]
 
 
 def test_oversized_events_and_events_from_a_push_pull_are_buffered_not_gossiped() -> (
