@@ -95,9 +95,11 @@ SMALL_CLUSTER_SIZE = 8
 """Largest cluster in which every node pings every dead member during a sweep. The worst
 case, four live and four dead members, takes 16 pings."""
 
-KEY_EXCHANGE_DELAYS = (0.4, 0.8, 1.6)
-"""Delays, in seconds, for pinging a dead team device again after a link to it opens. A
-ping fails until the two nodes have agreed on a cluster key over that link."""
+LINK_PING_DELAYS = (0.4, 0.8, 1.6, 3.2)
+"""Seconds after a link to a dead member opens at which the member is pinged again. The
+first ping may be lost or come too early: a node that has just started sends no acks
+until it has tested its address, and team devices first have to agree on a cluster key
+over the link."""
 
 REMOVED_DIAL_INTERVAL = 3.0
 """Minimum seconds between dials by a device that was removed from its team. The device
@@ -567,9 +569,8 @@ def handle_link_opened(
         newest = dead_records[-1]
         ping = _ping_dead_member(state, newest.name, newest.address, include_name=True)
         effects.append(ping)
-        if state.devices is not None:
-            for delay in KEY_EXCHANGE_DELAYS:
-                effects.append(after(delay, _ping_if_still_dead, newest.name))
+        for delay in LINK_PING_DELAYS:
+            effects.append(after(delay, _ping_if_still_dead, newest.name))
 
     if _is_healing(state, now):
         listed = [member for member in state.members if _was_listed(member, now)]

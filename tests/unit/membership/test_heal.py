@@ -8,7 +8,12 @@ from gossipchat.effects import LinkMade, SendOverLinks, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status, StreamResponseReceived
-from gossipchat.membership.heal import FLOOD_INTERVAL, HEAL_REQUEST_TTL, RETRY_INTERVAL
+from gossipchat.membership.heal import (
+    FLOOD_INTERVAL,
+    HEAL_REQUEST_TTL,
+    LINK_PING_DELAYS,
+    RETRY_INTERVAL,
+)
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import Claims, Heal
 from gossipchat.wire.memberlist import (
@@ -176,6 +181,15 @@ def test_new_link_triggers_a_ping_only_if_the_peer_is_considered_dead() -> None:
     assert ping.node == BOB
 
     assert node_with_bob_dead().handle(LinkMade(PEER)) == []
+
+
+def test_dead_member_with_a_new_link_is_pinged_again_if_it_does_not_ack() -> None:
+    node = node_with_bob_dead(config=b.quiet_config(heal=True))
+    node.handle(LinkMade(BOBS_KEY))
+
+    assert [ping.node for ping in node.advance(0.5).sent(Ping)] == [BOB]
+    assert len(node.advance(5).sent(Ping)) == len(LINK_PING_DELAYS) - 1
+    assert not node.advance(5).sent(Ping)
 
 
 def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> None:
