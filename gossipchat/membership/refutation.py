@@ -127,6 +127,9 @@ def change_address(
     local.address = address
     local.tags = tags
     local.meta = encode_tags(tags)
+    # The score reflects the path that this node has just left. It would otherwise slow
+    # down the probes that show which members failed while the node was unreachable.
+    state.health_score = 0
     effects = raise_incarnation(state)
     effects.append(local.notify_changed(local.status, reason))
     return effects

@@ -134,6 +134,8 @@ NAT_SCRIPT_REGRESSIONS = (
     11001433,
     # A laptop moved behind NAT while the only relay was restarting, and never tried it.
     16000111,
+    # Laptops pinged their restarted relay once, before it had tested its address.
+    17000459,
 )
 
 FILE_SCENARIO_REGRESSIONS = (
@@ -142,6 +144,8 @@ FILE_SCENARIO_REGRESSIONS = (
     # A node was told that a member was dead, but waited for its turn to probe it.
     11001330,
     12000860,
+    # A laptop's probes were slowed down by a health score from its previous network.
+    17000710,
 )
 
 TEAM_SCRIPT_REGRESSIONS = (

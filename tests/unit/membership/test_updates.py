@@ -432,6 +432,16 @@ def test_address_change_is_announced_with_a_new_incarnation() -> None:
     assert node.handle(events.AddressChanged(new_address)) == []
 
 
+def test_address_change_resets_the_local_health_score() -> None:
+    node = Harness(b.quiet_config()).start(BOB)
+    node.receive(suspect(ME))
+    assert node.membership.state.health_score == 1
+
+    node.handle(events.AddressChanged(b.address_of("elsewhere")))
+
+    assert node.membership.state.health_score == 0
+
+
 def test_node_that_is_repeatedly_declared_dead_warns_about_its_advertised_address() -> (
     None
 ):
