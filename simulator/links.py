@@ -11,6 +11,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Protocol
 
 from gossipchat.admission.events import SeedReached
@@ -302,11 +303,17 @@ class SimulatedLinks:
         route = (end.owner.hostname, end.remote.owner.hostname)
         waited = 0.0
         retransmits = 0
+        report_at = inf
         while waited < LINK_TIMEOUT and self._network.loses(*route):
+            if retransmits == RETRANSMITS_UNTIL_SILENT:
+                # The same rule as in ``_retransmit``. A retransmission that succeeds is
+                # acknowledged within a round trip, so polling rarely sees it.
+                report_at = waited + SILENCE_REPORT_INTERVAL / 2
             waited += _retransmit_delay(round_trip, retransmits)
             retransmits += 1
-            if retransmits >= RETRANSMITS_UNTIL_SILENT:
-                self._scheduler.call_later(waited, partial(self._notify_silent, end))
+        while report_at < waited:
+            self._scheduler.call_later(report_at, partial(self._notify_silent, end))
+            report_at += SILENCE_REPORT_INTERVAL
         return waited
 
     def _attempt_delivery(self, end: LinkEnd, round_trip: float) -> None:

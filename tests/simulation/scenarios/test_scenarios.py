@@ -136,6 +136,9 @@ NAT_SCRIPT_REGRESSIONS = (
     16000111,
     # Laptops pinged their restarted relay once, before it had tested its address.
     17000459,
+    # The simulator reported a link as silent once a retransmission had got through, so
+    # a paused laptop looked as if it had vanished.
+    17000517,
 )
 
 FILE_SCENARIO_REGRESSIONS = (
