@@ -133,7 +133,7 @@ bench: .venv/benched
 bench-full: ABLATED := --scenarios killed,vanished,short-partition,long-partition
 bench-full: .venv/benched
 	$(BENCH)/partition_recovery.py
-	$(BENCH)/scale.py --sizes 16,64,250
+	$(BENCH)/scale.py --sizes 16,64,128,250
 	$(BENCH)/scale.py --scenarios start --sizes 2000 --workers 1 --name 2000
 	$(BENCH)/false_positives.py --members 128 --scenarios stall,crash --seeds 3
 	$(BENCH)/ablation.py --seeds 30 $(ABLATED)

@@ -1,14 +1,16 @@
 """
 Measure how joining, failure detection and idle cost grow with the size of the cluster.
 
-By default, the benchmark simulates two scenarios:
+By default, the benchmark simulates three scenarios:
 
-  idle    Complete gossipchat nodes that have already converged stay idle.
-  start   All members start at the same instant and join through one seed, as in the
-          Rapid paper (Suresh et al., 2018). Once they all list each other, one host
-          vanishes. Only the membership layer runs, on a network with 2 ± 1 ms of
-          one-way delay and 1% packet loss. Every member lists every other, so the
-          simulation's CPU time and memory grow with the square of the size.
+  idle       Complete gossipchat nodes that have already converged stay idle.
+  start      All members start at the same instant and join through one seed, as in the
+             Rapid paper (Suresh et al., 2018). Once they all list each other, one host
+             vanishes. Only the membership layer runs, on a network with 2 ± 1 ms of
+             one-way delay and 1% packet loss. Every member lists every other, so the
+             simulation's CPU time and memory grow with the square of the size.
+  partition  Complete nodes on the same network are split into halves, until each has
+             declared the whole other half dead. The partition then ends.
 
 Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 
@@ -46,6 +48,9 @@ DEFAULT_SIZES = [16, 64, 256]
 JOIN_TIMEOUT = 300.0
 """Simulated seconds after which a cluster counts as never having converged."""
 
+PARTITION_TIMEOUT = 120.0
+"""Simulated seconds to wait for the detection of a partition, and for the recovery."""
+
 POLL_INTERVAL = 0.01
 """Simulated seconds between two checks of a condition."""
 
@@ -58,6 +63,9 @@ METRICS = {
     "join_kilobytes": ("Sent by each member until then (kB)", ",.0f"),
     "first_detection": ("First member detects the vanished host (s)", ".2f"),
     "last_detection": ("All members detect it (s)", ".2f"),
+    "partition_detected": ("All members detect a partition into halves (s)", ".1f"),
+    "detection_datagrams": ("Datagrams sent by each member until then", ",.0f"),
+    "partition_healed": ("All members list each other after it ends (s)", ".2f"),
     "false_positives": ("False reports of a death", ".0f"),
     "cpu": ("CPU time of the simulation (s)", ",.0f"),
 }
@@ -156,7 +164,42 @@ def _simulate_start(job: Job) -> Metrics:
     }
 
 
-SCENARIOS = {"idle": _simulate_idle, "start": _simulate_start}
+def _simulate_partition(job: Job) -> Metrics:
+    cluster = SimulatedCluster(job.seed, LAB_NETWORK)
+    names = cluster.start_converged(job.size)
+    cluster.run(5)  # Let the links open.
+    left = names[: job.size // 2]
+    right = names[job.size // 2 :]
+    log = _DeathLog(cluster)
+
+    def all_list_only(group: Sequence[str]) -> bool:
+        peers = (cluster.nodes[name].running_peer for name in group)
+        counts = (peer.membership.state.members.live_count for peer in peers)
+        return all(count == len(group) for count in counts)
+
+    traffic_before = cluster.traffic()
+    partitioned_at = cluster.scheduler.now
+    cluster.partition(left, right)
+    detected_at = log.run_until(
+        lambda: all_list_only(left) and all_list_only(right), PARTITION_TIMEOUT
+    )
+    traffic = cluster.traffic().since(traffic_before)
+
+    ended_at = cluster.scheduler.now
+    cluster.heal()
+    healed_at = log.run_until(lambda: all_list_only(names), PARTITION_TIMEOUT)
+    return {
+        "partition_detected": detected_at - partitioned_at,
+        "detection_datagrams": traffic.packets / job.size,
+        "partition_healed": healed_at - ended_at,
+    }
+
+
+SCENARIOS = {
+    "idle": _simulate_idle,
+    "start": _simulate_start,
+    "partition": _simulate_partition,
+}
 
 
 class _DeathLog:

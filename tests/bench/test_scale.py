@@ -45,6 +45,15 @@ def test_scale_benchmark_simulates_startup_and_the_detection_of_a_vanished_host(
     assert metrics["false_positives"] == 0
 
 
+def test_scale_benchmark_simulates_a_partition_and_the_recovery() -> None:
+    job = scale.Job(scenario="partition", size=7, seed=0, idle_time=1)
+
+    metrics = scale.simulate(job)
+
+    assert 0 < metrics["partition_healed"] < metrics["partition_detected"] < inf
+    assert metrics["detection_datagrams"] > 0
+
+
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
 def test_cluster_that_fails_to_start_is_recorded_instead_of_ending_the_run(
