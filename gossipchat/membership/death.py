@@ -596,7 +596,8 @@ def ping_accused(
         incarnation: The incarnation in the report, which the member must exceed.
         now: The current time in seconds.
     """
-    if incarnation < member.incarnation:
+    # A Serf agent would refute a forged, huge incarnation and exhaust its counter.
+    if incarnation < member.incarnation or member.is_implausible(incarnation):
         return []
     if not state.cooldowns.allows(("accused", member.name), 1.0, now):
         return []

@@ -710,3 +710,12 @@ def test_crash_confirmation_for_an_already_dead_member_is_reported_once() -> Non
 
     changes = node.effects.notified(events.MemberChanged)
     assert [change.member.crash_confirmed for change in changes] == [False, True, False]
+
+
+def test_report_of_a_death_with_an_implausible_incarnation_is_not_passed_on() -> None:
+    node = Harness(b.LAN_CONFIG, auto_ack=True).start(BOB, EVE)
+
+    node.receive(dead(BOB, incarnation=2**32 - 1))
+    node.advance(3)
+
+    assert not node.effects.sent(Suspect)
