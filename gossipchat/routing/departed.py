@@ -36,7 +36,8 @@ def _try_one(state: RoutingState, moved_at: float, now: float) -> list[Effect]:
     if not departed:
         return []
     effects: list[Effect] = [after(RETRY_INTERVAL, _try_one, moved_at)]
-    if state.is_relayed or any(member.is_live for member in state.members):
+    has_live_node = any(member.is_live for member in state.members)
+    if state.is_relayed or has_live_node or state.members.live_agents:
         return effects
     request = JoinClusterRequest(state.rng.choice(departed).address)
     return effects + reachability.handle_join_request(state, request, now)

@@ -1,0 +1,35 @@
+"""Tests for rejoining through members that left before this host moved."""
+
+import pytest
+
+from gossipchat.membership.events import (
+    AddressChanged,
+    JoinClusterRequest,
+    Member,
+    Status,
+)
+from gossipchat.routing.events import Reachable
+from gossipchat.types import Address
+from tests.unit.routing.builders import RoutingHarness, reachable, serf_agent
+
+DEPARTED = reachable("server", Status.LEFT)
+
+
+@pytest.mark.parametrize(
+    ("live_members", "expected"),
+    [
+        pytest.param([], {DEPARTED.address}, id="alone"),
+        pytest.param([reachable("other")], set(), id="live-node"),
+        pytest.param([serf_agent("agent")], set(), id="live-agent"),
+    ],
+)
+def test_node_that_has_moved_joins_through_a_departed_member_only_if_it_is_alone(
+    live_members: list[Member], expected: set[Address]
+) -> None:
+    node = RoutingHarness(Reachable.YES)
+    node.learn(DEPARTED, *live_members)
+
+    node.handle(AddressChanged(Address("10.1.2.3", 7946)))
+
+    joins = node.advance(10).of(JoinClusterRequest)
+    assert {join.address for join in joins} == expected
