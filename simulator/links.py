@@ -38,7 +38,7 @@ doubles with each attempt."""
 MAX_RETRANSMIT_DELAY = 3.2
 
 RETRANSMITS_UNTIL_SILENT = 2
-"""Number of consecutive retransmissions after which a link is reported as silent."""
+"""Number of failed retransmissions after which a link is reported as silent."""
 
 SILENCE_REPORT_INTERVAL = 0.5
 """Seconds between ``LinkSilent`` events, as in ``gossipchat.net.links``."""
@@ -306,8 +306,7 @@ class SimulatedLinks:
         report_at = inf
         while waited < LINK_TIMEOUT and self._network.loses(*route):
             if retransmits == RETRANSMITS_UNTIL_SILENT:
-                # The same rule as in ``_retransmit``. A retransmission that succeeds is
-                # acknowledged within a round trip, so polling rarely sees it.
+                # As in ``gossipchat.net.delivery``, only failed retransmissions count.
                 report_at = waited + SILENCE_REPORT_INTERVAL / 2
             waited += _retransmit_delay(round_trip, retransmits)
             retransmits += 1

@@ -25,8 +25,8 @@ CHECK_INTERVAL = 0.5
 """Seconds between checks of the links that have unacknowledged data."""
 
 MAX_RETRANSMITS = 2
-"""Number of consecutive retransmissions after which a link is reported as silent. TCP
-retransmits after a round trip plus at least 0.2 s, and then doubles the delay."""
+"""Number of failed retransmissions in a row after which a link is reported as silent.
+TCP retransmits after a round trip plus at least 0.2 s, and then doubles the delay."""
 
 ACK_DELAY = 0.25
 """Seconds for which a node collects input before it sends one ``LinkAck`` for all of
@@ -38,6 +38,10 @@ MIN_SILENCE = 1.0
 SILENT_ROUND_TRIPS = 3
 """Round trips that are added to ``MIN_SILENCE``, which leaves TCP enough time to
 retransmit a lost segment."""
+
+TCP_INFO_LAYOUT = struct.Struct("=2xB21xI16xI20xI")
+"""The fields ``tcpi_retransmits``, ``tcpi_unacked``, ``tcpi_last_data_sent`` and
+``tcpi_rtt`` of Linux's ``struct tcp_info``."""
 
 
 class DeliveryState(Enum):
@@ -99,21 +103,31 @@ class KernelMonitor:
         return self._tcp_info().retransmits > 0
 
     def check(self) -> DeliveryState:
-        """Return ``SILENT`` if TCP keeps retransmitting."""
+        """Return ``SILENT`` if ``MAX_RETRANSMITS`` retransmissions have failed."""
         info = self._tcp_info()
         if not info.unacked:
             return DeliveryState.COMPLETE
-        if info.retransmits >= MAX_RETRANSMITS:
+        # The latest retransmission has not failed until its ack is overdue.
+        is_in_flight = info.since_sent < 2 * info.round_trip
+        failed = info.retransmits - 1 if is_in_flight else info.retransmits
+        if failed >= MAX_RETRANSMITS:
             return DeliveryState.SILENT
         return DeliveryState.PENDING
 
     def _tcp_info(self) -> "_TcpInfo":
         with suppress(OSError):  # The socket may have been closed.
             if sys.platform == "linux":
-                info = self._tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 28)
-                retransmits, unacked = struct.unpack("=2xB21xI", info)
-                return _TcpInfo(retransmits=retransmits, unacked=unacked)
-        return _TcpInfo(retransmits=0, unacked=0)
+                info = self._tcp.getsockopt(
+                    socket.IPPROTO_TCP, socket.TCP_INFO, TCP_INFO_LAYOUT.size
+                )
+                retransmits, unacked, sent_ms, rtt_us = TCP_INFO_LAYOUT.unpack(info)
+                return _TcpInfo(
+                    retransmits=retransmits,
+                    unacked=unacked,
+                    since_sent=sent_ms / 1e3,
+                    round_trip=rtt_us / 1e6,
+                )
+        return _TcpInfo(retransmits=0, unacked=0, since_sent=0.0, round_trip=0.0)
 
 
 class AckMonitor:
@@ -192,3 +206,7 @@ class _TcpInfo(NamedTuple):
     """The number of consecutive retransmissions that have not been acknowledged."""
     unacked: int
     """The number of segments that are waiting for an acknowledgment."""
+    since_sent: float
+    """The seconds since data was last sent or retransmitted."""
+    round_trip: float
+    """The smoothed round-trip time in seconds."""

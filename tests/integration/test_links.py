@@ -3,7 +3,6 @@
 import hmac
 import select
 import socket
-import struct
 import sys
 from datetime import UTC, datetime
 from types import SimpleNamespace
@@ -14,6 +13,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from OpenSSL import SSL
+from twisted.trial.unittest import SynchronousTestCase
 
 from gossipchat.membership.events import IdentityChecked, PacketRejected
 from gossipchat.net import delivery, links
@@ -73,13 +73,35 @@ def fake_tcp_info(
     transport: RecordingTransport, link: int, *, retransmits: int, unacked: int
 ) -> None:
     """Simulate packet loss, which never occurs on the loopback interface."""
+    monitor = fake_monitor(retransmits=retransmits, unacked=unacked, ms_since_sent=300)
+    transport.links.open[link].monitor = monitor
+
+
+def fake_monitor(
+    *, retransmits: int, unacked: int, ms_since_sent: int
+) -> delivery.KernelMonitor:
+    """Return the monitor of a socket whose round trip takes 100 ms."""
     if sys.platform != "linux":
         raise SkipTest("only Linux has TCP_INFO")
-    info = struct.pack("=2xB21xI", retransmits, unacked)
+    info = delivery.TCP_INFO_LAYOUT.pack(retransmits, unacked, ms_since_sent, 100_000)
     fake_socket: Any = SimpleNamespace(
         getsockopt=lambda *args: info, setsockopt=lambda *args: None
     )
-    transport.links.open[link].monitor = delivery.KernelMonitor(fake_socket, timeout=10)
+    return delivery.KernelMonitor(fake_socket, timeout=10)
+
+
+class KernelMonitorTests(SynchronousTestCase):
+    def test_retransmission_counts_as_failed_only_once_its_ack_is_overdue(self) -> None:
+        for retransmits, ms_since_sent, expected in [
+            (2, 50, delivery.DeliveryState.PENDING),
+            (2, 250, delivery.DeliveryState.SILENT),
+            (3, 50, delivery.DeliveryState.SILENT),
+        ]:
+            monitor = fake_monitor(
+                retransmits=retransmits, unacked=1, ms_since_sent=ms_since_sent
+            )
+
+            assert monitor.check() is expected
 
 
 class LinkTestCase(TransportTestCase):
