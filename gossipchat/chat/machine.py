@@ -163,7 +163,7 @@ class Chat:
         infinite while such batches are still being decoded."""
         self._unwritten = BoundedDict[EntryId, None]()
         """The latest entries whose write failed and has not been repeated yet. The log
-        cannot tell, because it holds them as soon as they have arrived again."""
+        holds such an entry as soon as it arrives again, before it is on disk."""
         self._hiding = Hiding(
             state, self._hidden_entries_changed, stored.restricted_devices
         )

@@ -97,9 +97,9 @@ case, four live and four dead members, takes 16 pings."""
 
 LINK_PING_DELAYS = (0.4, 0.8, 1.6, 3.2)
 """Seconds after a link to a dead member opens at which the member is pinged again. The
-first ping may be lost or come too early: a node that has just started sends no acks
-until it has tested its address, and team devices first have to agree on a cluster key
-over the link."""
+first ping may be lost or come too early: a node that has just started acks no relayed
+pings until it has tested its address, and team devices first have to agree on a cluster
+key over the link."""
 
 REMOVED_DIAL_INTERVAL = 3.0
 """Minimum seconds between dials by a device that was removed from its team. The device
