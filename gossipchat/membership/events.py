@@ -446,6 +446,9 @@ class UserEventReceived(Struct, frozen=True):
     name: str
     payload: bytes
     coalesce: bool
+    forwardable: bytes | None = None
+    """The event as a memberlist message, if it fits in a packet and is recent. A packet
+    states no age, so an older event would be delivered by nodes that started later."""
 
 
 class QueryReceived(Struct, frozen=True):

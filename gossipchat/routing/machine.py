@@ -11,7 +11,7 @@ This module dispatches them to the parts of the package:
 - ``identities`` substitutes for the handshakes that verify new addresses.
 - ``departed`` looks for members that have left, after this host has moved.
 - ``udp`` notices a firewall that blocks only UDP.
-- ``serf`` hides relayed members from Serf agents.
+- ``serf`` hides relayed members from Serf agents, and carries events between them.
 """
 
 from collections.abc import Mapping

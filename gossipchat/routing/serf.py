@@ -24,8 +24,8 @@ from gossipchat.wire import memberlist, serf
 from gossipchat.wire.memberlist import Alive, IndirectPing, PushPull, UserMessage
 
 BRIDGE_FANOUT = 2
-"""Number of agents, and of relayed members, to which each event is bridged. They gossip
-it within their own groups."""
+"""Number of agents, and of relayed members, to which each event is bridged. Each
+recipient then gossips the event within its own group."""
 
 BRIDGE_DELAY = 0.05
 """Seconds for which events are collected, so that a burst of them shares packets."""
@@ -93,16 +93,12 @@ def _address_to_contact(message: memberlist.Message) -> Address | None:
 
 
 def bridge_event(state: RoutingState, event: UserEventReceived) -> list[Effect]:
-    """Queue a new user event for both groups, if this node is between them."""
-    if state.is_relayed or not state.members.live_agents or not state.members.relayed:
+    """Queue a new user event for bridging, if the cluster contains both groups."""
+    part = event.forwardable
+    if part is None or state.is_relayed:
         return []
-    message = serf.UserEventMessage(
-        ltime=event.ltime,
-        name=event.name,
-        payload=event.payload or None,
-        coalesce=event.coalesce,
-    )
-    part = serf.user_message(serf.encode_serf(message))
+    if not state.members.live_agents or not state.members.relayed:
+        return []
     queue = state.events_to_bridge
     if sum(map(len, queue)) + len(part) > MAX_BRIDGED_BYTES:
         return [Count("routing.events_not_bridged")]

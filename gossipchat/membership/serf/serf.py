@@ -51,6 +51,10 @@ queue. A step takes about 0.1 ms."""
 MIN_AGE_MS = 1
 """The lowest age that is stated for an event, because 0 means that it is unknown."""
 
+MAX_FORWARDED_AGE = 3.0
+"""Seconds after which an event from a push/pull is too old to be sent in a packet. This
+is about as long as gossip takes to spread."""
+
 _AgedEvent = tuple[UserEventMessage, float]
 """A user event from a push/pull, and the seconds since it was sent."""
 
@@ -175,7 +179,7 @@ def _send_user_event(
             f" (at most {limit} bytes fit in a packet)"
         )
 
-    effects = _handle_user_event(state, event, body, sent_at=now)
+    effects = _handle_user_event(state, event, body, now)
     request_id = request.request_id
     was_delivered = any(isinstance(effect, Notify) for effect in effects)
     if was_delivered:
@@ -190,11 +194,15 @@ def _handle_gossiped_event(
     if not state.serf.events.is_synced:
         # If the event is new, a later push/pull delivers it.
         return []
-    return _handle_user_event(state, event, body, sent_at=now)
+    return _handle_user_event(state, event, body, now)
 
 
 def _handle_user_event(
-    state: MembershipState, event: UserEventMessage, body: bytes | None, sent_at: float
+    state: MembershipState,
+    event: UserEventMessage,
+    body: bytes | None,
+    now: float,
+    age: float = 0.0,
 ) -> list[Effect]:
     """
     Buffer a new user event, and deliver it unless it predates this node's start.
@@ -203,7 +211,8 @@ def _handle_user_event(
         state: The membership state.
         event: The event.
         body: The encoded event to gossip, or None if it came from a push/pull.
-        sent_at: The time at which the event was sent, as far as this node knows.
+        now: The current time in seconds.
+        age: The seconds since the event was sent, as far as this node knows.
     """
     clock = state.serf.event_clock
     seen = state.serf.events
@@ -221,6 +230,7 @@ def _handle_user_event(
         return [*effects, Count("dropped.event_limit")]
 
     effects += seen.advance(event.ltime)
+    sent_at = now - age
     _record_sent_at(state, event.ltime, sent_at)
     is_missed = body is None and sent_at < state.serf.started_at
     if is_missed and not state.local_node.replay_events:
@@ -230,9 +240,25 @@ def _handle_user_event(
     if body is not None and state.members.live_count > 1:
         effects += state.broadcasts.put(state.broadcasts.events, user_message(body))
     received = events.UserEventReceived(
-        ltime=event.ltime, name=event.name, payload=payload, coalesce=event.coalesce
+        ltime=event.ltime,
+        name=event.name,
+        payload=payload,
+        coalesce=event.coalesce,
+        forwardable=_forwardable(state, event, body, age),
     )
     return [*effects, Notify(received)]
+
+
+def _forwardable(
+    state: MembershipState, event: UserEventMessage, body: bytes | None, age: float
+) -> bytes | None:
+    if body is None:
+        # An age of 0 is unknown, because the push/pull came from a Serf agent.
+        if not 0 < age <= MAX_FORWARDED_AGE:
+            return None
+        body = wire.encode_serf(event)
+    message = user_message(body)
+    return message if state.broadcasts.fits(message) else None
 
 
 def _record_sent_at(state: MembershipState, ltime: int, sent_at: float) -> None:
@@ -399,5 +425,5 @@ def _merge_events(
 ) -> list[Effect]:
     effects: list[Effect] = []
     for event, age in aged_events:
-        effects += _handle_user_event(state, event, body=None, sent_at=now - age)
+        effects += _handle_user_event(state, event, body=None, now=now, age=age)
     return effects

@@ -140,26 +140,35 @@ def relay_of_bob() -> RoutingHarness:
 def bridge(node: RoutingHarness, *payloads: bytes) -> Output:
     """Report a new event for each payload, and return what the node then sends."""
     for payload in payloads:
-        node.handle(UserEventReceived(5, "deploy", payload, coalesce=True))
+        message = encoded_event(payload)
+        node.handle(UserEventReceived(5, "deploy", payload, True, forwardable=message))
     return node.advance(1)
 
 
-def encoded_event(payload: bytes | None) -> bytes:
+def encoded_event(payload: bytes) -> bytes:
     event = serf.UserEventMessage(5, "deploy", payload, coalesce=True)
     return serf.user_message(serf.encode_serf(event))
 
 
 def test_relay_sends_new_events_to_agents_and_relayed_members_in_one_packet() -> None:
     node = relay_of_bob()
-    parts = (encoded_event(b"v1"), encoded_event(None))
+    parts = (encoded_event(b"v1"), encoded_event(b"v2"))
 
-    output = bridge(node, b"v1", b"")
+    output = bridge(node, b"v1", b"v2")
 
     assert SendPacket(AGENT.address, parts) in output
     (sent,) = output.of(SendIfRoom)
     assert sent.link == node.link_to("bob")
     assert isinstance(sent.frame, Routed)
     assert sent.frame.parts == parts
+
+
+def test_event_that_is_not_forwardable_is_not_bridged() -> None:
+    node = relay_of_bob()
+
+    node.handle(UserEventReceived(5, "reboot", b"", coalesce=True))
+
+    assert node.advance(1) == []
 
 
 def test_node_without_a_link_to_a_relayed_member_bridges_nothing() -> None:
@@ -176,7 +185,7 @@ def test_relay_bridges_nothing_once_the_last_agent_is_dead() -> None:
 def test_flood_of_events_is_bridged_in_a_limited_number_of_ordinary_packets() -> None:
     node = relay_of_bob()
 
-    output = bridge(node, bytes(2000), *[bytes(500)] * 100)
+    output = bridge(node, *[bytes(500)] * 100)
 
     packets = [sent for sent in output.of(SendPacket) if sent.to == AGENT.address]
     sizes = [sum(map(len, packet.parts)) for packet in packets]

@@ -361,8 +361,9 @@ def test_user_event_is_delivered_locally_and_gossiped_with_the_next_lamport_time
 
     for ltime in (1, 2):
         effects = node.handle(UserEventRequest("a", "deploy", b"v1", coalesce=False))
-        expected = UserEventReceived(ltime, "deploy", b"v1", coalesce=False)
-        assert effects.notified(UserEventReceived) == [expected]
+        (event,) = effects.notified(UserEventReceived)
+        assert (event.ltime, event.name, event.payload) == (ltime, "deploy", b"v1")
+        assert not event.coalesce
         assert effects.of(RequestCompleted) == [RequestCompleted("a", ltime)]
 
     gossiped = node.advance(3).serf_sent(UserEventMessage)

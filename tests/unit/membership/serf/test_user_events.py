@@ -16,6 +16,7 @@ from gossipchat.wire.serf import (
     UserEventMessage,
     decode_as,
     encode_serf,
+    user_message,
 )
 from tests.unit.membership import builders as b
 from tests.unit.membership.builders import BOB, Harness
@@ -106,6 +107,29 @@ def test_oversized_events_and_events_from_a_push_pull_are_buffered_not_gossiped(
 
     assert len(serf_state_of(node).events) == 2
     assert not node.membership.state.broadcasts.events
+
+
+@pytest.mark.parametrize(
+    ("age_ms", "payload", "is_forwardable"),
+    [
+        pytest.param(500, b"x", True, id="recent"),
+        pytest.param(30_000, b"x", False, id="old"),
+        pytest.param(0, b"x", False, id="unknown-age"),
+        pytest.param(500, bytes(1400), False, id="too-large"),
+    ],
+)
+def test_event_from_a_push_pull_is_forwardable_only_if_it_is_recent_and_small(
+    age_ms: int, payload: bytes, is_forwardable: bool
+) -> None:
+    node = b.idle_node(BOB)
+    node.advance(60)
+    slot = EventsAt(5, (("e", payload),), age_ms=age_ms)
+
+    push_serf_state(node, SerfState(ltime=1, events=(slot,), is_gossipchat=True))
+
+    (received,) = node.effects.notified(UserEventReceived)
+    message = user_message(encode_serf(replace(event(5, payload), coalesce=False)))
+    assert received.forwardable == (message if is_forwardable else None)
 
 
 def test_event_buffer_limits_bytes_per_lamport_time_and_in_total() -> None:
