@@ -152,6 +152,7 @@ bench-full: .venv/benched
 	$(REAL)/files.py
 	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship
 	$(REAL)/scale.py --real --members 128 --name 128 $(SERF) --with kinship
+	$(REAL)/scale.py --real --members 250 --gradual --name 250 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship

@@ -24,7 +24,8 @@ traffic is not counted and the partition and the vanished host are skipped.
 Examples:
     python bench/scale.py --sizes 16,128
     python bench/scale.py --scenarios start --sizes 2000 --seeds 1
-    sudo python bench/scale.py --real --members 16,64,250 --with serf --with kinship
+    sudo python bench/scale.py --real --members 16,64 --with serf --with kinship
+    sudo python bench/scale.py --real --members 250 --gradual
 """
 
 import gc
@@ -297,11 +298,17 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         real.PHASES,
         "what to measure after real members have joined",
     )
+    parser.add_argument(
+        "--gradual",
+        action="store_true",
+        help="start a few real members at a time, and let the gossip stop in between",
+    )
     options.add_systems(parser, allow_only=True)
     options.add_network(parser)
 
     args = options.parse(parser, argv)
     options.require_real(parser, args, "--members", is_given=args.members is not None)
+    options.require_real(parser, args, "--gradual", is_given=args.gradual)
     if args.real and args.sizes:
         parser.error("--sizes cannot be used with --real; use --members")
     if args.real and args.seeds > 1:

@@ -25,10 +25,10 @@ from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import System
 
 STARTUP_TIMEOUT = 120.0
-"""Seconds to wait for a member to start, or for a new cluster to converge."""
+"""Seconds to wait for a member to start, or for a batch of members to join."""
 
 STARTUP_TIMEOUT_PER_MEMBER = 4.0
-"""Seconds per member after which starting a large cluster is abandoned."""
+"""Seconds to wait for each member of a batch, if that adds up to a longer timeout."""
 
 CONNECT_INTERVAL = 0.05
 """Minimum seconds between two attempts to connect to a member that is starting."""
@@ -69,6 +69,8 @@ class ProcessCluster:
         network: The network that connects the members.
         batch_size: The number of members that start together. Each batch waits until
             all earlier members list each other. By default, all members start at once.
+        between_batches: Called with the running members before each further batch
+            starts. The time that it takes counts toward ``startup_time``.
         report_progress: Called with the number of members that have been started.
     """
 
@@ -81,6 +83,7 @@ class ProcessCluster:
         settings: str = "",
         network: NetworkConfig = DEFAULT_NETWORK,
         batch_size: int | None = None,
+        between_batches: Callable[[Sequence[Member]], None] | None = None,
         report_progress: ProgressCallback = ignore_progress,
     ) -> None:
         self.system = system
@@ -99,6 +102,7 @@ class ProcessCluster:
         self._settings = settings
         self._report_progress = report_progress
         self._batch_size = batch_size or size
+        self._between_batches = between_batches
         self._status_counts: dict[str, Counter[str]] = {}
         """For each observer, the number of other members with each status."""
         self._next_attempt: dict[str, float] = {}
@@ -233,11 +237,11 @@ class ProcessCluster:
                 host.add_neighbors(self.network.hosts)
 
         started_at = time.monotonic()
-        deadline = started_at + max(
-            STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self.size
-        )
+        timeout = max(STARTUP_TIMEOUT, STARTUP_TIMEOUT_PER_MEMBER * self._batch_size)
         seed = self.members[0]
         for first in range(0, self.size, self._batch_size):
+            if first > 0 and self._between_batches is not None:
+                self._between_batches(self.members[:first])
             running = self.members[: first + self._batch_size]
             for number, member in enumerate(running[first:], first + 1):
                 member.start(None if member is seed else seed.address)
@@ -246,10 +250,10 @@ class ProcessCluster:
                     # Otherwise the first batch would be delayed until it retries.
                     self._connect(seed)
             has_converged = partial(self._list_each_other, running)
-            if not self.watch(deadline - time.monotonic(), until=has_converged):
+            if not self.watch(timeout, until=has_converged):
                 raise RuntimeError(
                     f"{self.system.name}: the first {len(running)} members had not"
-                    f" converged after {deadline - started_at:.0f} s"
+                    f" converged after {timeout:.0f} s"
                 )
         self.startup_time = time.monotonic() - started_at
 

@@ -22,6 +22,7 @@ from bench.harness import options
 from bench.harness.cluster import ProcessCluster, ip_addresses
 from bench.harness.hosts import Usage
 from bench.harness.loopback import supported_scenarios
+from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
@@ -30,13 +31,16 @@ from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
 from simulator.experiments import choose_sides
 
-DEFAULT_SIZES = [16, 64, 250]
+DEFAULT_SIZES = [16, 64]
 
 LOOPBACK_PHASES = ("idle", "messages", "kill")
 
 BATCH_SIZE = 10
 """Number of members that start at the same time. Every member handles every join on the
 same few CPUs, so faster joins would starve the members into suspecting each other."""
+
+GRADUAL_BATCH_SIZE = 3
+"""Number of members that start at the same time with ``--gradual``."""
 
 PROGRESS_STEP = 50
 """Number of members that start between two progress reports."""
@@ -47,6 +51,9 @@ account for two, and gossip for up to fifteen more."""
 
 QUIET_WINDOW = 2.0
 """Seconds over which the datagram rate is measured."""
+
+GRADUAL_QUIET_WINDOW = 1.0
+"""The window between two batches, which is shorter because there are many batches."""
 
 TIMEOUT = 60.0
 """Seconds to wait for a cluster to converge again, or for its gossip to stop."""
@@ -81,12 +88,20 @@ METRICS = {
 """The label and number format of each metric. Lower is better for all of them."""
 
 NOTES = f"""
-The best figure in each row is bold. All members share the host's CPUs. Members start
-in batches of {BATCH_SIZE}, each after the previous one has converged. Times to start or
-restart include loading the program.
+The best figure in each row is bold. All members share the host's CPUs. Times to start
+or restart include loading the program.
 Idle figures are means, and traffic includes all headers but no ARP. Each fault was
 injected once. The partition ends when all members have detected it, or after
 {MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
+"""
+
+START_NOTE = f"""\
+Members start in batches of {BATCH_SIZE}, each after the previous one has converged.
+"""
+
+GRADUAL_START_NOTE = f"""\
+Members start in batches of {GRADUAL_BATCH_SIZE}, each after the gossip about the
+previous one has stopped. The time to start includes these waits.
 """
 
 
@@ -111,9 +126,12 @@ def run(args: Namespace) -> None:
     results: list[ScaleResult] = []
     started_at = time.monotonic()
 
+    def current_report() -> str:
+        return format_report(results, gradual=args.gradual) + network.footnote
+
     def save_progress(step: str) -> None:
         data = {"network": asdict(network), "runs": list(map(asdict, results))}
-        save_results(name, data, format_report(results) + network.footnote)
+        save_results(name, data, current_report())
         latest = results[-1]
         elapsed = time.monotonic() - started_at
         line = f"{elapsed:4.0f} s: {latest.system}, {latest.size} members: {step}"
@@ -126,10 +144,15 @@ def run(args: Namespace) -> None:
             for system in reversed(options.selected_systems(args)):
                 results.append(ScaleResult(system=system.name, size=size))
                 trial = Trial(
-                    system, results[-1], network, args.seconds, args.first_seed
+                    system,
+                    results[-1],
+                    network,
+                    args.seconds,
+                    args.first_seed,
+                    gradual=args.gradual,
                 )
                 trial.run(phases, save_progress)
-    print(format_report(results) + network.footnote, end="")
+    print(current_report(), end="")
 
 
 class Trial:
@@ -142,6 +165,8 @@ class Trial:
         network: The network that connects the members.
         idle_time: The seconds for which the idle cost is measured.
         seed: The random seed that chooses senders, victims and sides.
+        gradual: Whether to start small batches, and to let the gossip stop after each
+            one. This takes longer, but keeps the joins from overloading a small host.
     """
 
     def __init__(
@@ -151,13 +176,16 @@ class Trial:
         network: NetworkConfig,
         idle_time: float,
         seed: int,
+        *,
+        gradual: bool = False,
     ) -> None:
         self._cluster = ProcessCluster(
             system,
             result.size,
             listeners=result.size,
             network=network,
-            batch_size=BATCH_SIZE,
+            batch_size=GRADUAL_BATCH_SIZE if gradual else BATCH_SIZE,
+            between_batches=self._wait_until_quiet if gradual else None,
             report_progress=_print_startup_progress,
         )
         self._metrics = result.metrics
@@ -175,7 +203,7 @@ class Trial:
         try:
             with self._cluster as cluster:
                 self._metrics["startup"] = cluster.startup_time
-                cpu_times = [usage.cpu_s for usage in self._usage()]
+                cpu_times = [usage.cpu_s for usage in _usage(cluster.members)]
                 self._metrics["startup_cpu"] = statistics.mean(cpu_times)
                 self._add_false_positives(
                     cluster.count_death_reports(0, set(cluster.names))
@@ -198,7 +226,7 @@ class Trial:
         The figures are means, because a median would miss rare work such as push/pulls.
         """
         started_at = time.monotonic()
-        used = self._usage_during(self._idle_time)
+        used = self._usage_during(self._cluster.members, self._idle_time)
         member_seconds = len(used) * self._idle_time
         metrics = self._metrics
         metrics["idle_cpu"] = 60 * sum(usage.cpu_s for usage in used) / member_seconds
@@ -288,13 +316,27 @@ class Trial:
         cluster = self._cluster
         deadline = time.monotonic() + TIMEOUT
         while time.monotonic() < deadline:
-            datagrams = [usage.udp_sent for usage in self._usage_during(QUIET_WINDOW)]
-            is_quiet = statistics.mean(datagrams) < QUIET_DATAGRAM_RATE * QUIET_WINDOW
-            if is_quiet and cluster.is_converged():
+            if self._is_quiet(cluster.members, QUIET_WINDOW) and cluster.is_converged():
                 return
         if not cluster.is_converged():
             raise RuntimeError(f"the cluster had not converged after {TIMEOUT:g} s")
         self._problems.append(f'was still gossiping at the start of the step "{phase}"')
+
+    def _wait_until_quiet(self, members: Sequence[Member]) -> None:
+        """Wait until the members have stopped gossiping about the latest joins."""
+        deadline = time.monotonic() + TIMEOUT
+        while not self._is_quiet(members, GRADUAL_QUIET_WINDOW):
+            if time.monotonic() > deadline:
+                raise RuntimeError(
+                    f"the first {len(members)} members were still gossiping after"
+                    f" {TIMEOUT:g} s"
+                )
+
+    def _is_quiet(self, members: Sequence[Member], seconds: float) -> bool:
+        """Watch the members for the given time, and return whether they only probed."""
+        used = self._usage_during(members, seconds)
+        datagrams = statistics.mean(usage.udp_sent for usage in used)
+        return datagrams < QUIET_DATAGRAM_RATE * seconds
 
     def _time_until(
         self, condition: Callable[[], bool], start: float, timeout: float
@@ -311,16 +353,13 @@ class Trial:
             self._metrics.get("false_positives", 0) + count
         )
 
-    def _usage(self) -> list[Usage]:
-        return [member.host.usage() for member in self._cluster.members]
-
-    def _usage_during(self, seconds: float) -> list[Usage]:
+    def _usage_during(self, members: Sequence[Member], seconds: float) -> list[Usage]:
         """Wait for the given time, and return the resources that each member used."""
         # Reading hundreds of members takes a while, but equally long both times.
         deadline = time.monotonic() + seconds
-        before = self._usage()
+        before = _usage(members)
         self._cluster.watch(deadline - time.monotonic())
-        pairs = zip(self._usage(), before, strict=True)
+        pairs = zip(_usage(members), before, strict=True)
         return [after.since(earlier) for after, earlier in pairs]
 
 
@@ -334,7 +373,7 @@ PHASES = {
 """The measurements after the start. Those that may break a cluster come last."""
 
 
-def format_report(results: Sequence[ScaleResult]) -> str:
+def format_report(results: Sequence[ScaleResult], *, gradual: bool = False) -> str:
     """Format a table for each size, with a column for each system, and any problems."""
     by_size = group_by(results, lambda result: result.size)
     tables = [_format_table(size_results[::-1]) for size_results in by_size.values()]
@@ -343,7 +382,8 @@ def format_report(results: Sequence[ScaleResult]) -> str:
         for result in results
         for problem in result.problems
     ]
-    return "\n".join(tables) + NOTES + ("\n" if problems else "") + "".join(problems)
+    notes = NOTES + (GRADUAL_START_NOTE if gradual else START_NOTE)
+    return "\n".join(tables) + notes + ("\n" if problems else "") + "".join(problems)
 
 
 def _format_table(results: Sequence[ScaleResult]) -> str:
@@ -366,6 +406,10 @@ def _format_cell(value: float | None, row: Sequence[float], number_format: str) 
     text = format(value, number_format)
     is_best = len(row) > 1 and text == format(min(row), number_format)
     return f"**{text}**" if is_best else text
+
+
+def _usage(members: Sequence[Member]) -> list[Usage]:
+    return [member.host.usage() for member in members]
 
 
 def _print_startup_progress(started: int, size: int) -> None:

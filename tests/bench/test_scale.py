@@ -4,14 +4,17 @@ import json
 import os
 import subprocess
 import sys
+from collections.abc import Sequence
 from math import inf
 from pathlib import Path
 
 import pytest
 
 from bench import scale
+from bench.harness.cluster import ProcessCluster
+from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
-from bench.harness.systems import REPOSITORY_ROOT, System
+from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, System
 from bench.real.scale import ScaleResult, Trial, format_report
 
 
@@ -91,6 +94,28 @@ def test_loopback_benchmark_saves_every_metric_except_network_traffic(
     assert "idle_bytes" not in run["metrics"]
     for metric in ("startup", "startup_cpu", "idle_memory", "killed", "rejoin"):
         assert run["metrics"][metric] > 0
+
+
+@pytest.mark.processes
+@pytest.mark.usefixtures("restore_signal_handlers")
+def test_callback_runs_between_batches_once_the_earlier_members_have_joined() -> None:
+    seen = []
+
+    def record(members: Sequence[Member]) -> None:
+        listed_by_seed = cluster.count_with_status(cluster.members[0], "alive")
+        seen.append((len(members), listed_by_seed))
+
+    cluster = ProcessCluster(
+        GOSSIPCHAT,
+        5,
+        network=NetworkConfig(loopback=True),
+        batch_size=2,
+        between_batches=record,
+    )
+    with cluster:
+        assert cluster.is_converged()
+
+    assert seen == [(2, 1), (4, 3)]
 
 
 @pytest.mark.processes
