@@ -22,10 +22,13 @@ few samples instead, and takes extra samples when they matter:
 
 from statistics import median_high
 
+from msgspec.structs import replace
+
 from gossipchat.effects import RoundTrip
 from gossipchat.membership.events import Effect, MemberResponding
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.state import Measurement, MembershipState, after, on_ack
+from gossipchat.wire.memberlist import NO_NAME
 
 MAX_FAST_RTT = 0.15
 """Longest round-trip time of a fast path, in seconds."""
@@ -230,6 +233,9 @@ def _continue_measurement(
         return []
     measurement.pings += 1
     ping = state.ping(member.name, on_ack(_handle_ack, measurement, now))
+    # After a restart, this node measures many members that still list it as dead. If
+    # the ping named its sender, each of them would start partition recovery.
+    ping = replace(ping, source_node=NO_NAME)
     timer = after(INITIAL_ACK_TIMEOUT, _continue_measurement, measurement)
     return [member.packet(ping), timer]
 

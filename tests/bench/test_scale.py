@@ -99,7 +99,7 @@ def test_loopback_benchmark_saves_every_metric_except_network_traffic(
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
 def test_callback_runs_between_batches_once_the_earlier_members_have_joined() -> None:
-    seen = []
+    seen: list[tuple[int, int]] = []
 
     def record(members: Sequence[Member]) -> None:
         listed_by_seed = cluster.count_with_status(cluster.members[0], "alive")

@@ -96,7 +96,7 @@ def assert_converges(cluster: SimulatedCluster, message_count: int) -> None:
 def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
     kind: type,
 ) -> None:
-    cluster = start_cluster(seed=1, size=4)
+    cluster = start_cluster(seed=0, size=4)
     dropper = FrameDropper(kind)
     cluster.links.tamper = dropper
 

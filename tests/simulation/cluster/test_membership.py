@@ -8,6 +8,7 @@ from gossipchat.membership.events import PacketReceived, StreamResponseReceived
 from gossipchat.membership.push_pull import Purpose, PushPullStream
 from gossipchat.wire.memberlist import Dead, PushPull, State
 from simulator.cluster import SimulatedCluster, SimulatedNode
+from simulator.experiments import LAB_NETWORK
 from tests.simulation.builders import (
     ALIVE,
     DEAD,
@@ -88,6 +89,25 @@ def test_restarted_node_rejoins_under_the_same_name(seed: int, downtime: float) 
     cluster.run(20)
     assert not members_reported_as(cluster, SUSPECT, since=restarted_at + 2.0)
     assert cluster.membership_converged()
+
+
+@seeds(3)
+def test_restart_of_one_node_does_not_make_the_other_members_refute(seed: int) -> None:
+    """Every member must handle every refutation, which overloads a large cluster."""
+    cluster = SimulatedCluster(seed, LAB_NETWORK)
+    restarted, *others = cluster.start_converged(40)
+    cluster.run(5)
+    cluster.crash(restarted)
+    assert cluster.run_until(lambda: cluster.all_consider(DEAD, restarted), timeout=10)
+
+    cluster.start(restarted)
+
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+    cluster.run(5)
+    states = [cluster.nodes[name].running_peer.membership.state for name in others]
+    refuted = [state.local.name for state in states if state.local.incarnation > 1]
+    # A member that is probed before it hears of the restart does suspect a partition.
+    assert len(refuted) <= 2
 
 
 @seeds(2)

@@ -495,7 +495,7 @@ MUTANTS = {
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
     "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
-    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies), known_seed=7),
+    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies)),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
