@@ -309,6 +309,8 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     args = options.parse(parser, argv)
     options.require_real(parser, args, "--members", is_given=args.members is not None)
     options.require_real(parser, args, "--gradual", is_given=args.gradual)
+    if args.gradual and options.selected_network(args).loopback:
+        parser.error("--gradual needs network namespaces, in which it counts packets")
     if args.real and args.sizes:
         parser.error("--sizes cannot be used with --real; use --members")
     if args.real and args.seeds > 1:

@@ -26,6 +26,7 @@ EXPECTED_ERRORS = {
     "broadcast --losses 150": "--losses: 150 must be between 0 and 90",
     "broadcast --real --delay 1 --jitter 2": "--jitter must not exceed --delay",
     "scale --gradual": "--gradual requires --real",
+    "scale --real --gradual --loopback": "--gradual needs network namespaces",
     "scale --members 4,8": "--members requires --real",
     "scale --real --members 2": "--members: 2 must be at least 3",
     "scale --real --sizes 4": "--sizes cannot be used with --real",
