@@ -452,7 +452,7 @@ def _is_responsible_for(state: MembershipState, member: MemberRecord) -> bool:
 
 
 def handle_member_list(
-    state: MembershipState, response: PushPull, now: float
+    state: MembershipState, peer: Address, response: PushPull, now: float
 ) -> list[Effect]:
     """
     Compare a peer's member list with ours, request refutations, then merge it.
@@ -462,7 +462,7 @@ def handle_member_list(
     """
     if find_version_conflict(state, response):
         return [Count("dropped.versions")]
-    disputed = _find_disputed_members(state, response)
+    disputed = _find_disputed_members(state, peer, response)
     effects = handle_heal(state, peer=None, requests=disputed, now=now)
     return effects + merge(state, response, now)
 
@@ -482,10 +482,14 @@ def _request_member_list(
 
 
 def _find_disputed_members(
-    state: MembershipState, response: PushPull
+    state: MembershipState, peer: Address, response: PushPull
 ) -> list[tuple[NodeName, int]]:
     """
     Find the members that are considered alive on only one side of a partition.
+
+    A peer that has just restarted may not list most members yet. It accepts those from
+    our list without a refutation, so they are disputed only if there are more members
+    on its side, which could still consider them dead.
 
     Returns:
         Each member's name and the incarnation that it must exceed. That is its
@@ -493,9 +497,12 @@ def _find_disputed_members(
         other side does not list it at all.
     """
     remote_members = {node.name: node for node in response.nodes}
+    is_partition = _has_members_on_its_side(state, peer, response)
     disputed = []
     for member in state.members.others():
         remote = remote_members.get(member.name)
+        if remote is None and not is_partition:
+            continue
         alive_here = member.state is State.ALIVE
         alive_there = remote is not None and remote.state is State.ALIVE
         if alive_here == alive_there:
@@ -505,6 +512,18 @@ def _find_disputed_members(
         else:
             disputed.append((member.name, member.incarnation))
     return disputed
+
+
+def _has_members_on_its_side(
+    state: MembershipState, peer: Address, response: PushPull
+) -> bool:
+    """Return whether a member other than the peer is alive only in the peer's list."""
+    for node in response.nodes:
+        if node.state is State.ALIVE and node.address != peer:
+            member = state.members.get(node.name)
+            if member is None or member.state is not State.ALIVE:
+                return True
+    return False
 
 
 # --- Step 3: request refutations ------------------------------------------------------

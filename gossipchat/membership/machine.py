@@ -345,7 +345,7 @@ class Membership:
         if not isinstance(response, PushPull):
             return [Count("push_pulls.refused")]
         if stream.purpose is Purpose.HEAL:
-            return heal.handle_member_list(state, response, now)
+            return heal.handle_member_list(state, stream.address, response, now)
         if stream.purpose is Purpose.FOLLOW_UP:
             return push_pull.handle_follow_up_response(state, response, now)
         return push_pull.merge(state, response, now)

@@ -413,7 +413,7 @@ def _as_alive(node: NodeState, address: Address) -> Alive:
 
 # --- Digests --------------------------------------------------------------------------
 #
-# Every ack to a gossipchat node carries a digest of the live members, their
+# The ack to a gossipchat node's probe carries a digest of the live members, their
 # incarnations and Serf's event clock. Comparing digests shows whether a push/pull is
 # needed.
 #

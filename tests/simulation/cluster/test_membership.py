@@ -106,7 +106,7 @@ def test_restart_of_one_node_does_not_make_the_other_members_refute(seed: int) -
     cluster.run(5)
     states = [cluster.nodes[name].running_peer.membership.state for name in others]
     refuted = [state.local.name for state in states if state.local.incarnation > 1]
-    # A member that is probed before it hears of the restart does suspect a partition.
+    # A probe or a new link can reach a member before the news of the restart does.
     assert len(refuted) <= 2
 
 

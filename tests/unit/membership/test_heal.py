@@ -211,9 +211,14 @@ def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> N
             id="each-side-considers-the-other-dead",
         ),
         pytest.param(
-            [b.listed(BOB, incarnation=5)],
+            [b.listed(BOB, incarnation=5), b.listed("carol")],
             {BOB: 1, EVE: 1},
             id="other-side-has-forgotten-eve",
+        ),
+        pytest.param(
+            [b.listed(BOB, incarnation=5)],
+            {BOB: 1},
+            id="bob-has-restarted-and-does-not-list-eve-yet",
         ),
         pytest.param(
             [b.listed(BOB), b.listed(EVE, State.DEAD, incarnation=2**32 - 1)],
