@@ -92,7 +92,8 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
             volume = 1_000_000 if shape is Shape.LARGE else 150_000
             yield from attacker.flood(kind, shape, volume)
 
-    run_attack(lab, flood, seed=1)
+    # Presence is kept only in memory.
+    run_attack(lab, flood, seed=1, fills_storage=kind != EntryKind.PRESENCE)
 
 
 def every_kind(volume_per_kind: int) -> Flood:
@@ -128,7 +129,12 @@ def schedule(
 
 
 def run_attack(
-    lab: Lab, flood: Flood, seed: int, *, is_interleaved: bool = True
+    lab: Lab,
+    flood: Flood,
+    seed: int,
+    *,
+    is_interleaved: bool = True,
+    fills_storage: bool = True,
 ) -> None:
     """Attack Anna's node while the honest users chat, then check and restart it."""
     team = HonestTeam(lab)
@@ -160,7 +166,8 @@ def run_attack(
         team.check_history()
         team.check_shown_once(tail)
         lab.wait_for(irc.has_last_message.is_set, timeout=120)
-        check_limit_was_reached(anna)
+        if fills_storage:
+            check_limit_was_reached(anna)
         read_everything(anna)
         for node in (anna, team.ben):
             check_memory(node, "during the attack")
