@@ -28,6 +28,12 @@ from gossipchat.chat.message import ChatMessage
 ROW_BYTES = 150
 """The charge for a row's fixed-size columns and its index entries."""
 
+FEED_BYTES = 2 * ROW_BYTES
+"""The charge for a feed."""
+
+ROOM_RECORD_BYTES = 3 * ROW_BYTES
+"""The charge for a room record, in addition to the length of its body."""
+
 INDEX_BYTES_PER_TEXT_BYTE = 2
 """The growth of the search index for text in which no word is repeated."""
 
@@ -93,7 +99,7 @@ CHARGES = {
     "feeds": Charge(
         author="{row}.author",
         account=f"'{UsageAccount.STATE}'",
-        cost=f"{2 * ROW_BYTES}",
+        cost=f"{FEED_BYTES}",
         columns="author",
     ),
     "deletions": Charge(
@@ -108,7 +114,7 @@ CHARGES = {
             f"iif({{row}}.is_protected, '{UsageAccount.CHANGES}',"
             f" '{UsageAccount.STATE}')"
         ),
-        cost=f"{3 * ROW_BYTES} + length({{row}}.body)",
+        cost=f"{ROOM_RECORD_BYTES} + length({{row}}.body)",
         columns="author, is_protected, body",
     ),
     "old_rules": Charge(
@@ -139,7 +145,10 @@ BOUNDED = {
         " number of counters. A private room's name is deleted with its last record."
     ),
     "marks": "There is a fixed set of marks.",
-    "people": "There are at most twice as many rows as people that fit in memory.",
+    "people": (
+        "There are at most twice as many rows as people that fit in memory. Only a part"
+        " of them counts toward max_bytes (see DiskBudget)."
+    ),
     "shared_items": (
         "Only the owner's own devices add items, up to a fixed number of each kind."
     ),
@@ -158,6 +167,9 @@ class DiskBudget(NamedTuple):
     transaction: int
     statements: int
     members: int
+    people: int
+    """How much of the table of people counts toward the size of the directory. Names
+    cannot be deleted, so a flood of them would otherwise displace every message."""
 
     @classmethod
     def of(cls, max_bytes: int) -> DiskBudget:
@@ -172,6 +184,7 @@ class DiskBudget(NamedTuple):
             transaction=part(16, MAX_TRANSACTION_BYTES),
             statements=part(4, MAX_STATEMENT_BYTES),
             members=part(16, MAX_MEMBER_BYTES),
+            people=max_bytes // 16,
         )
 
     @property
@@ -195,6 +208,12 @@ def batch_cost(stored: StoredBatch) -> int:
     extra_rows += 2 * [entry.kind for entry in entries].count(EntryKind.FILE)
     rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
     return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
+
+
+def state_cost(stored: StoredBatch, *, is_new_feed: bool) -> int:
+    """Estimate the space for the feed and the room records that a batch adds."""
+    records = sum(ROOM_RECORD_BYTES + len(record.body) for record in stored.records)
+    return records + (FEED_BYTES if is_new_feed else 0)
 
 
 def messages_cost(messages: Iterable[ChatMessage]) -> int:

@@ -11,6 +11,8 @@ from msgspec import DecodeError, msgpack
 
 from gossipchat.identity.capacity import MAX_PEOPLE
 from gossipchat.identity.statements import PersistPeople, PersonRecord
+from gossipchat.store.accounting import ROW_BYTES
+from gossipchat.store.database import fetch_value
 
 _DECODER = msgpack.Decoder(PersonRecord)
 
@@ -33,6 +35,12 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
         if not cursor.rowcount and count < 2 * MAX_PEOPLE:
             database.execute("INSERT INTO people VALUES (:id, :record)", row)
             count += 1
+
+
+def people_bytes(database: sqlite3.Connection) -> int:
+    """Estimate the disk space that the ``people`` table takes up."""
+    query = f"SELECT sum({ROW_BYTES} + length(record)) FROM people"
+    return fetch_value(database, query) or 0
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:

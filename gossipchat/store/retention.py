@@ -58,7 +58,7 @@ ESTABLISHED_FRACTION = 1 / 2
 that have been known the longest and are protected against floods."""
 
 MAX_ESTABLISHED_SHARE = 1 / 8
-"""Fraction of all disk usage above which an author is not protected as established. It
+"""Fraction of ``max_bytes`` above which an author is not protected as established. It
 applies both to what the author stores and to what it has sent recently."""
 
 _SELECT_OLDEST_FEEDS = f"""
@@ -333,6 +333,11 @@ class Retention:
             [usage.total_bytes for usage in ranking], step.remaining_bytes
         )
         for usage in ranking:
+            # One step can free more than the flooders have above their reserves. Rank
+            # the authors again before turning to others, because the reserve is now
+            # smaller and fewer authors are established.
+            if step.deleted_bytes and ranking[0].pays_first and not usage.pays_first:
+                break
             keep = reserve if usage.flood_bytes else max(reserve, level)
             if usage.total_bytes > keep:
                 self._evict_from(step, usage, usage.total_bytes - keep)
@@ -350,7 +355,9 @@ class Retention:
         all_bytes = sum(total for _, total, _ in rows)
         reserve = all_bytes // (2 * len(rows) or 1)
         established_bytes_left = all_bytes * ESTABLISHED_FRACTION
-        max_share = all_bytes * MAX_ESTABLISHED_SHARE
+        # A share of ``all_bytes`` would let a flood decide who is established, because
+        # names, members and protected statements all leave less space for this data.
+        max_share = self.budget.directory * MAX_ESTABLISHED_SHARE
         ranking = []
         for author, total, state in rows:
             recent = self._recent_bytes.get(author, 0)

@@ -22,6 +22,7 @@ from pathlib import Path
 
 from gossipchat.store import search, statements
 from gossipchat.store.database import fetch_value
+from gossipchat.store.people import people_bytes
 from gossipchat.store.retention import Retention, Step
 
 START_FRACTION = 15 / 16
@@ -76,7 +77,11 @@ class SizeLimit:
         self._tolerated_bytes = inf
 
     def update_capacity(self) -> None:
-        """Compute the capacity again from the budget and the other files' sizes."""
+        """
+        Compute the capacity again, from the budget and the data that cannot be deleted.
+
+        Call this periodically, and whenever the table of people has changed.
+        """
         budget = self._retention.budget
         self._full_capacity = 0
         self.excess_bytes = 0
@@ -88,11 +93,13 @@ class SizeLimit:
         # old limit are still not deleted.
         protected = statements.protected_bytes(self._database)
         extra_statements = max(protected - budget.statements, 0)
-        self.excess_bytes = other_files - counted + extra_statements
+        extra_people = max(people_bytes(self._database) - budget.people, 0)
+        extra_rows = extra_statements + extra_people
+        self.excess_bytes = other_files - counted + extra_rows
 
         largest_wal = budget.wal + budget.transaction
         available = budget.directory - largest_wal - counted
-        self._full_capacity = available + extra_statements
+        self._full_capacity = available + extra_rows
 
     def reserve(self, transaction_bytes: int) -> bool:
         """

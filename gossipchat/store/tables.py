@@ -49,7 +49,7 @@ from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMe
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
 from gossipchat.store import hiding
-from gossipchat.store.accounting import batch_cost, messages_cost
+from gossipchat.store.accounting import batch_cost, messages_cost, state_cost
 from gossipchat.store.branches import (
     has_other_entry,
     move_cost,
@@ -361,13 +361,16 @@ class LogTables:
         is_chained = not feed.last or batch.prev == feed.tip
         if request.is_local and not (batch.first == feed.last + 1 and is_chained):
             raise StoreError("the previous message could not be saved")
+        # Retention compares an author's traffic with the average usage, so the traffic
+        # has to include the rows that are charged separately from their batch.
+        traffic = cost + state_cost(stored, is_new_feed=not feed.last)
+        self.retention.record_arrival(author, traffic, request.arrived_ms)
         if batch.last > feed.last:
             feed.last = batch.last
             feed.tip = batch.tip
 
         size = len(batch.encoded)
         self.written_bytes += cost + WAL_BYTES_PER_ROW * batch.count
-        self.retention.record_arrival(author, cost, request.arrived_ms)
         # A batch that is dated in the future counts toward today. Otherwise an author
         # could evade the daily quota by spreading a flood over future dates.
         written_ms = min(milliseconds(batch.entries()[-1].hlc), request.arrived_ms)

@@ -21,6 +21,10 @@ from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_roster import RoomChange
 from gossipchat.effects import Rename
 from gossipchat.errors import ConfigError, StoreError
+from gossipchat.identity.capacity import MAX_ESTABLISHED, MAX_RECENT
+from gossipchat.identity.handles import MAX_HANDLE_CHARACTERS, MAX_NAME_BYTES
+from gossipchat.identity.people import MAX_FORMER_HANDLES
+from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Segment
@@ -32,7 +36,7 @@ from gossipchat.store.database import get_mark
 from gossipchat.store.retention import DAY_MS
 from gossipchat.store.scrub import scrub
 from gossipchat.store.tables import read_room_records, read_rule_changes
-from gossipchat.types import Address, NodeName, RoomName
+from gossipchat.types import Address, AuthorKey, NodeName, RoomName, batched
 from tests.unit.store.builders import (
     ANN,
     ANN_ID,
@@ -191,6 +195,37 @@ def flood_with(store: BlockingStore, flood: Flood, identities: int, writes: int)
     return largest
 
 
+def invent_people(store: BlockingStore) -> None:
+    """Fill the table of people with records that are as large as possible."""
+    handle = "\N{DESERET SMALL LETTER LONG I}" * MAX_HANDLE_CHARACTERS
+    statement = NameStatement(number=1, handle=handle, name="x" * MAX_NAME_BYTES)
+    records = [
+        PersonRecord(
+            device=AuthorKey(number.to_bytes(32)),
+            statement=statement,
+            first_seen=number,
+            former_handles=(handle,) * MAX_FORMER_HANDLES,
+        )
+        for number in range(MAX_ESTABLISHED + MAX_RECENT)
+    ]
+    for group in batched(records, 64):
+        store.remember(PersistPeople(records=tuple(group)))
+
+
+def invent_members(store: BlockingStore) -> None:
+    """Persist many more members than their part of ``LIMIT`` can hold."""
+    for group in range(100):
+        names = [NodeName(f"{group} {number}".ljust(250, "x")) for number in range(50)]
+        address = Address("10.0.0.1", 7946)
+        store.remember(*(PersistMember(name, address, wall_ms=WALL) for name in names))
+
+
+def fill_protected_space(store: BlockingStore) -> None:
+    """Send room rules until no more of them can be protected from retention."""
+    flood_with(store, FLOODS["rules"], identities=150, writes=300)
+    assert sum(protected_by(store, UsageAccount.RULES)) >= BUDGET.statements
+
+
 def protected_by(store: BlockingStore, account: UsageAccount) -> list[int]:
     query = "SELECT bytes FROM usage WHERE account = ?"
     rows = store.read(
@@ -301,14 +336,19 @@ def test_flood_does_not_evict_an_honest_author_who_stores_more_than_each_flooder
     assert len(store.texts()) == 20
 
 
+@pytest.mark.parametrize("kind", ["huge entries", "changes in our room"])
 def test_flood_from_identities_that_start_together_does_not_evict_a_busy_author(
-    store: BlockingStore,
+    store: BlockingStore, kind: str
 ) -> None:
-    """When the database fills up, Ann has sent more today than any of the flooders."""
+    """
+    When the database fills up, Ann has sent more today than any of the flooders. A room
+    record takes up as much space as its batch, and counts toward a flood too.
+    """
+    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
     store.write(*(make_entry("x" * 1000) for _ in range(60)))
     store.enforce(max_bytes=LIMIT)
 
-    flood_with(store, FLOODS["huge entries"], identities=50, writes=300)
+    flood_with(store, FLOODS[kind], identities=50, writes=300)
 
     assert len(store.texts()) == 60
 
@@ -407,13 +447,55 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
     store.write("honest")
     store.enforce(max_bytes=LIMIT)
 
-    for group in range(100):
-        names = [NodeName(f"{group} {number}".ljust(250, "x")) for number in range(50)]
-        address = Address("10.0.0.1", 7946)
-        store.remember(*(PersistMember(name, address, wall_ms=WALL) for name in names))
+    invent_members(store)
 
     assert used_bytes(store) < LIMIT / 4
     assert store.texts() == ["honest"]
+
+
+def test_names_that_exceed_their_part_of_the_limit_do_not_displace_messages(
+    store: BlockingStore,
+) -> None:
+    """The names cannot be deleted, and they would fill the database on their own."""
+    for _ in range(20):
+        store.write("x" * 10_000)
+    floors = store.enforce(max_bytes=LIMIT)
+
+    invent_people(store)
+    store.write("after the flood")
+
+    assert floors == []
+    assert store.raw.excess_bytes > LIMIT / 2
+    assert directory_bytes(store) <= LIMIT + store.raw.excess_bytes
+
+
+@pytest.mark.full
+@pytest.mark.parametrize(
+    "preparations",
+    [
+        pytest.param([invent_people], id="people"),
+        pytest.param([invent_members], id="members"),
+        pytest.param([fill_protected_space], id="statements"),
+        pytest.param([invent_people, invent_members], id="people and members"),
+    ],
+)
+def test_busy_author_stays_protected_when_a_flood_shrinks_the_space_for_messages(
+    store: BlockingStore, preparations: list[Callable[[BlockingStore], None]]
+) -> None:
+    """
+    The attacker first creates data that retention cannot delete. Ann then has a large
+    share of the data that it can delete, and has sent more than any of the flooders.
+    """
+    for _ in range(4):
+        store.write(*(make_entry("x" * 1000) for _ in range(27)))
+    floors = store.enforce(max_bytes=LIMIT)
+
+    for prepare in preparations:
+        prepare(store)
+    flood_with(store, FLOODS["small entries"], identities=50, writes=300)
+
+    assert floors
+    assert store.ann.feed not in {floor.feed for floor in floors}
 
 
 # --- The size of the directory --------------------------------------------------------
