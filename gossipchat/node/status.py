@@ -281,8 +281,9 @@ def retention_warnings(counts: Mapping[str, int], excess_bytes: int) -> list[str
     if excess_bytes:
         warnings.append(
             f"the data directory can exceed max_bytes by {ceil(excess_bytes / MIB)} MiB"
-            " of data that the node does not delete; move backups and replaced"
-            " databases elsewhere, or raise max_bytes"
+            " of data that the node does not delete, such as backups, replaced"
+            " databases and people's names; move any such files elsewhere, or raise"
+            " max_bytes"
         )
     return warnings
 

@@ -218,7 +218,8 @@ SCHEMA = f"""
     -- Names, which outlive their batches, as MessagePack. See people.
     CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;
 
-    -- Changes to room rules whose entries have been deleted by retention.
+    -- Changes to room rules whose entries have been deleted by retention. In a table
+    -- without row IDs, each row over 1 kB would take up a whole overflow page.
     CREATE TABLE old_rules (
         author BLOB NOT NULL,
         epoch INTEGER NOT NULL,
@@ -229,7 +230,7 @@ SCHEMA = f"""
         sender TEXT NOT NULL,
         body BLOB NOT NULL,
         PRIMARY KEY (author, epoch, seq)
-    ) STRICT, WITHOUT ROWID;
+    ) STRICT;
 
     -- Membership changes and keys of private rooms, which outlive their batches.
     CREATE TABLE room_records (

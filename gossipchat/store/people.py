@@ -11,8 +11,10 @@ from msgspec import DecodeError, msgpack
 
 from gossipchat.identity.capacity import MAX_PEOPLE
 from gossipchat.identity.statements import PersistPeople, PersonRecord
-from gossipchat.store.accounting import ROW_BYTES
 from gossipchat.store.database import fetch_value
+
+PERSON_ROW_BYTES = 1200
+"""The disk space for a person with the longest names, including the index entry."""
 
 _DECODER = msgpack.Decoder(PersonRecord)
 
@@ -38,9 +40,14 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
 
 
 def people_bytes(database: sqlite3.Connection) -> int:
-    """Estimate the disk space that the ``people`` table takes up."""
-    query = f"SELECT sum({ROW_BYTES} + length(record)) FROM people"
-    return fetch_value(database, query) or 0
+    """
+    Return a generous estimate of the disk space that the ``people`` table takes up.
+
+    Every row is assumed to have the largest size. The current sizes would be
+    misleading, because SQLite does not free a page just because its rows have shrunk.
+    """
+    count: int = fetch_value(database, "SELECT count(*) FROM people")
+    return count * PERSON_ROW_BYTES
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:

@@ -332,16 +332,18 @@ class Retention:
         level = fair_share(
             [usage.total_bytes for usage in ranking], step.remaining_bytes
         )
-        for usage in ranking:
-            # One step can free more than the flooders have above their reserves. Rank
-            # the authors again before turning to others, because the reserve is now
-            # smaller and fewer authors are established.
-            if step.deleted_bytes and ranking[0].pays_first and not usage.pays_first:
-                break
-            keep = reserve if usage.flood_bytes else max(reserve, level)
-            if usage.total_bytes > keep:
-                self._evict_from(step, usage, usage.total_bytes - keep)
-            if step.is_finished:
+        flooders = [usage for usage in ranking if usage.pays_first]
+        others = [usage for usage in ranking if not usage.pays_first]
+        for group in (flooders, others):
+            for usage in group:
+                keep = reserve if usage.flood_bytes else max(reserve, level)
+                if usage.total_bytes > keep:
+                    self._evict_from(step, usage, usage.total_bytes - keep)
+                if step.is_finished:
+                    break
+            # Deleting the flooders' data lowers the reserve, so the next step may be
+            # able to take more from them instead of from the others.
+            if step.deleted_bytes:
                 break
         return step
 

@@ -10,6 +10,9 @@ transaction:
 - Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
   retention.
 
+People's names cannot be deleted. They count toward the size only up to a limit, so that
+a flood of invented people cannot displace all messages.
+
 Pages that have been freed are reused. They are returned to the file system only if the
 file is larger than the capacity, as it is after the limit has been lowered.
 """
@@ -55,8 +58,6 @@ class SizeLimit:
     Attributes:
         has_work: Whether ``free_space`` should be called.
         is_full: Whether writes should wait until space has been freed.
-        excess_bytes: By how much the data that cannot be deleted exceeds its part of
-            the limit. The directory can be larger than the limit by this amount.
     """
 
     def __init__(
@@ -68,7 +69,8 @@ class SizeLimit:
         self._page_size: int = fetch_value(database, "PRAGMA page_size")
         self.has_work = False
         self.is_full = False
-        self.excess_bytes = 0
+        self._extra_bytes = 0
+        self._extra_people_bytes = 0
         self._full_capacity = 0
         self._reserved_bytes = 0
         self._used_bytes = 0
@@ -76,15 +78,20 @@ class SizeLimit:
         self._is_evicting = False
         self._tolerated_bytes = inf
 
-    def update_capacity(self) -> None:
+    @property
+    def excess_bytes(self) -> int:
         """
-        Compute the capacity again, from the budget and the data that cannot be deleted.
+        By how much the data that cannot be deleted exceeds its part of the limit.
 
-        Call this periodically, and whenever the table of people has changed.
+        The directory can be larger than the limit by this amount.
         """
+        return self._extra_bytes + self._extra_people_bytes
+
+    def update_capacity(self) -> None:
+        """Compute the capacity again from the budget and the other files' sizes."""
         budget = self._retention.budget
         self._full_capacity = 0
-        self.excess_bytes = 0
+        self._extra_bytes = 0
         if not budget.directory:
             return
         other_files = other_file_bytes(self._path)
@@ -93,13 +100,11 @@ class SizeLimit:
         # old limit are still not deleted.
         protected = statements.protected_bytes(self._database)
         extra_statements = max(protected - budget.statements, 0)
-        extra_people = max(people_bytes(self._database) - budget.people, 0)
-        extra_rows = extra_statements + extra_people
-        self.excess_bytes = other_files - counted + extra_rows
+        self._extra_bytes = other_files - counted + extra_statements
 
         largest_wal = budget.wal + budget.transaction
         available = budget.directory - largest_wal - counted
-        self._full_capacity = available + extra_rows
+        self._full_capacity = available + extra_statements
 
     def reserve(self, transaction_bytes: int) -> bool:
         """
@@ -124,7 +129,10 @@ class SizeLimit:
             "SELECT * FROM pragma_page_count, pragma_freelist_count"
         ).fetchone()
         self._free_bytes = free_pages * self._page_size
-        self._used_bytes = pages * self._page_size - self._free_bytes
+        allowance = self._retention.budget.people
+        self._extra_people_bytes = max(people_bytes(self._database) - allowance, 0)
+        file_bytes = pages * self._page_size
+        self._used_bytes = file_bytes - self._free_bytes - self._extra_people_bytes
 
         fraction = STOP_FRACTION if self._is_evicting else START_FRACTION
         self._is_evicting = self._used_bytes > self._capacity * fraction
@@ -153,7 +161,7 @@ class SizeLimit:
             step = self._retention.evict(needed)
         if not step.deleted_bytes and not search.clear_stalest_shard(database):
             # Nothing can be deleted. Accept the size instead of retrying forever.
-            self.excess_bytes += needed
+            self._extra_bytes += needed
             self._full_capacity += ceil(needed / STOP_FRACTION) + 1
         return step
 

@@ -38,7 +38,6 @@ from gossipchat.errors import (
     StoreError,
     UsageError,
 )
-from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership.events import PersistMember
 from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import BatchesErased, FloorRaised
@@ -448,8 +447,6 @@ class Store:
             if growth * MEMBER_TRIMS_PER_BUDGET >= self._budget.members:
                 self._facts_since_trim = 0
                 trim_members(self._connection, self._budget.members)
-            if any(isinstance(fact, PersistPeople) for fact in facts):
-                self._size_limit.update_capacity()
 
         if self._write_queue.qsize() < MAX_QUEUED_JOBS:
             # A member that is not persisted is only forgotten at the next restart.

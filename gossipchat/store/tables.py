@@ -362,7 +362,7 @@ class LogTables:
         if request.is_local and not (batch.first == feed.last + 1 and is_chained):
             raise StoreError("the previous message could not be saved")
         # Retention compares an author's traffic with the average usage, so the traffic
-        # has to include the rows that are charged separately from their batch.
+        # includes the feed and the room records, which can be as large as the batch.
         traffic = cost + state_cost(stored, is_new_feed=not feed.last)
         self.retention.record_arrival(author, traffic, request.arrived_ms)
         if batch.last > feed.last:

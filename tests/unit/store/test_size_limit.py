@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.chat.bodies import ModeChange, ModeChanges
 from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
@@ -32,8 +33,8 @@ from gossipchat.membership.events import PersistMember
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget, UsageAccount
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
-from gossipchat.store.database import get_mark
-from gossipchat.store.retention import DAY_MS
+from gossipchat.store.database import connect, get_mark
+from gossipchat.store.retention import DAY_MS, Retention
 from gossipchat.store.scrub import scrub
 from gossipchat.store.tables import read_room_records, read_rule_changes
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName, batched
@@ -207,6 +208,21 @@ def invent_people(store: BlockingStore) -> None:
             former_handles=(handle,) * MAX_FORMER_HANDLES,
         )
         for number in range(MAX_ESTABLISHED + MAX_RECENT)
+    ]
+    for group in batched(records, 64):
+        store.remember(PersistPeople(records=tuple(group)))
+
+
+def shorten_names(store: BlockingStore) -> None:
+    """Shrink most of the invented people's records, which leaves their pages in use."""
+    records = [
+        PersonRecord(
+            device=AuthorKey(number.to_bytes(32)),
+            statement=NameStatement(number=2, handle="x"),
+            first_seen=number,
+        )
+        for number in range(MAX_ESTABLISHED + MAX_RECENT)
+        if number % 4
     ]
     for group in batched(records, 64):
         store.remember(PersistPeople(records=tuple(group)))
@@ -399,6 +415,27 @@ def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
     assert {floor.feed for floor in floors} == {store.ann.feed}
 
 
+def test_one_step_trims_many_idle_authors_if_the_flooder_has_only_its_reserve(
+    store: BlockingStore,
+) -> None:
+    """Each step ranks all authors, so trimming one author per step would be slow."""
+    for number in range(20):
+        author = make_author(identity(number + 1))
+        batches = [author.compose([raw_entry("x", bytes(3000))]) for _ in range(8)]
+        store.put(*batches)
+    store.write("all that is left of a flood")
+    store.raw.close()
+
+    with closing(connect(store.path)) as database:
+        database.execute("DELETE FROM marks WHERE what = 'traffic'")
+        retention = Retention(database)
+        retention.budget = BUDGET
+        retention.record_arrival(store.ann.feed.author, LIMIT, WALL)
+        step = retention.evict(needed_bytes=100_000)
+
+    assert len(step.deleted_bytes) > 10
+
+
 def test_retention_deletes_old_room_keys_before_membership_changes_and_feeds(
     store: BlockingStore,
 ) -> None:
@@ -471,22 +508,29 @@ def test_names_that_exceed_their_part_of_the_limit_do_not_displace_messages(
 
 @pytest.mark.full
 @pytest.mark.parametrize(
-    "preparations",
+    ("preparations", "batches"),
     [
-        pytest.param([invent_people], id="people"),
-        pytest.param([invent_members], id="members"),
-        pytest.param([fill_protected_space], id="statements"),
-        pytest.param([invent_people, invent_members], id="people and members"),
+        pytest.param([invent_people], 4, id="people"),
+        pytest.param([invent_people, shorten_names], 4, id="shortened names"),
+        pytest.param([invent_members], 4, id="members"),
+        pytest.param([fill_protected_space], 4, id="statements"),
+        pytest.param([invent_people, invent_members], 4, id="people and members"),
+        # Four batches would be half of the space that all three leave.
+        pytest.param(
+            [invent_people, invent_members, fill_protected_space], 2, id="all"
+        ),
     ],
 )
 def test_busy_author_stays_protected_when_a_flood_shrinks_the_space_for_messages(
-    store: BlockingStore, preparations: list[Callable[[BlockingStore], None]]
+    store: BlockingStore,
+    preparations: list[Callable[[BlockingStore], None]],
+    batches: int,
 ) -> None:
     """
     The attacker first creates data that retention cannot delete. Ann then has a large
     share of the data that it can delete, and has sent more than any of the flooders.
     """
-    for _ in range(4):
+    for _ in range(batches):
         store.write(*(make_entry("x" * 1000) for _ in range(27)))
     floors = store.enforce(max_bytes=LIMIT)
 
@@ -624,6 +668,24 @@ def test_room_removals_and_bans_survive_floods_by_their_author_and_by_others(
     for account in (UsageAccount.RULES, UsageAccount.CHANGES):
         assert max(protected_by(store, account)) <= BUDGET.statements_per_signer
     assert store.raw.counts["refused.statements"] > 0
+
+
+@pytest.mark.parametrize("mask_length", [220, 480])
+def test_protected_room_rules_take_up_at_most_about_twice_their_recorded_size(
+    store: BlockingStore, mask_length: int
+) -> None:
+    """The rows are just over a quarter or a half of a page, which wastes the most."""
+    ban = ModeChange(mode="b", is_set=True, value="x" * mask_length)
+    rule = make_entry(body=ModeChanges(changes=(ban,) * 4), wall_ms=1000)
+    empty = used_bytes(store)
+    for _ in range(8):
+        store.write(*[rule] * 25)
+
+    store.trim(max_age=DAY)
+
+    assert store.fetch_value("SELECT count(*) FROM runs") == 0
+    (charged,) = protected_by(store, UsageAccount.RULES)
+    assert used_bytes(store) - empty < 2.2 * charged
 
 
 def test_new_room_rules_are_not_protected_from_retention_once_their_space_is_full(
