@@ -70,7 +70,7 @@ from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
-from gossipchat.team.stored import StoredTeam
+from gossipchat.team.stored import StoredTeam, TeamRevision
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
@@ -629,6 +629,8 @@ class SimulatedNode(Process):
         self.counters: Counter[str] = Counter()
 
         self._disk_busy_until = 0.0
+        self._staged_team: TeamRevision | None = None
+        self._saved_team_number = 0
         self._effect_handlers: dict[type, Callable[[Any], None]] = {
             StartTimer: self._start_timer,
             Count: self._count,
@@ -658,6 +660,7 @@ class SimulatedNode(Process):
             chat.Deliver: self._deliver,
             team_events.VerifyStatements: self._verify_statements,
             team_events.PersistTeam: self._persist_team,
+            team_events.StageTeam: self._stage_team,
             team_events.UseKeys: self._use_keys,
             DialTransfer: self._dial_transfer,
             **self.files.handlers,
@@ -909,6 +912,8 @@ class SimulatedNode(Process):
     def _process_exited(self, powered_off: bool) -> None:
         self.peer = None
         self._disk_busy_until = 0.0
+        self._staged_team = None
+        self._saved_team_number = 0
         self.cluster.links.drop_links_of(self, powered_off=powered_off)
         self.cluster.links.drop_links_of(self.files, powered_off=powered_off)
 
@@ -1087,7 +1092,12 @@ class SimulatedNode(Process):
         self._disk_busy_until = max(
             self._disk_busy_until + MIN_WRITE_INTERVAL, now + self.disk.latency
         )
-        self.call_later(self._disk_busy_until - now, write)
+        self.call_later(self._disk_busy_until - now, partial(self._run_write, write))
+
+    def _run_write(self, write: Callable[[], object]) -> None:
+        if self._staged_team is not None:
+            self._save_team(self._staged_team)
+        write()
 
     def _start_key_task(self, task: membership.KeyTask) -> None:
         self.call_later(KEY_FILE_LATENCY, lambda: self.handle(self._run_key_task(task)))
@@ -1117,12 +1127,18 @@ class SimulatedNode(Process):
 
     def _persist_team(self, effect: team_events.PersistTeam) -> None:
         def write() -> None:
-            error = self.disk.write_error or None
-            if error is None:
-                self.team_file = effect.stored
-            self.handle(team_events.TeamPersisted(error))
+            self._save_team(effect.revision)
+            self.handle(team_events.TeamPersisted(self.disk.write_error or None))
 
         self.call_later(self.disk.latency, write)
+
+    def _stage_team(self, effect: team_events.StageTeam) -> None:
+        self._staged_team = effect.revision
+
+    def _save_team(self, revision: TeamRevision) -> None:
+        if not self.disk.write_error and revision.number > self._saved_team_number:
+            self.team_file = revision.stored
+            self._saved_team_number = revision.number
 
     def _use_keys(self, effect: team_events.UseKeys) -> None:
         assert self.keyring is not None

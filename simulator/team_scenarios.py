@@ -15,6 +15,7 @@ from contextlib import suppress
 from typing import Any
 
 from gossipchat.chat.events import MessagesHidden
+from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
@@ -89,6 +90,17 @@ class TeamChecker(InvariantChecker):
             for message in event.messages:
                 self.delivered[node.hostname].pop(message.id, None)
                 self.loaded_at_startup[node.hostname].discard(message.id)
+
+    def messages_delivered(
+        self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
+    ) -> None:
+        """Also check that the roster under which messages were stored is on disk."""
+        super().messages_delivered(node, messages)
+        assert node.team_file is not None
+        saved = set(node.team_file.statements)
+        if messages and not saved.issuperset(node.team.stored().statements):
+            description = f"{node.name} stored messages before it saved its roster"
+            self._report(Guarantee.CONSISTENT_DELIVERY, description)
 
     def send_refused(
         self, node: SimulatedNode, request_id: Hashable, reason: str

@@ -343,6 +343,7 @@ class Driver:
             # Team
             team_events.VerifyStatements: self._perform_for_team,
             team_events.PersistTeam: self._perform_for_team,
+            team_events.StageTeam: self._perform_for_team,
             team_events.UseKeys: self._perform_for_team,
         }
 

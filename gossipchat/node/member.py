@@ -85,6 +85,7 @@ from gossipchat.node.status import (
     retention_warnings,
     team_warnings,
 )
+from gossipchat.node.team_files import TeamFile
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.platforms import shell_command
@@ -348,8 +349,11 @@ class RunningMember:
         )
         self.team_worker: TeamWorker | None = None
         if team is not None and self.keyring is not None:
+            team_file = TeamFile(settings.data)
+            if self.has_chat:
+                self.store.before_commit = team_file.flush
             self.team_worker = TeamWorker(
-                settings.data, self.keyring, self.transport.in_thread
+                team_file, self.keyring, self.transport.in_thread
             )
             self._closers.append(self.team_worker.close)
         self.driver = Driver(

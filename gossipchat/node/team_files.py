@@ -10,6 +10,7 @@ therefore leaves either the old state or the new one.
 import os
 import shutil
 from pathlib import Path
+from threading import Lock
 
 import msgspec
 from msgspec import Struct, msgpack
@@ -18,7 +19,7 @@ from gossipchat.errors import StoreError
 from gossipchat.node.data_dir import replace_file
 from gossipchat.node.settings import TEAM_DIRECTORY
 from gossipchat.platforms import move_file, sync_directory
-from gossipchat.team.stored import StoredTeam
+from gossipchat.team.stored import StoredTeam, TeamRevision
 
 STATE_FILE = "state.msgpack"
 FORMAT_VERSION = 1
@@ -30,6 +31,49 @@ class _Header(Struct):
 
 class _State(_Header):
     team: StoredTeam
+
+
+class TeamFile:
+    """
+    The state file of a running node's team, which several threads can write safely.
+
+    Args:
+        data: The node's data directory, which must already belong to a team.
+    """
+
+    def __init__(self, data: Path) -> None:
+        self._data = data
+        self._lock = Lock()
+        self._saved_number = 0
+        self._staged: TeamRevision | None = None
+
+    def save(self, revision: TeamRevision) -> None:
+        """
+        Durably write a revision, unless it or a later one is on disk. This blocks.
+
+        Raises:
+            StoreError: The state cannot be written.
+        """
+        with self._lock:
+            if revision.number > self._saved_number:
+                update_team(self._data, revision.stored)
+                self._saved_number = revision.number
+
+    def stage(self, revision: TeamRevision) -> None:
+        """Set the revision that ``flush`` writes. This does not block."""
+        self._staged = revision
+
+    def flush(self) -> None:
+        """
+        Block until the staged revision, or a later one, is on disk.
+
+        Raises:
+            StoreError: The state cannot be written.
+        """
+        staged = self._staged
+        # Checking without the lock avoids waiting for an unrelated write.
+        if staged is not None and staged.number > self._saved_number:
+            self.save(staged)
 
 
 def is_in_team(data: Path) -> bool:

@@ -1,7 +1,6 @@
 """Carry out the team state machine's slow effects in other threads."""
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from twisted.internet.defer import Deferred, DeferredLock
@@ -9,7 +8,7 @@ from twisted.logger import Logger
 
 from gossipchat.errors import StoreError
 from gossipchat.node.async_utils import deferred
-from gossipchat.node.team_files import update_team
+from gossipchat.node.team_files import TeamFile
 from gossipchat.team import events
 from gossipchat.wire.keyring import KeyRing
 
@@ -24,15 +23,15 @@ class TeamWorker:
     keyring.
 
     Args:
-        data: The node's data directory.
+        file: The file that stores the team's state.
         keyring: The keyring that the node's transport uses.
         in_thread: Runs a blocking function in a worker thread.
     """
 
     def __init__(
-        self, data: Path, keyring: KeyRing, in_thread: Callable[..., Deferred[Any]]
+        self, file: TeamFile, keyring: KeyRing, in_thread: Callable[..., Deferred[Any]]
     ) -> None:
-        self._data = data
+        self._file = file
         self._keyring = keyring
         self._in_thread = in_thread
         self._write_lock = DeferredLock()
@@ -49,22 +48,28 @@ class TeamWorker:
                 return None
             case events.VerifyStatements(task):
                 return events.StatementsVerified(await self._in_thread(task.run))
+            case events.StageTeam(revision):
+                self._file.stage(revision)
+                return None
             case events.PersistTeam():
                 return await self._persist(effect)
 
     @deferred
     async def close(self) -> None:
-        """Wait for a write that is in progress, and refuse any later ones."""
+        """Try to save the received roster changes, and refuse any later writes."""
         self._is_closed = True
         async with self._write_lock:
-            pass
+            try:
+                await self._in_thread(self._file.flush)
+            except StoreError as exc:
+                log.error("{error}", error=str(exc))
 
     async def _persist(self, write: events.PersistTeam) -> events.TeamPersisted:
         if self._is_closed:
             return events.TeamPersisted(error="the node is shutting down")
         async with self._write_lock:
             try:
-                await self._in_thread(update_team, self._data, write.stored)
+                await self._in_thread(self._file.save, write.revision)
             except StoreError as exc:
                 if not self._is_failing:
                     log.error("{error}", error=str(exc))

@@ -157,6 +157,9 @@ class Store:
             be protected, and ``refused.writes`` counts rejected writes. The writer
             replaces the whole object, so any thread can read it.
         on_erased: Called on the writer thread when deleted bodies have been erased.
+        before_commit: Called on the writer thread before the changes of write jobs are
+            committed, to save other files that those changes depend on. If it raises
+            ``StoreError``, the jobs fail as they would on a full disk.
     """
 
     def __init__(
@@ -167,6 +170,7 @@ class Store:
         self.failure = ""
         self.counts: Counter[str] = Counter()
         self.on_erased: Callable[[BatchesErased], None] = _ignore
+        self.before_commit: Callable[[], None] = lambda: None
         self._on_crash = on_crash
         self._config = StoreConfig()
         self._on_floor: Callable[[FloorRaised], None] = _ignore
@@ -646,6 +650,7 @@ class Store:
             self._had_io_error = False
 
         written_before = self._tables.written_bytes
+        changes_before = self._connection.total_changes
         self._set_sync_mode(every_commit=any(job.needs_sync for job in jobs))
         self._connection.execute("BEGIN IMMEDIATE")
         for change in self._pending_renames:
@@ -655,6 +660,9 @@ class Store:
             results.append(job.work())
             if self._tables.written_bytes - written_before >= self._budget.transaction:
                 break
+        # Some jobs only read, and those must keep working on a full disk.
+        if self._connection.total_changes != changes_before:
+            self._save_other_files()
         self._connection.execute("COMMIT")
         self._tables.commit()
         self._pending_renames.clear()
@@ -664,6 +672,13 @@ class Store:
         if self.failure and _has_free_space(self.path):
             self.failure = ""
         return results
+
+    def _save_other_files(self) -> None:
+        try:
+            self.before_commit()
+        except StoreError as exc:
+            self.failure = str(exc)
+            raise
 
     def _set_sync_mode(self, *, every_commit: bool) -> None:
         """Make SQLite sync at every commit, or only at checkpoints."""

@@ -7,7 +7,7 @@ from msgspec import Struct
 from gossipchat import effects as shared
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import RosterStatement
-from gossipchat.team.stored import StoredTeam
+from gossipchat.team.stored import TeamRevision
 from gossipchat.team.verification import VerificationResult, VerificationTask
 from gossipchat.types import AuthorKey
 from gossipchat.wire.frames import TeamFrame
@@ -87,10 +87,23 @@ class PersistTeam(Struct, frozen=True):
     """
     Write the team's roster and cluster key to disk atomically.
 
-    Only one write is in progress at a time.
+    Only one such write is in progress at a time. It succeeds without writing anything
+    if a later revision is already on disk because of ``StageTeam``.
     """
 
-    stored: StoredTeam
+    revision: TeamRevision
+
+
+class StageTeam(Struct, frozen=True):
+    """
+    Write the team's state to disk before the next change to the database is committed.
+
+    The roster decides which messages are stored and which are hidden. If the database
+    reflected a roster that is not on disk, a restart would hide a new device's messages
+    and reveal a removed device's. This effect has no response.
+    """
+
+    revision: TeamRevision
 
 
 class UseKeys(Struct, frozen=True):
@@ -105,7 +118,7 @@ class UseKeys(Struct, frozen=True):
         return f"UseKeys({len(self.keys)} keys)"
 
 
-DriverEffect = VerifyStatements | PersistTeam | UseKeys
+DriverEffect = VerifyStatements | PersistTeam | StageTeam | UseKeys
 Effect = (
     DriverEffect
     | RosterChanged

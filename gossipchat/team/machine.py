@@ -37,7 +37,7 @@ from gossipchat.team.exchange import PAGE_BYTES, Exchange, respond_to
 from gossipchat.team.inbox import SMALL_BYTES, StatementInbox
 from gossipchat.team.keys import ClusterKey, TeamKeys, fingerprint_of
 from gossipchat.team.snapshot import RosterSnapshot
-from gossipchat.team.stored import StoredTeam
+from gossipchat.team.stored import StoredTeam, TeamRevision
 from gossipchat.team.verification import (
     ReceivedStatements,
     VerificationResult,
@@ -59,7 +59,7 @@ rest of the node."""
 
 WRITE_INTERVAL = 0.25
 """Minimum seconds between writes of the team's state to disk, unless a locally signed
-change is waiting."""
+change or a write to the database is waiting."""
 
 WRITE_RETRY_INTERVAL = 5.0
 """Seconds until a failed write is repeated."""
@@ -81,7 +81,8 @@ class TeamMachine:
     One device's side of the team protocol, without any I/O.
 
     Received statements take effect as soon as they are verified, so that a failing disk
-    cannot delay a removal. Statements that this node signs are written to disk first.
+    cannot delay a removal. Only the database waits until they are on disk (see
+    ``StageTeam``). Statements that this node signs are written to disk first.
 
     Args:
         identity: The device's private key.
@@ -130,6 +131,7 @@ class TeamMachine:
         self._requests: deque[AddStatementsRequest] = deque()
         self._uncommitted: VerificationResult | None = None
 
+        self._last_revision = 0
         self._is_writing = False
         self._is_committing = False
         self._is_dirty = self._keys.chosen not in (None, *stored_keys)
@@ -344,7 +346,10 @@ class TeamMachine:
                 effects += self._close(received.peer, "error")
         if result.snapshot.digest != self._snapshot.digest:
             self._is_dirty = True
-            effects += self._adopt(result, now)
+            adopted = self._adopt(result, now)
+            # This comes first, because the new roster can cause writes to the database.
+            effects.append(events.StageTeam(self._next_revision(self._snapshot)))
+            effects += adopted
         if result.unreadable_signers:
             effects.append(Count("dropped.unreadable_statement"))
             # Former devices are dropped here, which limits the size of the set.
@@ -447,7 +452,7 @@ class TeamMachine:
             return []
         self._is_writing = True
         self._is_dirty = False
-        return [events.PersistTeam(self._stored_with(snapshot))]
+        return [events.PersistTeam(self._next_revision(snapshot))]
 
     def _finish_write(self, error: str | None, now: float) -> list[Effect]:
         self._is_writing = False
@@ -470,6 +475,11 @@ class TeamMachine:
         if result.snapshot.digest != self._snapshot.digest:
             effects += self._adopt(result, now)
         return [*effects, RequestCompleted(request.request_id, None)]
+
+    def _next_revision(self, snapshot: RosterSnapshot) -> TeamRevision:
+        self._last_revision += 1
+        stored = self._stored_with(snapshot)
+        return TeamRevision(number=self._last_revision, stored=stored)
 
     def _stored_with(self, snapshot: RosterSnapshot) -> StoredTeam:
         chosen = self._keys.chosen

@@ -21,3 +21,11 @@ class StoredTeam(Struct, frozen=True, kw_only=True):
 
     def __repr__(self) -> str:
         return f"StoredTeam(person={self.person!r}, {len(self.statements)} statements)"
+
+
+class TeamRevision(Struct, frozen=True, kw_only=True):
+    """A team's state, numbered so that older state never overwrites newer state."""
+
+    number: int
+    """Counts up from 1 each time that the node runs. It is not stored."""
+    stored: StoredTeam

@@ -1,47 +1,107 @@
 """Tests of a node that restarts without the latest changes to its team's roster."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 import pytest
 
-from tests.e2e.harness import Lab
+from tests.e2e.harness import Lab, NodeProcess
 from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 
 
-class RepeatedMessageError(AssertionError):
-    """A message got a new arrival number, so a resumed ``tail`` shows it again."""
+@contextmanager
+def unwritable_roster(node: NodeProcess) -> Iterator[None]:
+    """
+    Make a node's attempts to save its roster fail, while its database stays writable.
+
+    This happens on a full disk if the write-ahead log still has unused space.
+    """
+    obstacle = node.data_dir / "team/state.msgpack.new"
+    obstacle.mkdir()
+    yield
+    obstacle.rmdir()
 
 
-@pytest.mark.soak
-@pytest.mark.xfail(
-    raises=RepeatedMessageError,
-    strict=True,
-    reason="a known fault: see 'Faults that are not handled' in fault-tolerance.md",
-)
+def arrival_numbers(node: NodeProcess, text: str) -> set[int]:
+    return {row["n"] for row in node.messages_by_arrival() if row["text"] == text}
+
+
+def is_store_failing(node: NodeProcess) -> bool:
+    return not node.status()["store"]["ok"]
+
+
+def start_new_member(lab: Lab, team: TeamBuilder, seed: NodeProcess) -> NodeProcess:
+    """Start Bert, whose admission the seed learns of only when he connects to it."""
+    team.invite("bert")
+    team.install("bert", lab.home / "bert")
+    return lab.start("bert", seeds=[seed])
+
+
 def test_new_members_message_is_not_repeated_if_their_admission_was_not_saved(
     lab: Lab,
 ) -> None:
     """
-    Anna's node stores Bert's message, but stops before it has saved the roster that
-    admits him, as it can when its disk is full. The soak test found this with seed 5.
+    If Anna's node stored Bert's message, it would hide the message after the restart,
+    and then restore it with a new arrival number. The soak test found this with seed 5.
     """
     team = TeamBuilder.of("anna")
-    team.install("anna", lab.home / "earlier")
-    outdated_state = (lab.home / "earlier/team/state.msgpack").read_bytes()
-    team.invite("bert")
-    anna, bert = lab.start_team(team)
-    message_id = bert.say("hello")
+    (anna,) = lab.start_team(team)
+    with unwritable_roster(anna):
+        bert = start_new_member(lab, team, seed=anna)
+        bert.say("hello")
+        lab.wait_for(lambda: is_store_failing(anna) or anna.texts())
+        numbers = arrival_numbers(anna, "hello")
+        anna.kill()
 
-    def arrival_number() -> int | None:
-        rows = anna.messages_by_arrival()
-        return next((row["n"] for row in rows if row["id"] == message_id), None)
-
-    first_number = lab.wait_for(arrival_number)
-    assert anna.stop() == 0
-    (anna.data_dir / "team/state.msgpack").write_bytes(outdated_state)
     anna.restart()
     bert.say("after the restart")
-    lab.wait_for(lambda: anna.texts() == ["hello", "after the restart"])
+    lab.wait_for_texts([anna], "hello", "after the restart")
 
-    if arrival_number() != first_number:
-        raise RepeatedMessageError(message_id)
+    assert len(numbers | arrival_numbers(anna, "hello")) == 1
+
+
+def test_removed_members_message_is_not_repeated_if_the_removal_was_not_saved(
+    lab: Lab,
+) -> None:
+    """
+    Anna removes Cara without having received her message. If Bert's node hid the
+    message, it would restore it with a new arrival number after the restart.
+    """
+    team = TeamBuilder.of("anna", "bert", "cara")
+    bert, cara = lab.start_team(team, "bert", "cara")
+    cara.say("too late")
+    numbers = lab.wait_for(lambda: arrival_numbers(bert, "too late"))
+    team.remove("cara")
+    team.install("anna", lab.home / "anna")
+    with unwritable_roster(bert):
+        anna = lab.start("anna", seeds=[bert])
+        lab.wait_for(lambda: is_store_failing(bert) or not bert.texts())
+        lab.wait_for(lambda: "cara" not in bert.members())
+        for node in (anna, bert, cara):
+            node.kill()
+
+    bert.restart()
+    assert lab.wait_for(lambda: arrival_numbers(bert, "too late")) == numbers
+
+    anna.restart()
+    lab.wait_for(lambda: not bert.texts())
+
+
+def test_node_catches_up_without_a_restart_once_it_can_save_its_roster(
+    lab: Lab,
+) -> None:
+    team = TeamBuilder.of("anna")
+    (anna,) = lab.start_team(team)
+    with unwritable_roster(anna):
+        bert = start_new_member(lab, team, seed=anna)
+        bert.say("hello")
+        lab.wait_for(lambda: is_store_failing(anna))
+        assert "state.msgpack" in anna.run_cli("say", "lobby", "refused").stderr
+
+    lab.wait_for_texts([anna], "hello")
+    anna.say("welcome")
+
+    lab.wait_for_texts([anna, bert], "hello", "welcome")
+    assert not is_store_failing(anna)

@@ -10,7 +10,8 @@ from msgspec.structs import replace
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.node.bootstrap import make_team
 from gossipchat.node.settings import NodeSettings
-from gossipchat.node.team_files import read_team, update_team, write_team
+from gossipchat.node.team_files import TeamFile, read_team, update_team, write_team
+from gossipchat.team.stored import TeamRevision
 from tests.teams import TeamBuilder
 
 
@@ -76,3 +77,40 @@ def test_options_for_shared_keys_are_refused_in_a_team(
 
     with pytest.raises(RefusedError, match=f"--{name} cannot be used in a team"):
         make_team(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
+
+
+def test_delayed_write_does_not_overwrite_a_later_revision(tmp_path: Path) -> None:
+    team = TeamBuilder()
+    write_team(tmp_path, team.stored("anna"))
+    earlier = TeamRevision(number=1, stored=team.stored("anna"))
+    team.invite("bert")
+    later = TeamRevision(number=2, stored=team.stored("anna"))
+    file = TeamFile(tmp_path)
+
+    file.stage(later)
+    file.flush()
+    file.save(earlier)
+
+    assert read_team(tmp_path) == later.stored
+
+
+def test_staged_revision_is_retried_until_it_has_been_written_once(
+    tmp_path: Path,
+) -> None:
+    team = TeamBuilder()
+    write_team(tmp_path, team.stored("anna"))
+    team.invite("bert")
+    file = TeamFile(tmp_path)
+    file.stage(TeamRevision(number=1, stored=team.stored("anna")))
+    obstacle = tmp_path / "team" / "state.msgpack.new"
+
+    obstacle.mkdir()
+    with pytest.raises(StoreError, match="cannot write"):
+        file.flush()
+
+    obstacle.rmdir()
+    file.flush()
+    assert read_team(tmp_path) == team.stored("anna")
+
+    obstacle.mkdir()
+    file.flush()

@@ -10,10 +10,16 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
+from gossipchat.chat.events import LoadKeys
 from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
 from tests.privileges import requires_other_users
-from tests.unit.store.builders import make_entry, open_store
+from tests.unit.store.builders import (
+    BlockingStore,
+    call_and_wait,
+    make_entry,
+    open_store,
+)
 
 PROJECT_ROOT = Path(__file__).parents[3]
 
@@ -166,3 +172,24 @@ def test_opening_the_store_fails_without_write_permission(
         output = subprocess.check_output(command, text=True, cwd=PROJECT_ROOT)
 
     assert output.startswith(f"{path} is not writable")
+
+
+def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
+    store: BlockingStore,
+) -> None:
+    def fail() -> None:
+        raise StoreError("cannot write the roster")
+
+    batch = store.ann.compose([make_entry("hello")])
+    store.raw.before_commit = fail
+
+    with pytest.raises(StoreError, match="cannot write the roster"):
+        store.put(batch)
+    assert store.raw.failure == "cannot write the roster"
+    assert store.texts() == []
+    call_and_wait(store.raw.load_keys, LoadKeys(ids=()))
+
+    store.raw.before_commit = lambda: None
+    store.put(batch)
+    assert store.raw.ok
+    assert store.texts() == ["hello"]

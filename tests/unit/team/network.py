@@ -110,7 +110,7 @@ class Device:
 
     def _write(self, write: events.PersistTeam) -> None:
         if self.disk_error is None:
-            self.disk = write.stored
+            self.disk = write.revision.stored
         self.handle(events.TeamPersisted(self.disk_error))
 
 
