@@ -138,7 +138,7 @@ class _Session:
         self, task: str, command: str, condition: Callable[[], bool] = lambda: True
     ) -> TaskCost:
         """
-        Send a command to the ``Crowd`` process, and measure the node's work on it.
+        Send a command to the ``Crowd`` process, and measure the load on the node.
         """
         print(command, file=self._commands, flush=True)
         has_replied = False

@@ -171,7 +171,9 @@ def _wait_for_arrival(node: Member, minimum: int) -> int:
                 if "item" in response and response["item"]["n"] >= minimum:
                     return int(response["item"]["n"])
         time.sleep(POLL_INTERVAL)
-    raise RuntimeError(f"{node.name} lacks {minimum} messages after {TIMEOUT:g} s")
+    raise RuntimeError(
+        f"{node.name} has fewer than {minimum} messages after {TIMEOUT:g} s"
+    )
 
 
 def _format_latencies(results: dict[str, Latencies]) -> str:

@@ -179,7 +179,7 @@ def measure_relay_failure(
 
 
 def measure_outage(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
-    """Take Anna's and Ben's home offline, and restart Ben in the middle."""
+    """Take Anna and Ben's home network offline, and restart Ben during the outage."""
     home = [team.anna, team.ben]
     log_lengths = _log_lengths(team.nodes)
     ends_at = time.monotonic() + args.outage
@@ -353,7 +353,7 @@ def _time_delivery(team: RemoteTeam, sender: NodeProcess) -> float:
 
 
 def _convergence_time(team: RemoteTeam) -> float:
-    """Wait until all members are alive, and return the time of the last change."""
+    """Wait until all members are alive, and return when a status last changed."""
     team.lab.wait_for_all_alive(team.nodes)
     return max(
         _seconds(row["since"])

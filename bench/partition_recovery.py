@@ -72,7 +72,7 @@ def main(argv: Sequence[str] | None = None) -> None:
         chart = real.draw_chart(args.redraw.stem, real.load_results(args.redraw))
         if chart is None:
             sys.exit(
-                "cannot draw: matplotlib and runs of gossipchat or Serf are needed"
+                "cannot draw a chart without matplotlib and gossipchat or Serf results"
             )
         print(chart)
     elif args.real:

@@ -137,7 +137,7 @@ def _wait_until(condition: Callable[[], bool]) -> None:
     deadline = time.monotonic() + TIMEOUT
     while not condition():
         if time.monotonic() > deadline:
-            raise SystemExit(f"the workers did not agree within {TIMEOUT:g} s")
+            raise SystemExit(f"the workers did not rebalance within {TIMEOUT:g} s")
         time.sleep(POLL_INTERVAL)
 
 

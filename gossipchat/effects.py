@@ -97,7 +97,7 @@ class HandlingFailed(Struct, frozen=True):
 
 
 class InviteFrameReceived(Struct, frozen=True):
-    """A notification of a frame that a peer forwards for a joining device."""
+    """A peer has sent a frame with a joining device's invite request or its reply."""
 
     peer: AuthorKey
     frame: InviteFrame
@@ -197,7 +197,11 @@ class SendOverLinks(Struct, frozen=True):
 
 
 class KeepLinks(Struct, frozen=True):
-    """Never close the links to these peers as spare. This replaces the previous set."""
+    """
+    Keep the links to these peers open, even if this node has too many links.
+
+    The set of peers replaces the one from the previous ``KeepLinks``.
+    """
 
     peers: frozenset[AuthorKey]
 
@@ -272,7 +276,7 @@ class Rename(Struct, frozen=True):
 
 class ValidEntriesChanged(Struct, frozen=True):
     """
-    The entries of a team's device that count may have changed.
+    The set of valid entries in a team device's log may have changed.
 
     This follows every change to the stored feeds of a restricted device, including a
     ``Rename``. It does not occur in a shared-key cluster.

@@ -67,7 +67,7 @@ class NoReachableMemberError(RefusedError):
 
 
 class NoTeamError(RefusedError):
-    """The request needs a team, and the node is alone. It can create one."""
+    """The request needs a team, but this node has not created or joined one yet."""
 
 
 class ConfirmationNeededError(RefusedError):

@@ -14,7 +14,9 @@ LOCK_RETRY_INTERVAL = 0.005
 
 def try_lock(descriptor: int) -> bool:
     """
-    Lock an open file until it is closed, and return False if a node has locked it.
+    Try to lock an open file, and return False if another node holds the lock.
+
+    The lock is held until the file is closed.
 
     Raises:
         OSError: The file system does not support locks.
@@ -33,7 +35,7 @@ def try_lock(descriptor: int) -> bool:
 
 
 def is_locked(path: Path) -> bool:
-    """Return whether a node has locked a file. An unreadable one is not locked."""
+    """Return whether a node has locked a file, or False if the file is unreadable."""
     try:
         with open(path, "rb") as file:
             if not try_lock_file(file.fileno(), is_shared=True):

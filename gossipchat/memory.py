@@ -133,8 +133,9 @@ class Budget(Generic[Contributor, Item]):
     Args:
         name: The name in the status and the metrics, such as ``room_rules``.
         limit: The maximum total size in bytes.
-        allowance: The size of an allowance, if it should be less than the default.
-        is_cache: Whether eviction loses nothing, so that it needs no warning.
+        allowance: The bytes reserved for each established contributor (see the module
+            docstring), if that should be less than the default.
+        is_cache: Whether the table is only a cache, so evictions need no warning.
 
     Attributes:
         used: The total size of all items, plus ``ACCOUNT_BYTES`` for each contributor.
@@ -205,9 +206,9 @@ class Budget(Generic[Contributor, Item]):
         """
         Return whether a new item may be added to a table that never evicts.
 
-        Anyone may use the first half of the budget. The rest is for contributors that
-        use no more than an allowance, and the allowances of the established ones are
-        reserved. A refusal counts as an overflow.
+        Anyone may use the first half of the budget. The second half is only for
+        contributors that stay within the allowance, and part of it is reserved for the
+        established (longest-present) contributors. A refusal counts as an overflow.
         """
         total = self.total_with(contributor, size)
         if total <= self.limit // 2:

@@ -459,7 +459,7 @@ class Peer:
     # --- Mapping names (used by membership) to keys (used by replication and chat) ----
 
     def report_member(self, member: Member, moment: Moment) -> list[Effect]:
-        """Update the name tables, and notify the other state machines."""
+        """Record a member's name and key, and report it to the other state machines."""
         if member.name == self.membership.name:
             return []
         change = membership.MemberChanged(member=member, previous_status=None)

@@ -141,7 +141,7 @@ def describe_exposure(path: Path) -> str | None:
 
 
 def allow_long_paths(directory: Path) -> Path:
-    """Return a form of a path under which Windows allows more than 260 characters."""
+    """On Windows, add the prefix that exempts a path from the 260-character limit."""
     if not IS_WINDOWS:
         return directory
     text = os.path.abspath(directory)
@@ -565,7 +565,7 @@ def restart_process() -> NoReturn:
 @contextmanager
 def limit_process(*, seconds: int, memory_bytes: int) -> Iterator[None]:
     """
-    Limit the memory of this process for good, and its time in the ``with`` block.
+    Limit this process's memory permanently, and set a timeout for the ``with`` block.
 
     When the time is up, the process exits with ``TIMEOUT_STATUS``. macOS does not
     support the memory limit.

@@ -71,7 +71,7 @@ class NodeSignals:
         self, stop: Callable[[], object], reload: Callable[[], object]
     ) -> None:
         """
-        Pass on the request that is being held, if any, and all later requests.
+        Set the callbacks for stop and reload requests, and deliver any pending request.
 
         The callbacks run inside signal handlers, so they should only schedule work.
         """
@@ -104,5 +104,9 @@ def catch_signals() -> NodeSignals:
 
 
 def block_harmless_signals() -> None:
-    """Block SIGHUP and SIGUSR1, before exiting or ``exec`` resets their handlers."""
+    """
+    Block SIGHUP and SIGUSR1, so that they cannot kill a process that is restarting.
+
+    Call this before exiting or calling ``exec``, both of which reset signal handlers.
+    """
     set_signals_blocked(HARMLESS_SIGNALS, is_blocked=True)

@@ -486,7 +486,7 @@ def _make_frontends(
 
 
 def _apply_config_file(command_line: Mapping[str, Any], path: Path) -> NodeSettings:
-    """Build the settings from the command line and a TOML file or a Serf agent's."""
+    """Build the settings from the command line and a TOML or Serf JSON config file."""
     try:
         text = path.read_text(encoding="utf-8")
     except OSError as exc:
@@ -507,7 +507,11 @@ def _apply_config_file(command_line: Mapping[str, Any], path: Path) -> NodeSetti
 
 
 def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
-    """Validate a file's names, and resolve relative paths against its directory."""
+    """
+    Validate the setting names in a configuration file, and make its paths absolute.
+
+    Relative paths are resolved against the file's directory.
+    """
     parameters = {str(row[0]) for row in Options.optParameters} - {"config"}
     known_names = sorted({*parameters, *FLAGS, *REPEATABLE_OPTIONS, *ALL_TABLES})
     for name, value in config.items():

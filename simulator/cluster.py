@@ -1376,7 +1376,7 @@ def _fill_member_lists(nodes: Sequence[SimulatedNode], now: float) -> None:
 
 
 def _announce_members(nodes: Sequence[SimulatedNode]) -> None:
-    """Tell each node's disk, replication and chat about all of the other nodes."""
+    """On each node, persist the other members and report them to the state machines."""
     records = [node.running_peer.membership.state.local for node in nodes]
     members = [record.as_member() for record in records]
     writes = [

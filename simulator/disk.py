@@ -367,7 +367,11 @@ class SimulatedDisk:
         )
 
     def _wake_replies(self, shown: Sequence[ChatMessage]) -> bool:
-        """Make the held replies to messages due, and return whether there were any."""
+        """
+        Schedule the held replies to the ``shown`` messages to become visible.
+
+        Return whether there were any such replies.
+        """
         woken = {
             entry_id: replace(reply, due_ms=0)
             for entry_id, reply in self.held_replies.items()
@@ -643,7 +647,9 @@ class WriteBackDisk(SimulatedDisk):
 
 
 def _is_parent(message: ChatMessage, reply: ChatMessage) -> bool:
-    """Return whether a reply answers a message, whose feed may have forked since."""
+    """
+    Return whether ``reply`` is a reply to ``message``, even if its feed has forked.
+    """
     parent = reply.reply_to
     return (
         parent is not None

@@ -246,7 +246,7 @@ class Harness:
     def record(
         self, observer: str, subject: str, status: Status, incarnation: int
     ) -> None:
-        """Record that a member has changed the status of another member."""
+        """Record that ``observer`` now lists ``subject`` with a new status."""
         observation = Observation(
             at=self.scheduler.now,
             observer=observer,
@@ -340,7 +340,7 @@ class Harness:
         return list(delays.values())
 
     def _count_pauses_causing(self, status: Status, starts: Sequence[float]) -> int:
-        """Count the pauses that caused a faulty member to be reported with a status."""
+        """Count the pauses that led others to list a faulty member with ``status``."""
         observations = self.observations_of(status, since=min(starts, default=inf))
         pauses = {
             (observation.subject, bisect(starts, observation.at))

@@ -168,7 +168,7 @@ class InvariantChecker:
             )
 
     def notified(self, node: SimulatedNode, event: object) -> None:
-        """Check a notification of a receipt, a lost link or a member declared dead."""
+        """Check that a reported receipt, link loss or death violates no guarantee."""
         match event:
             case ReceiptChanged(entry_id, receipt):
                 self._check_receipt(node, entry_id, receipt)
@@ -300,7 +300,7 @@ class InvariantChecker:
 
     def _check_long_pauses(self, node: SimulatedNode) -> None:
         """
-        Check that a node declares a member dead after a long pause of that member.
+        Check that a node declares members dead once they have been paused too long.
         """
         long_ago = self._cluster.scheduler.now - DETECTION_DEADLINE
         is_watching = node.is_running and not node.host.was_stopped_since(long_ago)

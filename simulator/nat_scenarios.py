@@ -30,9 +30,10 @@ RECEIPT_DEADLINE = 15.0
 
 class NatScenario(FaultScenario):
     """
-    A ``FaultScenario`` with public nodes, named ``relay0`` and so on, and two homes.
+    A ``FaultScenario`` with public nodes and two home networks behind NAT.
 
-    The seed also determines how the routers behave. ``size`` must be at least 5.
+    The public nodes are named ``relay0`` and so on. The seed also determines how the
+    routers behave. ``size`` must be at least 5.
     """
 
     def __init__(

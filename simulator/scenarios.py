@@ -402,7 +402,7 @@ def delete(scenario: FaultScenario) -> None:
 
 
 def say_secret(scenario: FaultScenario) -> None:
-    """Send a message whose text can be searched for once it has been deleted."""
+    """Send a message with unique text, so that its erasure from disk can be checked."""
     request_id = next(scenario.request_ids)
     text = f"{UNIQUE_PREFIX}{request_id}."
     scenario.cluster.say(scenario.random_node().hostname, text, request_id)

@@ -94,7 +94,9 @@ class TeamChecker(InvariantChecker):
     def messages_delivered(
         self, node: SimulatedNode, messages: tuple[ChatMessage, ...]
     ) -> None:
-        """Also check that the roster under which messages were stored is on disk."""
+        """
+        Run the usual delivery checks, and check that the node has saved its roster.
+        """
         super().messages_delivered(node, messages)
         assert node.team_file is not None
         saved = set(node.team_file.statements)

@@ -69,7 +69,7 @@ class SimulatedTeam:
 
     def start_all(self, count: int, admins: Collection[str] = ()) -> list[str]:
         """
-        Start devices named ``n0``, ``n1`` and so on, each for a person of its own.
+        Start devices named ``n0``, ``n1`` and so on, each owned by a different person.
 
         They join through the owner's device, ``n0``, and start without a cluster key.
         """
@@ -203,7 +203,7 @@ class SimulatedTeam:
         return [node for node in self.cluster.nodes.values() if node.key not in devices]
 
     def has_pending_change(self) -> bool:
-        """Return whether a change is still waiting for its signer's disk."""
+        """Return whether any roster change has yet to be persisted by its signer."""
         for change, signer, generation in self._changes:
             if signer.host.generation != generation or change in signer.refusals:
                 continue

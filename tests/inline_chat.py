@@ -95,7 +95,7 @@ class InlineTransport:
 
 
 class CompleteLog:
-    """The view of replication on a node that never lacks any entries."""
+    """A stand-in for the replicated log of a node that never lacks any entries."""
 
     last_linked = float("-inf")
     entries = 0

@@ -310,7 +310,7 @@ class InlineTeam:
             for name in self._links.get(link, ()):
                 if name != sender:
                     self[name].driver.feed(FrameReceived(link, frame))
-        raise AssertionError("the nodes do not stop sending frames")
+        raise AssertionError("the nodes never stopped sending frames")
 
 
 def forge(

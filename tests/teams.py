@@ -13,7 +13,7 @@ class TeamBuilder(RosterBuilder):
     """A team whose devices can be written to the data directories of real nodes."""
 
     def install(self, name: str, data: Path, *, has_key: bool = True) -> None:
-        """Write a device's identity and ``stored`` state to a data directory."""
+        """Write a device's identity and team state to a data directory."""
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
         identity = {"ed25519": self.identities[name].private_bytes_raw()}
         replace_file(data / "identity.json", msgspec.json.encode(identity))

@@ -107,7 +107,7 @@ previous one has stopped. The time to start includes these waits.
 
 @dataclass
 class ScaleResult:
-    """The measurements of one cluster, by the names in ``METRICS``."""
+    """The measurements of one cluster, keyed by the names in ``METRICS``."""
 
     system: str
     size: int
@@ -271,7 +271,9 @@ class Trial:
         )
 
     def measure_vanish(self) -> None:
-        """Disconnect a member's host, and reconnect it once all have noticed."""
+        """
+        Disconnect a member's host, and reconnect it once all members have noticed.
+        """
         reconnect = self._measure_detection("vanished")
         reconnect()
 
@@ -333,7 +335,9 @@ class Trial:
                 )
 
     def _is_quiet(self, members: Sequence[Member], seconds: float) -> bool:
-        """Watch the members for the given time, and return whether they only probed."""
+        """
+        Watch the members for a while, and return whether their gossip has stopped.
+        """
         used = self._usage_during(members, seconds)
         datagrams = statistics.mean(usage.udp_sent for usage in used)
         return datagrams < QUIET_DATAGRAM_RATE * seconds

@@ -162,9 +162,7 @@ class Caller:
     # --- Uploads ----------------------------------------------------------------------
 
     def add_upload(self, incoming: IncomingFile) -> None:
-        """
-        Register an upload with this connection, which discards the upload on closing.
-        """
+        """Register an upload so that it is discarded when this connection closes."""
         self.uploads[incoming.id] = incoming
         self._registry[incoming.id] = incoming
 

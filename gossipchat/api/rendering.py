@@ -31,7 +31,9 @@ longest case, a deletion targets a reaction, which targets the message."""
 
 
 def sent(entry_id: EntryId) -> schema.Sent:
-    """Build the response to a sent message: its ID, and the three parts of that ID."""
+    """
+    Build the response to a send: the message's ID, author, epoch and sequence number.
+    """
     return schema.Sent(
         id=str(entry_id),
         author=entry_id.author.hex(),
@@ -157,8 +159,8 @@ class MessageRenderer:
         Render a message for a stream, with the updates that the client must apply.
 
         An edit, a reaction or a deletion includes the current state of the message that
-        it changes. A message whose replies may have arrived first includes a quote for
-        them.
+        it changes. If replies to a message may have arrived before it, the message
+        includes the quote to show above those replies.
         """
         if message.target is not None:
             return Deferred.fromCoroutine(self._render_amendment(message))

@@ -323,7 +323,7 @@ class _MessageStream(ItemStream):
 
     def _render_next(self) -> None:
         if self._render is None:
-            raise TypeError("a stream without a renderer supports only take_message")
+            raise TypeError("take() requires a render function; use take_message()")
         message = self.take_message()
         if message is None:
             return
@@ -436,7 +436,11 @@ class Tail(_MessageStream):
 
     @property
     def is_reloading(self) -> bool:
-        """Whether the next message is being read again, because the queue was full."""
+        """
+        Whether the next message is being reloaded from the store.
+
+        That is necessary if the queue was too full to hold the message in memory.
+        """
         return self._is_reloading
 
     def _refill(self) -> None:

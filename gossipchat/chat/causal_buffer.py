@@ -130,7 +130,11 @@ class CausalBuffer:
             yield from self._release(oldest)
 
     def handle_write_failed(self, batches: tuple[Batch, ...]) -> None:
-        """Make held batches wait again for released batches that failed to persist."""
+        """
+        Record that released batches could not be written to disk.
+
+        Any held batch that depends on one of them goes back to waiting for it.
+        """
         for batch in batches:
             unwritten = set(self._failed_writes.get(batch.feed, ()))
             unwritten.add(batch.feed.entry(batch.last))
@@ -140,7 +144,9 @@ class CausalBuffer:
             self._add_dependencies(incoming, partial(_batches_contain, batches))
 
     def _follows_failed_write(self, batch: Batch) -> bool:
-        """Return whether an earlier batch of the feed has yet to be written again."""
+        """
+        Return whether a failed write has left a gap before this batch in its feed.
+        """
         failed = self._failed_writes.pop(batch.feed, ())
         unwritten = [id for id in failed if not self._holds(id)]
         if not unwritten:

@@ -98,7 +98,7 @@ class DeletionHeaders:
 
     def check(self, request: SendRequest) -> None:
         """
-        Raise ``RefusedError`` if this device lacks the key to erase a deleted message.
+        Raise ``RefusedError`` for a deletion if this device lacks the deletion key.
 
         Without the key, the deletion would hide the message but leave its text in every
         node's log. Requests other than deletions always pass.
@@ -301,7 +301,7 @@ def hide_erased(
 
 
 def empty_body(body: Body) -> Body:
-    """Return an erasable body without anything that its sender wrote."""
+    """Return a message body with its text and other erasable content removed."""
     if isinstance(body, Say):
         return Say(text="")
     if isinstance(body, Written):

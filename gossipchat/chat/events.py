@@ -284,7 +284,9 @@ WriteRequest = SendRequest | BroadcastRequest | RoomRequest
 
 
 class ReceiptRequest(Struct, frozen=True):
-    """A request for the nodes that have an entry. It completes with a ``Receipt``."""
+    """
+    A request to find out which nodes have an entry. It completes with a ``Receipt``.
+    """
 
     request_id: Hashable
     id: EntryId
@@ -529,7 +531,7 @@ class LoadRoom(Struct, frozen=True):
 
 
 class LoadKeys(Struct, frozen=True):
-    """Read keys of private rooms that may have been evicted from memory."""
+    """Ask the store for private room keys that may have been evicted from memory."""
 
     ids: tuple[EntryId, ...]
     """The IDs that the keys were signed with."""

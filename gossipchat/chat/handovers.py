@@ -456,7 +456,8 @@ class Handovers:
         """
         Schedule another attempt to send keys and preferences after a failed disk write.
 
-        A failed write discards all queued log entries, which may include ours.
+        A failed write discards all queued log entries, which may include the entry that
+        carries the keys and preferences.
         """
         if not self._sending:
             return []
@@ -507,7 +508,7 @@ class Handovers:
 
     def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
         """
-        Queue the direct message keys that the owner's other devices lack for sending.
+        Queue direct message keys to be sent to the owner's devices that lack them.
 
         ``found`` is the result of one step of the store's search for those keys.
         """

@@ -91,7 +91,7 @@ class Hiding:
 
     def start(self) -> list[Effect]:
         """
-        Unhide the messages of devices whose removal was invalidated before a restart.
+        At startup, unhide the messages of devices whose removal is no longer valid.
         """
         effects: list[Effect] = []
         for device in list(self._restricted):
@@ -209,7 +209,7 @@ class Hiding:
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
-        Return the people whose current name came from a device's now invalid entry.
+        Return the people whose name was set by an invalidated entry from ``device``.
 
         For example, a thief may have renamed someone after the device was removed.
         """

@@ -224,7 +224,9 @@ class BatchDecoder:
             self._name_device(id.author, entry)
 
     def _name_device(self, device: AuthorKey, entry: Entry) -> None:
-        """Learn the name of a team's device from its log, in case it stays offline."""
+        """
+        Learn a team device's name from its log, in case we never see the device online.
+        """
         people = self._state.people
         if people.roster is None or people.device_name(device) is not None:
             return
@@ -299,11 +301,11 @@ class BatchDecoder:
 
     def _report_gap(self, message: ChatMessage) -> bool:
         """
-        Return whether a message needs the ``gap`` flag.
+        Return whether a message needs the ``gap`` flag for a missing dependency.
 
-        A written message settles the missing dependencies that its flag reports. Other
-        kinds, such as reactions, leave them for the next message of the feed, because
-        clients do not display their flags.
+        Once a message with a ``Written`` body has been flagged, those dependencies are
+        not reported again. Clients do not display the flag on other kinds, such as
+        reactions, so in that case the feed's next message is checked for them too.
         """
         feed = message.id.feed
         unreported = self._unreported.get(feed)
@@ -376,7 +378,7 @@ def messages_of(
 
 
 def broadcasts_of(stored: StoredBatch) -> list[Broadcast]:
-    """Return a batch's broadcasts, with the IDs that they have in its current feed."""
+    """Return a batch's broadcasts, with new IDs if its feed has forked meanwhile."""
     feed = stored.batch.feed
     return [
         replace(broadcast, id=feed.entry(broadcast.id.seq))

@@ -496,7 +496,9 @@ class Chat:
     # --- Private rooms ----------------------------------------------------------------
 
     def _apply_room_changes(self) -> list[Effect]:
-        """Apply new room records, and queue the changes that follow from them."""
+        """
+        Apply new private room records, and queue any automatic changes they trigger.
+        """
         room_effects = self.private_rooms.apply_changes()
         for effect in room_effects:
             match effect:
@@ -518,7 +520,11 @@ class Chat:
         self._local_feed.enqueue_entries(changes)
 
     def _reread(self) -> list[Effect]:
-        """Start the next reads for private rooms, or report that none are left."""
+        """
+        Ask the store for the next records, keys and messages that private rooms need.
+
+        Once no message is left to decode again, the store is sent ``RereadsFinished``.
+        """
         # The first part of a half-decoded batch may have lacked a key that has arrived
         # since. A reread that started before the batch is written would miss it.
         if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
@@ -807,7 +813,12 @@ class Chat:
         return timers
 
     def _check_reply_wait(self) -> list[Effect]:
-        """End the wait for parents on time, however long ``_reveal``'s own timer is."""
+        """
+        Release the replies whose wait for their parent messages has timed out.
+
+        This callback has a timer of its own, because ``_reveal`` may already be
+        scheduled for much later.
+        """
         return self._reveal()
 
     def _reveal(self) -> list[Effect]:

@@ -68,7 +68,9 @@ def matches(mask: str, text: str) -> bool:
 
 @lru_cache(maxsize=4)
 def _positions_by_character(text: str) -> dict[str, int]:
-    """Map each character to a number with one bit for each of its positions."""
+    """
+    Map each character to a bitmask of the positions at which it occurs in ``text``.
+    """
     positions: dict[str, int] = {}
     for index, character in enumerate(text):
         positions[character] = positions.get(character, 0) | 1 << index

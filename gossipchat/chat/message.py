@@ -157,7 +157,9 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         return replace(self, body=Void(), formatting=None, tags="", token=None)
 
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
-        """Return the message as it is shown after being persisted as number ``n``."""
+        """
+        Return a copy for display, with arrival number ``n`` and the arrival time set.
+        """
         return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
 
 
@@ -167,7 +169,11 @@ def _size_of(text: str) -> int:
 
 
 def _size_of_items(body: Body) -> int:
-    """Estimate the memory for mentions or mode changes, which a sender can inflate."""
+    """
+    Estimate the memory that a body's mentions or mode changes take.
+
+    They have to be counted because a sender can use them to inflate a message.
+    """
     if isinstance(body, ModeChanges):
         texts = [change.mode + change.value for change in body.changes]
     elif isinstance(body, MarkedUp) and body.mentions:

@@ -231,7 +231,8 @@ class Moderation:
             raise RefusedError(f"you are not an operator of {room.name}")
         if not is_claiming:
             raise RefusedError(
-                f"no operator is in {room.name}; give yourself mode +o first"
+                f"only an operator can do that, and {room.name} has none right now;"
+                " give yourself mode +o first"
             )
 
     def _has_operator(self, room: PublicRoom) -> bool:

@@ -53,7 +53,12 @@ class Names:
         """The time and the feed's position when this process last queued each name."""
 
     def start(self) -> list[Effect]:
-        """Publish the names that the log lacks, and start checking periodically."""
+        """
+        Queue the names of local people for publishing, if they are not in the log.
+
+        The check repeats every ``CHECK_INTERVAL`` seconds, because retention can delete
+        the entry that announced a name.
+        """
         if self._people.owner not in self._people:
             self._people.name_owner(suggest_handle(self._state.name), is_default=True)
         self._people.name_device(self._state.local_key, self._state.name)
@@ -77,7 +82,8 @@ class Names:
         Return the effects that persist pending name changes before a batch is written.
 
         Names have to reach the disk no later than the batches that they came in, which
-        will never be fetched again. ``incoming`` has applied any remote statements.
+        will never be fetched again. Only local name statements are applied here,
+        because the ``incoming`` module has already applied the remote ones.
         """
         if request.is_local:
             for stored in request.batches:

@@ -308,10 +308,14 @@ class LocalFeed:
 
     def _check_parent_time(self, parent: Reference) -> None:
         """
-        Raise ``UsageError`` unless a reply can be dated after its parent.
+        Check that a reply can safely be given a later timestamp than its parent.
 
-        Following a parent that is dated about a day ahead would move our clock there,
-        and other nodes could then postpone all of our messages.
+        Replying to a message that is dated about a day ahead would advance our hybrid
+        clock as far, and other nodes could then postpone all of our messages.
+
+        Raises:
+            UsageError: The reference to the parent has no timestamp.
+            RefusedError: The parent is dated too far in the future.
         """
         state = self._state
         if parent.hlc is None:
@@ -447,7 +451,11 @@ def _written_in(pending: Pending) -> Written | None:
 
 
 def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
-    """Build a local ``StoredBatch`` from the requests, so that nothing is decrypted."""
+    """
+    Build the ``StoredBatch`` for a batch that this node has signed.
+
+    The messages are taken from the original requests, which avoids decrypting them.
+    """
     messages = []
     broadcasts = []
     pairs = zip(ready, batch.entries(), strict=True)

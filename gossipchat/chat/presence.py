@@ -105,8 +105,8 @@ class PresenceTable:
         """
         Return whether a local person has a client open.
 
-        A person who is listed as online only because they recently sent a message does
-        not.
+        The result is False for a person who is listed as online only because they
+        recently sent a message.
         """
         account = self._people.local_account(person)
         return account in self._local.profiles and account not in self._speakers
@@ -157,7 +157,9 @@ class PresenceTable:
         return effects
 
     def handle_register(self, feed: FeedId, batch: Batch | None) -> list[Effect]:
-        """Handle a register's new batch, or its removal if ``batch`` is None."""
+        """
+        Apply an update to a node's presence register. A ``batch`` of None removes it.
+        """
         node = self._nodes.get(feed.author)
         if node is None:
             return []  # The register is read once its author becomes a member.
@@ -271,7 +273,7 @@ class PresenceTable:
         self, person: PersonId, conversation: Conversation
     ) -> list[Effect]:
         """
-        Briefly list a person as online who sent a message without a client open.
+        List a message's sender as online for a short time, if they have no client open.
 
         Nothing happens if this node already lists as many people as it can.
         """
@@ -301,9 +303,9 @@ class PresenceTable:
 
     def _expire_speaker(self, account: AccountId) -> list[Effect]:
         """
-        Stop listing a recent sender who has no client open, once their time is up.
+        Mark a sender with no client open as offline once ``speaker_linger`` has passed.
 
-        If their time is not up yet, another check is scheduled.
+        If that time has not passed yet, another check is scheduled.
         """
         if account not in self._speakers:
             return []

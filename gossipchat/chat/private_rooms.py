@@ -853,7 +853,7 @@ class PrivateRooms:
 
     def _trust_voucher(self, room: KnownRoom, record: RoomRecord) -> None:
         """
-        Believe an inviter's list of the expired membership statements that are valid.
+        Trust an inviter's list of which expired membership statements are valid.
 
         ``record`` is the snapshot (the encrypted entry sent with an invitation) that
         contains the list. The lists from other snapshots are discarded, unless they are
@@ -872,10 +872,10 @@ class PrivateRooms:
         self, grant: RoomStatement, record: RoomRecord, room_key: RoomKey
     ) -> bool:
         """
-        Return whether a snapshot comes from a local person's inviter or own device.
+        Return whether a room snapshot for a local person has a trusted sender.
 
-        A *room snapshot* gives an invitee the room's name, rules and keys, so nobody
-        else may supply one.
+        A *room snapshot* gives an invitee the room's name, rules and keys, so it must
+        come from their inviter or from one of their own devices.
         """
         devices = grant.all_devices(self._people)
         if self._local_key not in devices:
@@ -1023,7 +1023,7 @@ class PrivateRooms:
 
         Args:
             batch: A batch that has just arrived.
-            contiguous_end: The sequence number up to which its feed is complete.
+            contiguous_end: The last sequence number before the feed's first gap.
         """
         if contiguous_end >= batch.first or not self.by_name:
             return []  # The common case.

@@ -87,7 +87,8 @@ class Receipts:
 
     Args:
         state: The shared chat state.
-        persisted_up_to: Returns how far a feed is on disk without gaps.
+        persisted_up_to: Returns the sequence number up to which a feed is on disk
+            without gaps.
         room_nodes: Returns the nodes in a private room.
     """
 
@@ -270,7 +271,11 @@ class Receipts:
     # --- Receipt requests -------------------------------------------------------------
 
     def handle_request(self, request: events.ReceiptRequest) -> list[Effect]:
-        """Start querying the members, or reject the request if too many are pending."""
+        """
+        Start asking the members whether they have an entry.
+
+        The request is rejected if too many others are pending.
+        """
         if len(self.pending_requests) >= MAX_TALLIES:
             reason = "too many receipt requests are in progress; try again later"
             return [RequestRejected(request.request_id, reason)]
@@ -281,7 +286,11 @@ class Receipts:
         return self._poll_unresponsive(request.request_id, attempts=0)
 
     def _poll_unresponsive(self, request_id: Hashable, attempts: int) -> list[Effect]:
-        """Query the members that have not responded, or finish without them."""
+        """
+        Query the members that have not yet responded to a receipt request.
+
+        The request completes once all have responded, or after the last attempt.
+        """
         tally = self.pending_requests.get(request_id)
         if tally is None:
             return []

@@ -21,7 +21,7 @@ malicious member could otherwise prolong the wait forever."""
 
 class ReplyWait:
     """
-    The deadline for all of the replies that the store holds.
+    The deadline until which the store holds back replies whose parents are missing.
 
     One shared deadline lets the store release the replies in timestamp order, so that
     only the first reply in a chain is shown without its parent.
@@ -43,11 +43,16 @@ class ReplyWait:
 
     @property
     def is_waiting(self) -> bool:
-        """Whether the store holds any replies."""
+        """Whether any reply is being held back until its parent arrives."""
         return self._started_at != inf
 
     def extend(self, seconds: float | None = None) -> None:
-        """Start or prolong the wait, by ``ChatConfig.causal_wait`` by default."""
+        """
+        Wait at least ``seconds`` from now for the parents of held replies.
+
+        The default is ``ChatConfig.causal_wait``. ``MAX_REPLY_WAIT`` still limits the
+        total wait.
+        """
         state = self._state
         if seconds is None:
             seconds = state.config.causal_wait
@@ -55,5 +60,5 @@ class ReplyWait:
         self._extended_until = max(self._extended_until, state.now + seconds)
 
     def finish(self) -> None:
-        """Record that the store no longer holds any replies."""
+        """Record that no reply is waiting for its parent any longer."""
         self._started_at = inf

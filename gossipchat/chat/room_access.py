@@ -84,9 +84,10 @@ class RoomAccess:
         self, room: PrivateRoom, person: PersonId
     ) -> PrivateRoom | None:
         """
-        Return the newest readable room that is named like this one, plus a suffix.
+        Return the newest other room of the same name that a person may read, if any.
 
-        A room gets a suffix if its name was already taken on this node.
+        Such a room has a ``~`` suffix on this node, because ``room`` had already taken
+        the name.
         """
         for name in reversed(self._rooms.by_name):
             base, separator, _ = name.partition("~")
@@ -98,7 +99,9 @@ class RoomAccess:
     # --- Rooms ------------------------------------------------------------------------
 
     def known(self, room: PrivateRoom) -> KnownRoom:
-        """Return what is known about a room, which is nothing for an unknown name."""
+        """
+        Return a private room's state, or an empty placeholder if the room is unknown.
+        """
         return self._rooms.by_name.get(room.name) or self._unknown
 
     def room_created_by(self, id: EntryId) -> PrivateRoom:

@@ -224,9 +224,9 @@ class RoomActions:
         if other is not None:
             inviter = known.roster.inviter_of(grant)
             raise RefusedError(
-                f"{self._nick(inviter)} has invited you to {room.name}, but you also"
-                f" have access to {other.name}; send to {other.name} if you meant that"
-                f" room, or join {room.name} first"
+                f"the name {room.name} is ambiguous: {self._nick(inviter)} has invited"
+                f" you to {room.name}, but you also have access to {other.name}; send"
+                f" to {other.name} if you meant that room, or join {room.name} first"
             )
 
     def _is_trimmed(self, id: EntryId) -> bool:
@@ -408,7 +408,9 @@ class RoomActions:
     def _snapshots(
         self, room: PrivateRoom, topic: str, copied: Sequence[RoomStatement]
     ) -> Iterator[RoomSnapshot]:
-        """Yield the room's state, in parts that are each small enough for an entry."""
+        """
+        Yield a room's name, topic and rules, in parts that each fit in a log entry.
+        """
         # Vouching is needed only for statements whose signers may be removed from a
         # team, so outside a team the list is empty.
         vouched = () if self._people.roster is None else copied[:HASHES_PER_SNAPSHOT]
@@ -463,7 +465,7 @@ class RoomActions:
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the members who are accounts on a person's node and were invited from it.
+        Yield the room members whom a person's node both hosts and invited.
 
         These accounts are removed along with the person, who could otherwise use them
         to keep reading the room. Accounts on the local node are not included.
@@ -780,7 +782,7 @@ class RoomActions:
 
     def _continued_terms(self, known: KnownRoom, grant: RoomStatement) -> RoomTerms:
         """
-        Return the details that a role change or removal copies from a membership.
+        Return the ``RoomTerms`` that a role change or removal inherits from ``grant``.
 
         These are the member's node, their invitation and the start of their history.
         """

@@ -201,7 +201,9 @@ class RoomRules:
         return self.has(_INVITED, person)
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
-        """Return whether a later message has overridden a change in message ``by``."""
+        """
+        Return whether a change, made in the message ``by``, has since been overridden.
+        """
         register = self._registers.get(RuleKey.of(change))
         return register is not None and register.position[1] != by
 
@@ -450,7 +452,11 @@ def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
 
 
 def _initial_register(change: ModeChange, hlc: int) -> Register:
-    """Build the state of a private room's rule, dated at this node's invitation."""
+    """
+    Build the ``Register`` for a rule that came with a private room's invitation.
+
+    ``hlc`` is the invitation's timestamp, so any later change overrides the rule.
+    """
     return Register(
         position=(hlc, _NO_ENTRY),
         is_set=change.is_set,

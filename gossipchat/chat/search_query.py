@@ -67,7 +67,8 @@ def parse_query(text: str) -> SearchQuery:
         if colon and name in ("from", "in"):
             if not value or name in filters:
                 raise UsageError(
-                    f"use {name}: once, with no space after it, as in from:anna in:#ops"
+                    f"the '{name}:' filter is empty or repeated; use it once, with no"
+                    " space after the colon, as in from:anna in:#ops"
                 )
             filters[name] = value
         elif any(map(str.isalnum, match[0])):

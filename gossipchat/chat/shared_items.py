@@ -195,7 +195,9 @@ def read_handover(
 
 
 def decode_items(plaintext: bytes) -> list[SharedItem]:
-    """Decode a decrypted handover, skipping items that are malformed or unknown."""
+    """
+    Decode shared keys and preferences, skipping any that are malformed or unknown.
+    """
     note = try_decode(plaintext, _Note)
     if note is None:
         return []

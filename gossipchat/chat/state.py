@@ -41,10 +41,16 @@ class LogView(Protocol):
         """Return whether an entry is on disk or waiting to be written."""
 
     def contiguous_end(self, feed: FeedId) -> int:
-        """Return how far a feed is complete, including entries not yet persisted."""
+        """
+        Return the sequence number of the last entry before a feed's first gap.
+
+        Entries that are not yet persisted count as present.
+        """
 
     def with_current_feed(self, batch: Batch) -> Batch:
-        """Return a batch that is not yet persisted, labeled with its current feed."""
+        """
+        Return an unpersisted batch with its current feed ID, which a fork can change.
+        """
 
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""

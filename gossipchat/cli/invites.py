@@ -139,7 +139,9 @@ def _join(client: Client, request: schema.AcceptRequest) -> None:
         elif progress.stage is schema.JoinStage.JOINED:
             _tell(progress.text)
             return
-    raise RefusedError("the node stopped before it had joined; use the same code again")
+    raise RefusedError(
+        "the node stopped before it had joined; try again with the same invite code"
+    )
 
 
 @contextmanager
@@ -149,7 +151,8 @@ def _connect_or_start(
     """
     Connect to the node, starting it if necessary.
 
-    A node that was started here is yielded too, and is stopped again on failure.
+    Yields the client and the newly started node, which is None if a node was already
+    running. A newly started node is stopped if the ``with`` block raises.
     """
     node = None
     try:

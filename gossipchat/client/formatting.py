@@ -336,7 +336,8 @@ def format_voided_changes(
     """
     List a private room's invites and removals that had no effect.
 
-    Their author no longer had permission. Each line says how to repeat the change.
+    These changes were made by someone who no longer had permission. Each line says how
+    to repeat the change.
     """
     lines = []
     for action, members, command in (

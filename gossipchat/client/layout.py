@@ -58,7 +58,9 @@ _STYLE_OF: dict[type, Style] = {
 
 
 def lay_out(content: Iterable[Span]) -> list[Line]:
-    """Convert spans to at least one line. The lines are neither wrapped nor escaped."""
+    """
+    Convert spans to one or more lines of styled text, without wrapping or escaping.
+    """
     return _lay_out(content, Fragment())
 
 

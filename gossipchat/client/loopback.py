@@ -24,7 +24,7 @@ def connect_over_loopback(path: Path, timeout: float) -> socket.socket:
         timeout: Seconds to wait for each step of the handshake.
 
     Raises:
-        TimeoutError: The process that has the port does not respond.
+        TimeoutError: The process listening on the port does not respond.
         OSError: The file cannot be read, or the node that wrote it is not listening.
     """
     try:

@@ -101,7 +101,11 @@ class LockFreeFuture(Generic[T]):
             self.set_exception(CancelledError())
 
     def when_done(self, callback: Callable[[], object]) -> None:
-        """Call a function once the future is done, in any thread that uses it."""
+        """
+        Call a function once the future is done.
+
+        The function may run on any thread that uses this future.
+        """
         self._callbacks.append(callback)
         self._run_callbacks()
 

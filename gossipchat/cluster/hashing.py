@@ -44,7 +44,7 @@ def owner_of(key: str | bytes, names: Iterable[Name]) -> Name:
 
 def _encode(text: str) -> bytes:
     if not isinstance(text, str):
-        raise UsageError(f"a name is {short_repr(text)}, but must be str")
+        raise UsageError(f"each name must be a str, not {short_repr(text)}")
     # The name of a Serf agent can be any bytes, and is decoded with the same handler.
     try:
         return text.encode(errors="surrogateescape")

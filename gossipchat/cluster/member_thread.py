@@ -109,7 +109,7 @@ class MemberThread:
 
     def submit(self, function: Callable[..., Any], *args: Any) -> LockFreeFuture[Any]:
         """
-        Call a function on the thread, or right here if the thread is not running.
+        Call a function on the member's thread, or directly if it is not running.
 
         Returns:
             A future for the function's result. If the function returns a Deferred, the
@@ -129,7 +129,11 @@ class MemberThread:
         return future
 
     def to_deferred(self, future: Future[T]) -> Deferred[T | None]:
-        """Wrap a future for use on the thread. A canceled future results in None."""
+        """
+        Wrap a future in a Deferred that fires on the member's thread.
+
+        The Deferred fires with None if the future is canceled.
+        """
         result: Deferred[T | None] = Deferred()
 
         def copy_result() -> None:
@@ -309,7 +313,7 @@ class _SharedWaker:
 
 
 class _Registry:
-    """The running threads of this process, for the hooks at a fork and at exit."""
+    """This process's running member threads, which its fork and exit hooks act on."""
 
     def __init__(self) -> None:
         self.lock = RLock()

@@ -230,7 +230,7 @@ class Cluster:
 
     @property
     def name(self) -> NodeName:
-        """This member's current name, which differs during a name conflict."""
+        """This member's current name. A name conflict can change it to a fallback."""
         self._thread.check_process()
         return self._member.name
 
@@ -307,7 +307,7 @@ class Cluster:
         return self._subscribe(self._member.subscribe, callback)
 
     def changes(self) -> Subscription[Change]:
-        """Return the membership changes from now on, for ``for`` or ``async for``."""
+        """Return a sync or async iterator over all membership changes from now on."""
         return self._iterate(self._member.subscribe)
 
     @public_api
@@ -335,7 +335,11 @@ class Cluster:
         return self._run(lambda: self._member.membership.forget(name))
 
     def rtt(self, name: str, other: str | None = None) -> Outcome[float]:
-        """Estimate the seconds for a round trip to a member, from here or ``other``."""
+        """
+        Estimate the round-trip time in seconds between two members.
+
+        ``name`` is one of them. The second is ``other``, or this member by default.
+        """
         return self._run(lambda: self._member.membership.rtt(name, other))
 
     def reachability(self) -> Outcome[Reachability]:
@@ -377,7 +381,8 @@ class Cluster:
         """
         Call a function with every user event, including those that this member sends.
 
-        The function runs where those of ``subscribe`` do.
+        The function runs on the caller's asyncio event loop if one is running, and
+        otherwise on a separate thread.
 
         Returns:
             A function that cancels the subscription.
@@ -385,7 +390,7 @@ class Cluster:
         return self._subscribe(self._member.subscribe_events, callback)
 
     def events(self) -> Subscription[UserEvent]:
-        """Return the user events from now on, for ``for`` or ``async for``."""
+        """Return a sync or async iterator over all user events from now on."""
         return self._iterate(self._member.subscribe_events)
 
     def query(
@@ -447,7 +452,8 @@ class Cluster:
         """
         Call a function with every broadcast, including those that this member sends.
 
-        The function runs where those of ``subscribe`` do.
+        The function runs on the caller's asyncio event loop if one is running, and
+        otherwise on a separate thread.
 
         Returns:
             A function that cancels the subscription.
@@ -455,7 +461,7 @@ class Cluster:
         return self._subscribe(self._member.subscribe_broadcasts, callback)
 
     def broadcasts(self) -> Subscription[BroadcastMessage]:
-        """Return the broadcasts from now on, for ``for`` or ``async for``."""
+        """Return a sync or async iterator over all broadcasts from now on."""
         return self._iterate(self._member.subscribe_broadcasts)
 
     # --- Crossing threads -------------------------------------------------------------

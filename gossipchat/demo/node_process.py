@@ -78,7 +78,7 @@ class FilteringReactor(SelectReactor):
         return port % PORT_STRIDE in self._blocked
 
     def addReader(self, reader: IReadDescriptor) -> None:  # noqa: N802
-        """Start reading from a descriptor, unless it leads to a blocked node."""
+        """Start reading from a descriptor, unless it is connected to a blocked node."""
         if isinstance(reader, UdpPort):
             reader.on_datagram = partial(self._filter_datagram, reader.on_datagram)
         if self._leads_to_blocked_node(reader):
@@ -195,7 +195,7 @@ class BlocklistReader:
         return "blocklist"
 
     def doRead(self) -> None:  # noqa: N802
-        """Apply the most recent list, or stop reading at end-of-file."""
+        """Apply the latest list of blocked ports, or stop reading at end-of-file."""
         *lines, _ = os.read(STDIN_FD, 65536).decode("ascii").split("\n")
         if lines:
             self._reactor.set_blocked_ports(map(int, lines[-1].split()))

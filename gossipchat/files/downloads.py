@@ -316,5 +316,5 @@ class DownloadQueue:
 
 
 def _slots_of(download: PendingDownload) -> list[tuple[bool, AuthorKey | None]]:
-    """Identify the two counters that limit downloads: in total, and per uploader."""
+    """Return the keys of the total and per-uploader counters that limit a download."""
     return [(download.is_wanted, None), (download.is_wanted, download.file.uploader)]

@@ -184,7 +184,11 @@ class DownloadStage(Enum):
 
 
 class DownloadProgress(Struct, frozen=True):
-    """A download has changed its stage, or advanced (at most four times a second)."""
+    """
+    A download has changed its stage or received more data.
+
+    New data is reported at most four times a second.
+    """
 
     file: FileRef
     stage: DownloadStage
@@ -213,7 +217,9 @@ class ReplicasChanged(Struct, frozen=True):
 
     @property
     def is_safe(self) -> bool:
-        """Whether our own file would survive the loss of this node and one other."""
+        """
+        Whether a file that we uploaded would survive losing this node and another.
+        """
         return len(self.replicas) >= REPLICA_COUNT
 
 

@@ -234,7 +234,7 @@ class PacedConnection:
                 round_trip = now - segment.sent_at
                 self.window.update(acked, round_trip, may_grow=segment.was_window_used)
                 return
-        raise DecodeError("ack", token, "the token of a segment")
+        raise DecodeError("ack", token, "the token of an unacknowledged segment")
 
     def reassemble(self, segment: TransferSegment) -> list[bytes]:
         """

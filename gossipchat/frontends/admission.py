@@ -121,7 +121,7 @@ def exceeds_socket_share(reactor: Any, count: int, max_sockets: int | None) -> b
 
     Args:
         reactor: The reactor.
-        count: The port's number of connections, including the one that has just come.
+        count: The port's number of connections, including the newly accepted one.
         max_sockets: The number of sockets that the reactor can watch, if limited.
     """
     if max_sockets is None or not IReactorFDSet.providedBy(reactor):

@@ -173,7 +173,7 @@ class ApiFrontend(Service, ABC):
         return connection
 
     def _check_limits(self) -> str | None:
-        """Return the reason why there is no room for another regular connection."""
+        """Describe the limit that one more connection would exceed, or return None."""
         new_count = len(self._connections) - len(self._overflow) + 1
         if new_count > MAX_CONNECTIONS:
             return TOO_MANY_CONNECTIONS

@@ -84,7 +84,7 @@ class Capacity:
         self._established_by_device[record.device] -= 1
 
     def usage(self) -> MemoryUsage:
-        """Return a snapshot for the status and the metrics."""
+        """Return the memory usage for remote people, for status reports and metrics."""
         return MemoryUsage(
             name="people",
             used=(self._established_count + len(self._recent)) * PERSON_BYTES,

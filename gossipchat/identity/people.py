@@ -216,7 +216,7 @@ class People:
 
     def require_trusted(self, id: PersonId) -> None:
         """
-        Check that private text may be sent to a person.
+        Check that a person's key is trusted, before sending them anything private.
 
         Raises:
             ChangedKeyError: This node knew the person's handle with another key.
@@ -479,7 +479,7 @@ class People:
                 this kind.
         """
         if kind is PersonKind.OWNER:
-            raise RefusedError("a node has only one owner")
+            raise RefusedError("cannot add another owner: a node has only one owner")
         self.require_may_host(kind)
         id = person_id(self._local_key, account)
         statement = NameStatement(
@@ -871,7 +871,7 @@ class People:
         """
         Return a person's record, updated with a new name statement.
 
-        The record is flagged as a changed key if the handle is known as someone else's.
+        ``has_changed_key`` is set if someone on another device has or had the handle.
         """
         if known is None:
             self._counter += 1
@@ -900,7 +900,7 @@ class People:
 
     def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
         """
-        Return whether a person uses a handle that this node knows with another key.
+        Return whether this node has seen a person's handle used with a different key.
 
         That is the case if someone on another device has or had the handle. ``own``
         lists the person's own former handles, which are exempt.
@@ -980,7 +980,9 @@ class People:
                 del self._known_as[key]
 
     def _refresh(self, ids: Iterable[PersonId]) -> None:
-        """Rebuild the descriptions of some people, and note those that changed."""
+        """
+        Rebuild the ``Person`` objects with these IDs, and record which ones changed.
+        """
         described = (self._describe(id) for id in dict.fromkeys(ids))
         changed = [
             person for person in described if person != self._people.get(person.id)
@@ -1113,7 +1115,9 @@ def _with_handle(statement: NameStatement, handle: str) -> NameStatement:
 
 
 def _index_keys(record: PersonRecord) -> Iterator[tuple[bytes, bool]]:
-    """Yield the keys of a record in ``People._known_as``. A guest has none."""
+    """
+    Yield the keys under which ``People._known_as`` indexes a record. A guest has none.
+    """
     statement = record.statement
     if statement.kind is PersonKind.GUEST:
         return

@@ -148,7 +148,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         return self.excerpt_of or self
 
     def hash_at(self, seq: int) -> bytes:
-        """Return the hash of an entry, from ``first - 1`` up to ``last``."""
+        """Return the hash of entry ``seq``, where ``first - 1 <= seq <= last``."""
         if seq == self.first - 1:
             return self.prev
         return self.tip if seq == self.last else self._hashes[seq - self.first]

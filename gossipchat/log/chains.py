@@ -95,7 +95,9 @@ def is_still_valid(valid: ValidRanges | None, entry: EntryId) -> bool:
 def _locate(
     anchor: Anchor, feeds: Sequence[Feed], hash_of: HashLookup
 ) -> tuple[FeedId, Root] | None:
-    """Find the feed that stores an entry, and where its consecutive entries start."""
+    """
+    Return the feed that stores an entry, and the start of the segment that contains it.
+    """
     seq = anchor.seq
     holders = [(feed, part) for feed in feeds if (part := feed.segment_at(seq))]
     # The hash at the end of a segment is in memory, so those are checked first.

@@ -62,7 +62,9 @@ _BRANCH_INPUT = struct.Struct(">20s32sQQ32s")
 
 
 class Root(NamedTuple):
-    """The point where some entries attach to the hash chain."""
+    """
+    The start of a range of entries: its first sequence number and the previous hash.
+    """
 
     first: int
     prev: bytes

@@ -134,8 +134,8 @@ class MembershipConfig:
 
     max_members: int = field(default=10_000, metadata={"least": 2})
     """Maximum size of the member list. When the list is full, a new member replaces the
-    one that has been dead the longest. The list is also full when it uses 3.3 kB of
-    memory for each of this many members, or 32 MiB if that is more."""
+    one that has been dead the longest. The list's memory is also limited, to 3.3 kB
+    times this setting or to 32 MiB, whichever is larger."""
 
     max_intents: int = 1024
     """Maximum number of join and leave intents that are buffered for members that this

@@ -517,7 +517,7 @@ def _find_disputed_members(
 def _has_members_on_its_side(
     state: MembershipState, peer: Address, response: PushPull
 ) -> bool:
-    """Return whether a member other than the peer is alive only in the peer's list."""
+    """Return whether the peer considers any third member alive that we do not."""
     for node in response.nodes:
         if node.state is State.ALIVE and node.address != peer:
             member = state.members.get(node.name)

@@ -295,7 +295,9 @@ class MemberRecord(Struct, eq=False):
         return incarnation > self.incarnation + MAX_INCARNATION_JUMP
 
     def is_up_to_date_with(self, node: NodeState) -> bool:
-        """Return whether a push/pull lists the member as alive, with nothing new."""
+        """
+        Return whether a push/pull's record is alive and adds nothing to our own record.
+        """
         return (
             self.in_table
             and node.state is State.ALIVE

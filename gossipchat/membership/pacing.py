@@ -73,7 +73,7 @@ class WorkQueue(Struct):
         return fits
 
     def memory_usage(self) -> MemoryUsage:
-        """Return the size of the waiting messages."""
+        """Return the memory used by the messages that are waiting to be merged."""
         return MemoryUsage(
             "member_list_merges", self.waiting_bytes, MAX_WAITING_BYTES, self.overflows
         )

@@ -487,7 +487,7 @@ def catch_up_after_stall(
     state: MembershipState, gap: float, now: float
 ) -> list[Effect]:
     """
-    Start a push/pull after a stall so long that gossip about a failure has died out.
+    Start a push/pull if this node was stalled long enough to miss gossip about a death.
 
     A laptop that wakes up would otherwise list dead members as alive until it has
     compared enough digests. ``gap`` is the length of the stall in seconds.

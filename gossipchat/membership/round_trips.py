@@ -122,9 +122,10 @@ def expected_rtt(state: MembershipState, member: MemberRecord) -> float | None:
     """
     Return a pessimistic estimate of a member's round-trip time, or None if unknown.
 
-    This is the slowest recent sample, but a spike cannot make a path slow once a later
-    sample shows that it is fast. In a large cluster, most members have never been
-    measured. They are assumed to resemble the members that were measured last.
+    The estimate is the slowest recent sample. To discount an old spike, it is capped at
+    twice the latest sample or at ``MAX_FAST_RTT``, whichever is higher. In a large
+    cluster, most members have never been measured. They are assumed to resemble the
+    members that were measured last.
     """
     if member.path_rtts:
         samples = list(member.path_rtts)
@@ -161,7 +162,9 @@ def handle_sample(
 def handle_member_responding(
     state: MembershipState, event: MemberResponding, now: float
 ) -> list[Effect]:
-    """Measure a gossipchat node that has just joined, moved or refuted a suspicion."""
+    """
+    Measure the round trip to a gossipchat node that has just joined, moved or refuted.
+    """
     member = state.members.get(event.name)
     if member is None or member.key is None or not state.config.adaptive_timeouts:
         return []
@@ -179,7 +182,7 @@ def handle_member_responding(
 
 
 def _is_credible(state: MembershipState, member: MemberRecord, rtt: float) -> bool:
-    """Return whether a sample is either fast or in line with the current estimate."""
+    """Return whether a round-trip time is low or in line with the current estimate."""
     expected = expected_rtt(state, member) or 0.0
     return rtt <= max(MAX_FAST_RTT, _with_margin(expected))
 

@@ -207,7 +207,7 @@ class NameCheck(Check, kw_only=True):
 
 
 class ProbeState(Struct):
-    """The state of the probe loop, and of the probes that this node expects."""
+    """The state of the probes that this node sends, and those it expects to receive."""
 
     rounds: dict[int, ProbeRound] = msgspec.field(default_factory=dict)
     """The probes in progress, by sequence number."""
@@ -290,7 +290,9 @@ class HealState(Struct):
 
 
 class NameState(Struct):
-    """The name conflicts that this node is resolving, including its own."""
+    """
+    The name conflicts that this node is resolving, including any over its own name.
+    """
 
     checks: dict[tuple[NodeName, Address], NameCheck] = msgspec.field(
         default_factory=dict

@@ -129,7 +129,7 @@ def apply_alive(
 
 def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
     """
-    Return whether an alive message is from a device on the roster, if there is one.
+    Return whether an alive message is from a roster device, or True outside a team.
 
     A message from any other device is saved, because the roster change that adds the
     device may still arrive.
@@ -365,9 +365,9 @@ def _verdict_to_deliver(
     """
     Return a dead message for a returning member that this node had declared dead.
 
-    The message only informs the member, which missed the gossip about its death and
-    usually comes back by refuting a mere suspicion. It is out of date by now, so it
-    changes no member list.
+    The message tells the member that it was declared dead. The member might not find
+    out otherwise, because it missed that gossip and usually returns by refuting only a
+    suspicion. The message's incarnation is outdated, so it changes no member list.
     """
     if member.state is not State.DEAD or not member.is_our_verdict:
         return None

@@ -129,9 +129,9 @@ def resolve_blocking(host: str, port: int) -> tuple[Address, ...]:
         return tuple(Address(ip, port) for ip in _look_up(host, port))
     if _is_ipv6_link_local(literal):
         raise UsageError(
-            f"{literal} is link-local, so it is valid only with an interface name that"
-            " other members do not know; use another address of that host, or assign"
-            " it one from fd00::/8"
+            f"{literal} is link-local, so other members cannot use it (it needs an"
+            " interface name that they do not know); use another address of that host,"
+            " or assign it one from fd00::/8"
         )
     return (Address(literal, port),)
 

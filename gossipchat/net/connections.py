@@ -202,7 +202,9 @@ class NetContext:
             self.is_lan_unroutable = True
 
     def record_member_address(self, source: Address) -> None:
-        """Record an address as a member's, after authenticated traffic from it."""
+        """
+        Record that an address belongs to a member, as its traffic is authenticated.
+        """
         site = site_of(source)
         if site not in self.member_sites:
             self.member_sites.put(site, None)

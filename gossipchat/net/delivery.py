@@ -171,7 +171,9 @@ class AckMonitor:
             self._awaited_bytes = self._written_bytes
 
     def record_input(self) -> None:
-        """Note that data has arrived, since an ack may be queued behind it."""
+        """
+        Reset the silence timer on any input, since an ack may be queued behind it.
+        """
         self._seconds_without_input = 0.0
 
     def record_ack(self, received_bytes: int) -> None:

@@ -248,7 +248,7 @@ class LinkManager:
 
     def trust(self, number: int) -> None:
         """
-        Lift the limits for unauthenticated peers from a link to a verified team member.
+        Exempt a verified team member's link from the limits on unauthenticated peers.
         """
         link = self.open.get(number)
         if link is not None:

@@ -119,7 +119,7 @@ def write_listen_address(data_dir: Path, address: Address, sync: bool = False) -
 
 def track_advertise_option(settings: NodeSettings) -> str | None:
     """
-    Record ``--advertise``, or return a warning if only an earlier run had that option.
+    Save ``--advertise``, or return a warning if it used to be set and is now missing.
 
     Without the option, a node behind a forwarded port advertises its private address,
     and the members that depend on it as their relay may lose contact with each other.

@@ -267,7 +267,9 @@ class MemberFile(DelayedFile):
 
     def open(self) -> tuple[tuple[events.PersistMember, ...], dict[str, int]]:
         """
-        Return the saved members, starting with the best to rejoin, and the counters.
+        Return the saved members and counters.
+
+        The best members through which to rejoin the cluster come first.
         """
         members = worth_remembering(list(self._members.values()))
         return tuple(members), dict(self._counters)

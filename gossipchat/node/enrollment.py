@@ -133,7 +133,8 @@ class Enrollment:
         """
         Restore the name that the node's owner had before joining or leaving a team.
 
-        Both start a new database, so the name is carried across the restart in a file.
+        Joining and leaving both start a new database, so the name is carried across the
+        restart in a file.
         """
         name = take_owner_name(self._data_dir)
         if name is not None and self._chat is not None:
@@ -318,8 +319,9 @@ class Enrollment:
         if not may_leave:
             state = "has been removed from" if self._is_removed() else "is alone in"
             raise ConfirmationNeededError(
-                f"this device {state} the team {self._team_name}, which it has to leave"
-                " first; that team's messages are moved aside, not deleted"
+                f"this device {state} the team {self._team_name}, and must leave it"
+                " before joining another; that team's messages are moved aside, not"
+                " deleted"
             )
 
     def _require_not_needed_as_owner(self) -> None:
@@ -329,8 +331,8 @@ class Enrollment:
         person = team.roster.people[team.person]
         if person.role is TeamRank.OWNER and person.primary == self._node.key:
             raise RefusedError(
-                "you own this team, and it has other people; hand it over first with"
-                " `gossipchat owner NICK --recovery-key FILE`"
+                "you cannot leave a team that you own while other people are in it;"
+                " hand it over first with `gossipchat owner NICK --recovery-key FILE`"
             )
 
     # --- The new files ----------------------------------------------------------------

@@ -877,7 +877,7 @@ class RunningMember:
         self,
     ) -> tuple[dict[AuthorKey, int], BackfillProgress | None]:
         """
-        Return the number of missing log entries by author, and the backfill progress.
+        Return each author's count of missing log entries, and the backfill progress.
         """
         replication = self.peer.replication
         missing: Counter[AuthorKey] = Counter()
@@ -989,7 +989,7 @@ class RunningMember:
         return choose_advertise_address(self.bound)
 
     def _route_to(self, host: str) -> str | None:
-        """Return the local IP that routes to a host, if this member listens on it."""
+        """Return the local IP that routes to a host, or None if none is usable."""
         # A seed's name may resolve to IPv6 as well, which an IPv4 socket cannot serve.
         if ":" in host and ":" not in self.bound.host:
             return None

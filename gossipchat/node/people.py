@@ -56,7 +56,7 @@ class PeopleService:
         member_name: Returns the name of the member with a key, even if it has no chat.
 
     Attributes:
-        owner: The ID of this node's own person.
+        owner: The ID of the person who runs this node.
     """
 
     def __init__(
@@ -122,7 +122,7 @@ class PeopleService:
         return self._people.person_on(device, account)
 
     def host_nick(self, person: Person) -> str | None:
-        """Return who runs the node that a person uses, or None if it is their own."""
+        """Return the nick of whoever runs a person's node, or None if they run it."""
         if person.kind is PersonKind.OWNER or not person.devices:
             return None
         return self.get(self.person_on(person.devices[0], OWNER)).nick
@@ -198,7 +198,7 @@ class PeopleService:
 
     def bot(self, handle: str) -> Person:
         """
-        Return this node's bot with a handle, and create it on first use.
+        Return this node's bot with the given handle, creating the bot on first use.
 
         If the handle is the owner's handle or nick, the owner is returned instead.
 
@@ -256,8 +256,8 @@ class PeopleService:
         """
         Mark a person's changed key as trusted.
 
-        If someone of equal priority has the same handle, this node then gives the
-        handle to the trusted person.
+        If someone else has an equally strong claim to the person's handle, this node
+        then resolves the conflict in favor of the trusted person.
         """
         person = self._people.accept_key(id)
         self._feed(PeopleEdited())
@@ -265,7 +265,7 @@ class PeopleService:
 
     def go_online(self, id: PersonId, username: str = "") -> OnlineSession:
         """
-        Open a session for a local person, who is online until their last one ends.
+        Open a session for a local person, who stays online while any session is open.
 
         Args:
             id: The person.

@@ -67,7 +67,10 @@ class FileReader:
         Return up to ``MAX_READ_BYTES`` of verified content, or ``b""`` at the end.
         """
         if self._is_closed or offset < 0:
-            raise UsageError(f"cannot read {self.attachment.name} at {offset}")
+            raise UsageError(
+                f"cannot read {self.attachment.name} at offset {offset}: the reader is"
+                " closed or the offset is negative"
+            )
         self._access.require(self._conversation)
         length = min(length, MAX_READ_BYTES, self.size - offset)
         if length <= 0:

@@ -730,7 +730,7 @@ class PersonView:
         self, watcher: Callable[[PrivateRoom], None]
     ) -> Unsubscribe:
         """
-        Call a watcher with each of the person's private rooms whose members change.
+        Call a watcher when the members of one of the person's private rooms change.
 
         The watcher is also called once for a room that the person can no longer read.
         """

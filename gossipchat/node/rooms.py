@@ -339,7 +339,7 @@ class RoomService:
 
     async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
         """
-        Wait for the given authors' log entries that neighbors have already announced.
+        Wait to receive the log entries that neighbors have announced for these authors.
         """
         replication = self._member.peer.replication
         # In a busy cluster some newer entry is always in transit, so only the gaps that

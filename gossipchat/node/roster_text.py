@@ -60,7 +60,7 @@ class RosterText:
 
     def void(self, statement: RosterStatement, unmet: RosterEdit) -> str:
         """
-        Explain to the user that a conflicting roster change has overruled this one.
+        Explain to the user that a conflicting roster change has overruled a statement.
 
         The text begins with the consequence, such as a removed person being back in the
         team. ``unmet`` is the part of the change that has not taken effect.

@@ -76,7 +76,7 @@ class _Setting(StrEnum):
 
 class _OpenState(Struct, frozen=True, array_like=True):
     """
-    Whether a conversation is open, or when it was closed, in the form devices share.
+    A shared preference that says whether a conversation is open, or when it was closed.
     """
 
     is_open: bool = False

@@ -226,7 +226,7 @@ def name_contributor(
     usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
 ) -> MemoryUsage:
     """
-    Replace the key of the node that uses most of a memory budget with that node's name.
+    Return ``usage`` with its largest contributor identified by node name, not by key.
     """
     if not isinstance(usage.largest, bytes):
         return usage
@@ -335,7 +335,9 @@ class ActiveWarnings:
                 self._record_undecodable(event)
 
     def list(self, *extra: str) -> tuple[StatusWarning, ...]:
-        """Return the active warnings, preceded by any extra ones about this node."""
+        """
+        Return the active warnings, preceded by the ``extra`` ones about this node.
+        """
         self._expire_undecodable()
         warnings = [
             StatusWarning(member=None, text=text)
@@ -515,7 +517,9 @@ class ClockWarnings(Struct):
             self.feed(ClocksCompared(median_ms))
 
     def _find_wrong_clocks(self, median: float) -> dict[NodeName, float]:
-        """Return the seconds by which each wrong clock is ahead of the median."""
+        """
+        Map each member with a wrong clock to its offset from the median, in seconds.
+        """
         errors = {
             self.name_of(key): offset - median for key, offset in self._offsets.items()
         }

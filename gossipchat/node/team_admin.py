@@ -248,7 +248,7 @@ class TeamAdmin:
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
         """
-        Return a roster edit that reapplies a change that a conflicting one overruled.
+        Return a roster edit that reapplies an overruled change.
 
         ``change`` is a prefix of the overruled change's ID.
         """
@@ -257,7 +257,7 @@ class TeamAdmin:
     @deferred
     async def dismiss(self, change: str) -> None:
         """
-        Dismiss the warning about a roster change that a conflicting one overruled.
+        Dismiss the warning about an overruled roster change.
 
         ``change`` is a prefix of the overruled change's ID.
         """

@@ -35,5 +35,5 @@ class WebAccess(Protocol):
         Stop serving the web UI to other devices, and disconnect them.
 
         Raises:
-            GossipChatError: The web UI is fixed open, or the choice cannot be saved.
+            GossipChatError: ``is_fixed`` is true, or the choice cannot be saved.
         """

@@ -162,7 +162,11 @@ class Comparison:
     def _last_shared(
         self, feed: Feed, segment: Segment, lowest: int, highest: int
     ) -> int:
-        """Return the last entry in a range whose hashes agree, or -1 if none do."""
+        """
+        Return the last sequence number in a range at which the batch matches the feed.
+
+        The result is -1 if their hashes differ throughout the range.
+        """
 
         def differs(seq: int) -> bool:
             for corrupt in feed.corrupt:
@@ -203,10 +207,11 @@ class Comparison:
 
     def _first_shared_with_another(self, feed: Feed, first: int, last: int) -> int:
         """
-        Return the first entry in a range of the batch that another branch already has.
+        Find the batch's first entry that is stored in a branch other than ``feed``.
 
-        The result is 0 if there is none. No entry is stored twice, so ``feed`` cannot
-        contain that entry, or any of the batch's later entries.
+        The result is a sequence number from ``first`` to ``last``, or 0 if that range
+        has no such entry. No entry is stored twice, so ``feed`` cannot contain that
+        entry, or any of the batch's later entries.
         """
         shared = [
             ranges.within(first, last)

@@ -40,7 +40,7 @@ class ForkedFeed:
     Args:
         state: The replication state, which is updated in place.
         signed: The ID that the feed's batches were signed for.
-        effects: Receives a ``Rename`` for each move, so that the store can follow.
+        effects: Receives a ``Rename`` for each move, for the store to apply on disk.
     """
 
     def __init__(
@@ -142,7 +142,9 @@ class ForkedFeed:
         return self._open_provisional(root)
 
     def _open_branch(self, root: Root, first_hash: bytes) -> Feed:
-        """Return the empty branch that starts with the given entry."""
+        """
+        Create or reuse an empty branch whose first entry will have the given hash.
+        """
         branch_id = branch_of(self._signed, root.first, first_hash)
         branch = self._inventory.feeds.get(branch_id)
         if branch is None:

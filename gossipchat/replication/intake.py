@@ -252,7 +252,11 @@ def _wait_for_pending_copies(
 def _use_loaded_batch(
     state: ReplicationState, queue: ComparisonQueue, loaded: Loaded, now: float
 ) -> list[Effect]:
-    """Record the hash that a disk read found, or drop the batch that needed it."""
+    """
+    Record the hash of a stored entry that was read from disk for a comparison.
+
+    If the entry is missing or corrupt, drop the incoming batch that was waiting for it.
+    """
     _batch, link, offered = queue.arrivals[0]
     intake = _Intake(state, link, offered, now)
     if not loaded.batches:
@@ -375,7 +379,7 @@ class _Intake:
 
     def drop_duplicate(self, found_in: Feed | None = None) -> list[Effect]:
         """
-        Drop a batch whose entries we have or that retention has deleted.
+        Drop a batch whose entries are already stored or were deleted by retention.
 
         If the batch arrived over a redundant link, the broadcast tree is pruned.
         """
@@ -463,7 +467,7 @@ class _Intake:
             self._effects.append(rename)
 
     def _finish(self) -> list[Effect]:
-        """Forward what has been added, and pass it on to be persisted."""
+        """Forward the added batches, and emit ``BatchesArrived`` to persist them."""
         if not self._stored:
             return self._effects
         self._effects += self._forward(self._stored)
@@ -512,9 +516,10 @@ class _Intake:
 
     def _mark_examined(self) -> None:
         """
-        Avoid requesting the batch again if we lack it under the sender's feed ID.
+        Avoid requesting the batch from its sender again, even if it looks missing.
 
-        We may store its entries under another ID after a fork, or have deleted them.
+        It can look missing under the sender's feed ID if we store its entries under
+        another ID after a fork, or have deleted them.
         """
         feed_id = self._offered.feed
         entries = self._offered.span

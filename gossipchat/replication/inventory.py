@@ -209,7 +209,7 @@ class Inventory:
         return self._feed_budget.admits(author, FEED_BYTES)
 
     def has_room_for_segment(self, feed: Feed) -> bool:
-        """Return whether a feed may get a segment that touches none of its others."""
+        """Return whether the limits allow a feed to have one more separate segment."""
         if not feed.segments:
             return True
         if len(feed.segments) >= self.limit_for(feed.id.author, MAX_SEGMENTS):
@@ -499,9 +499,10 @@ class Inventory:
 
     def move(self, change: Rename) -> None:
         """
-        Move entries to another feed, and remove a provisional branch that this empties.
+        Move a range of entries from one feed to another.
 
-        The range must not start or end in the middle of a pending batch.
+        If the source is a provisional branch and is now empty, it is removed. The range
+        must not start or end in the middle of a pending batch.
         """
         source = self.feeds[change.old]
         target = self.feeds[change.new]
@@ -548,7 +549,7 @@ class Inventory:
 
     def _has_moved(self, feed_id: FeedId, seq: int, moves: list[Rename]) -> bool:
         """
-        Return whether a fork has moved an entry out of the feed that has it on disk.
+        Return whether a fork has moved an entry that the store reported in ``feed_id``.
         """
         feed = self[feed_id]
         cached = self.cache.find(feed_id, seq)

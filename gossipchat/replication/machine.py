@@ -230,7 +230,7 @@ class Replication:
 
     def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
         """
-        Return the last stored entries of a device's log, for use in its removal.
+        Return a device's last stored entries, for removing the device from the team.
 
         The removal lists these entries to mark where the device's valid history ends.
 

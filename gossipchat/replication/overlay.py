@@ -532,7 +532,7 @@ class Overlay:
 
     def close_excess_link(self, now: float) -> list[Effect]:
         """
-        Close one inbound link if a node in a team has too many.
+        In a team, close one inbound link if this node has too many.
 
         The newest link that has reached its minimum lifetime is closed.
         """

@@ -282,7 +282,9 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
 
 
 def receive_lack(state: ReplicationState, sender: Neighbor, lack: Lack) -> None:
-    """Cancel requests that a neighbor cannot serve, so that others can take them."""
+    """
+    Cancel requests that a neighbor cannot serve, so they can go to other neighbors.
+    """
     for item in lack.feeds:
         lacking = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
         sender.unlearn(item.feed, lacking)

@@ -270,7 +270,9 @@ class Neighbor(Struct, eq=False):
 
     @property
     def footprint(self) -> int:
-        """An estimate of the bytes in the tables that the peer can make large."""
+        """
+        The estimated size in bytes of the tables that grow with this peer's input.
+        """
         queued = len(self.outbox.urgent) + len(self.outbox.normal)
         queued += len(self.unannounced) + len(self.deferred)
         authors = len(self.lazy) + len(self.pruned) + len(self.tree_changes)

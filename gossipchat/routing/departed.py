@@ -17,7 +17,9 @@ RETRY_INTERVAL = 3.0
 
 
 def handle_move(state: RoutingState, now: float) -> list[Effect]:
-    """Start watching the members that left before this host's address changed."""
+    """
+    After an address change, start trying to rejoin through members that have left.
+    """
     state.moved_at = now
     return [after(0, _try_one, now)]
 

@@ -61,7 +61,9 @@ class RouteTag(Struct, frozen=True):
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """Parse the value of a tag. A missing or malformed tag has no hints."""
+        """
+        Parse a ``gc-route`` tag. A missing or malformed tag gives an empty result.
+        """
         try:
             relays, lan, site = text.split(" ")[:3]
             return cls(
@@ -177,12 +179,14 @@ class RouteDirectory:
         return member is not None and member.key is None
 
     def relays_in(self, route: RouteTag) -> list[KnownNode]:
-        """Return the members that a tag names, if they are able to act as relays."""
+        """Return the members listed in a ``gc-route`` tag that can act as relays."""
         entries = map(self._by_relay_id.get, route.relays)
         return [entry for entry in entries if entry and entry.can_relay]
 
     def names_of(self, keys: Iterable[AuthorKey]) -> tuple[NodeName, ...]:
-        """Return the names of the members with the given keys, skipping strangers."""
+        """
+        Return the names of the members with the given keys, skipping unknown keys.
+        """
         return tuple(self._by_key[key].name for key in keys if key in self._by_key)
 
     def update(self, member: Member) -> None:
@@ -243,7 +247,7 @@ def address_hash(address: Address) -> int:
 
 
 def site_of(public_host: str) -> int:
-    """Hash a public IP address to a site, which is never ``UNKNOWN_SITE``."""
+    """Hash a public IP address to a site ID, which is never ``UNKNOWN_SITE``."""
     digest = sha256(public_host.encode(errors="replace")).digest()
     return int.from_bytes(digest[:4]) or 1
 

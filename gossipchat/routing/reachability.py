@@ -111,7 +111,7 @@ class DialBackStream(Struct, frozen=True, eq=False):
 def handle_ping(
     state: RoutingState, event: membership.StreamReceived, ping: Ping, now: float
 ) -> list[Effect] | None:
-    """Handle a TCP ping if it is part of a test. Return None for any other ping."""
+    """Handle a TCP ping that is part of a reachability test, or else return None."""
     if ping.source_node == REQUEST_MARKER:
         return _handle_request(state, event, ping, now)
     if ping.source_node == RELAYED_REQUEST_MARKER:
@@ -179,7 +179,7 @@ def _handle_request(
 
 def must_stay_quiet(state: RoutingState) -> bool:
     """
-    Return whether membership must be kept off the network until the first test.
+    Return whether to drop membership's traffic until the first reachability test.
 
     Membership gossips this node's address as soon as it knows of a live member, and a
     join is not the only way to learn of one. In a team, the link to a seed precedes the
@@ -379,7 +379,9 @@ def _record_evidence(
 def _should_be_relayed(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
-    """Return whether this node should use relays, given the result of a test."""
+    """
+    Return whether this node should use relays, given a reachability test's result.
+    """
     if state.setting is not Reachable.AUTO:
         return state.is_relayed
     if state.is_relayed:
@@ -394,7 +396,9 @@ def _should_be_relayed(
 def _should_start_relaying(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
-    """Return whether a test shows that a node without relays needs them."""
+    """
+    Return whether a reachability test shows that this node must start using relays.
+    """
     is_confirmed = state.schedule.is_confirmed
     if not reply.is_connecting:
         # The tester is too busy. Relays always work, so they are the safe guess.
@@ -417,7 +421,7 @@ def _speaks_for_everyone(
     state: RoutingState, test: ReachabilityTest, reply: ReplyFromTester
 ) -> bool:
     """
-    Return whether a test's result also applies to the other members.
+    Return whether one member's test of our reachability holds for all members.
 
     It does not if the member that ran the test may be behind the same NAT as this node,
     while other members are outside it.
@@ -540,7 +544,7 @@ def suspect_move(state: RoutingState, now: float) -> list[Effect]:
 
 def consider_tester(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
     """
-    Request a reachability test from the first member seen on each other network.
+    Ask a member to test our reachability if it is the first seen on a remote network.
 
     The members of an office can all reach each other. They find out that they are
     behind NAT only when a member appears outside the office.
@@ -571,7 +575,7 @@ def _schedule(state: RoutingState, delay: float, now: float) -> list[Effect]:
 
 
 def _run_scheduled_test(state: RoutingState, due: float, now: float) -> list[Effect]:
-    """Start a test if one is still needed, and schedule the next one."""
+    """Start a reachability test if one is still needed, and schedule the next one."""
     schedule = state.schedule
     if due != schedule.due or state.is_leaving:
         return []  # An earlier timer has replaced this one, or the node is stopping.
@@ -595,7 +599,7 @@ def _tests_periodically(state: RoutingState) -> bool:
 
 
 def _schedule_with_backoff(state: RoutingState, now: float) -> list[Effect]:
-    """Schedule the next test, and double the interval for the one after it."""
+    """Schedule the next reachability test, with exponential backoff."""
     schedule = state.schedule
     if state.next_testers:
         delay = FIRST_INTERVAL
@@ -619,7 +623,9 @@ def _address_of_next_tester(state: RoutingState, now: float) -> Address | None:
 
 
 def _choose_tester(state: RoutingState) -> AuthorKey | None:
-    """Choose the member for the next reachability test, starting with queued ones."""
+    """
+    Choose a member to test our reachability, preferring those in ``next_testers``.
+    """
     state.schedule.turn += 1
     if state.next_testers:
         key, _ = state.next_testers.pop_oldest()

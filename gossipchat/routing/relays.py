@@ -124,7 +124,7 @@ def handle_link_silent(state: RoutingState, link: Link, now: float) -> list[Effe
 def handle_dial_failed(
     state: RoutingState, peer: AuthorKey, now: float
 ) -> list[Effect]:
-    """Back off from a peer that could not be dialed, and consider another."""
+    """Back off from a peer that could not be dialed, and schedule a review of links."""
     if peer not in state.dialing:
         return []
     state.dialing.discard(peer)
@@ -169,7 +169,8 @@ def close_all_links(state: RoutingState, now: float) -> list[Effect]:
     """
     Close every link, because the local address that they use is probably gone.
 
-    The kernel sends nothing on such a connection, so it never even looks silent.
+    The kernel sends nothing on such a connection, so ``LinkSilent`` would never report
+    it.
     """
     state.dial_history.clear()
     state.had_relay_at = now
@@ -268,7 +269,7 @@ def _review(state: RoutingState, due: float, now: float) -> list[Effect]:
 
 def _shorten_backoffs(state: RoutingState, now: float) -> None:
     """
-    Apply the current limit on the redial delay to earlier failures too.
+    Shorten any pending redial delay that exceeds the current limit.
 
     A delay that was chosen while this node had a relay would otherwise keep it from
     dialing the only other relay for half a minute after losing the first.

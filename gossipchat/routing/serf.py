@@ -93,7 +93,11 @@ def _address_to_contact(message: memberlist.Message) -> Address | None:
 
 
 def bridge_event(state: RoutingState, event: UserEventReceived) -> list[Effect]:
-    """Queue a new user event for bridging, if the cluster contains both groups."""
+    """
+    Queue a new user event to be sent directly to Serf agents and relayed members.
+
+    This does nothing unless the cluster has both kinds of member.
+    """
     part = event.forwardable
     if part is None or state.is_relayed:
         return []

@@ -90,7 +90,7 @@ class LinkQuestion(Struct, eq=False):
 
 
 class PendingCheck(Struct, eq=False):
-    """A check of which key is at an address, while this node is asking its relays."""
+    """An identity check that is waiting for our relays to confirm an address's key."""
 
     request: CheckIdentity
     deadline: float = inf
@@ -98,7 +98,7 @@ class PendingCheck(Struct, eq=False):
 
 
 class ReplyFromTester(Struct, frozen=True):
-    """A member's response to our request for a test. See ``ReachabilityReply``."""
+    """A response to our request for a reachability test. See ``ReachabilityReply``."""
 
     key: AuthorKey
     observed_host: str

@@ -31,7 +31,7 @@ SYNC_INTERVAL = 1.0
 
 
 def open_stream(state: RoutingState, request: OpenStream, now: float) -> list[Effect]:
-    """Open a stream, or its substitute, when one of its two ends is relayed."""
+    """Carry out a TCP ping or a push/pull when this node or its target is relayed."""
     if state.members.is_serf_agent(request.to):
         return [_fail(request, "it is a Serf agent, which cannot relay for this node")]
     if isinstance(request.message, PushPull):
@@ -122,7 +122,7 @@ def handle_link_query(
 
 
 def handle_link_report(state: RoutingState, report: LinkReport) -> list[Effect]:
-    """Record a relay's response to a query."""
+    """Record a relay's response to a ``LinkQuery`` about its link to a member."""
     question = state.questions.get(report.nonce)
     if question is not None:
         question.has_report = True

@@ -28,10 +28,10 @@ blocked."""
 
 def handle_tcp_ping(state: RoutingState, ping: Ping, now: float) -> list[Effect]:
     """
-    Watch for UDP packets, because a member has had to fall back on a TCP ping.
+    Check whether incoming UDP is blocked, because a member fell back on a TCP ping.
 
-    One ping is not enough. The connection may have been lucky on a lossy network, or a
-    partition may have begun right after it.
+    The check starts only after a second TCP ping. A single ping may have gotten through
+    a lossy network by chance, or a partition may have begun right after it.
     """
     # A relayed member never sends UDP, so its TCP pings say nothing about it.
     if state.uses_relays or ping.source is None or ping.source.is_relayed:

@@ -190,7 +190,7 @@ class DiskBudget(NamedTuple):
     @property
     def statements_per_signer(self) -> int:
         """
-        The bytes of one signer's rule changes that are protected from retention.
+        The maximum size of one signer's rule changes that is exempt from retention.
 
         The same limit applies separately to the signer's changes to private room
         membership.
@@ -211,7 +211,9 @@ def batch_cost(stored: StoredBatch) -> int:
 
 
 def state_cost(stored: StoredBatch, *, is_new_feed: bool) -> int:
-    """Estimate the space for the feed and the room records that a batch adds."""
+    """
+    Estimate the space for a batch's private room records, and for its feed row if new.
+    """
     records = sum(ROOM_RECORD_BYTES + len(record.body) for record in stored.records)
     return records + (FEED_BYTES if is_new_feed else 0)
 

@@ -18,9 +18,9 @@ class StoreConfig:
     keeps messages forever."""
 
     max_bytes: int = field(default=0, metadata={"least": 0})
-    """Maximum size of the data directory in bytes, at least 4000000. This node deletes
-    the oldest messages of the authors that send or store the most to stay below it. 0
-    means no limit."""
+    """Maximum size of the data directory in bytes, not counting attachments. It must be
+    at least 4000000, or 0 for no limit. To stay below it, the node deletes the oldest
+    messages of the authors that send or store the most."""
 
     author_bytes_per_day: int = field(default=64 << 20, metadata={"least": 0})
     """Maximum number of bytes stored per author per day. If another author exceeds it,

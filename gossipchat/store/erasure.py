@@ -177,7 +177,7 @@ class Eraser:
         Queue the batches that new deletions apply to, and erase the first few.
 
         Args:
-            batches: The result of ``before_write``, which has been written since.
+            batches: The batches from ``before_write``, which the caller has now stored.
 
         Returns:
             The estimated number of bytes written.
@@ -297,8 +297,8 @@ class Eraser:
         """
         Clear the content from the message rows of erased entries.
 
-        ``erased`` maps sequence numbers to entries. The result is the part of it for
-        which the ``entries`` table has no row.
+        ``erased`` maps sequence numbers to entries. The result is the same mapping,
+        reduced to the entries that have no row in the ``entries`` table.
         """
         execute = self._database.execute
         numbers = [run.number_of(seq) for seq in erased]

@@ -44,7 +44,7 @@ class HeldReplies:
         """False if no reply is held, which spares most writes a query."""
 
     def roll_back(self) -> None:
-        """Forget what was learned in a transaction that has been rolled back."""
+        """Reset the cached result of ``exist`` after a transaction is rolled back."""
         self._may_exist = True
 
     def exist(self) -> bool:
@@ -90,7 +90,9 @@ class HeldReplies:
         return orphans
 
     def row_for(self, feed_row: int, reply: ChatMessage) -> tuple[object, ...]:
-        """Return the row of ``future`` that holds a reply. The caller inserts it."""
+        """
+        Build a held reply's row, for the caller to insert into the ``future`` table.
+        """
         self._may_exist = True
         encoded = msgpack.encode(reply)
         parent = reply.reply_to and _key_of(reply.reply_to)
@@ -98,7 +100,9 @@ class HeldReplies:
 
     def wake(self, shown: Iterable[ChatMessage | Reference]) -> int:
         """
-        Make the held replies to newly visible messages or placeholders due.
+        Mark held replies as ready to show, now that their parents are visible.
+
+        ``shown`` has the messages and placeholders that have just become visible.
 
         Returns:
             The total size of those replies in bytes, or 0 if there are none.

@@ -63,7 +63,7 @@ class HidingStep:
     split into steps so that it does not hold up other writes.
 
     Attributes:
-        hidden: The messages that have left ``entries``.
+        hidden: The messages that were removed from the ``entries`` table.
         written_bytes: The size of the rows that were written for them.
     """
 

@@ -305,7 +305,11 @@ class Reader:
         operator: Literal["<", ">"],
         bound: PageBound | int,
     ) -> str:
-        """Build the SQL for a bound, including a term that can use the HLC index."""
+        """
+        Build the SQL condition for the upper or lower bound of a page of history.
+
+        The condition includes a term that lets SQLite use the HLC index.
+        """
         if isinstance(bound, int):
             # An entry's HLC is never earlier than its wall time. It can be later, but
             # by more than this allowance only if the author's clock is days behind.
@@ -474,7 +478,7 @@ class Reader:
         self, conversation: Conversation, max_n: int | None, max_wall_ms: int | None
     ) -> tuple[int, int | None]:
         """
-        Find the message with text that arrived last in a conversation.
+        Find the text message that arrived most recently in a conversation.
 
         ``max_n`` and ``max_wall_ms``, if given, are upper bounds on its arrival number
         and its wall time.
@@ -731,7 +735,7 @@ def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
 
 
 def scope_filter(scope: Scope) -> ScopeFilter:
-    """Build the condition that selects the messages in some conversations."""
+    """Build the SQL condition that selects the messages within ``scope``."""
     condition, parameters = _conversations_in(scope)
     if isinstance(scope, ConversationScope):
         # This form lets SQLite use the indexes that start with the conversation.
@@ -758,7 +762,7 @@ def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
 
 
 def _conversations_in(scope: Scope) -> ScopeFilter:
-    """Build the condition that selects rows of the ``conversations`` table."""
+    """Build the SQL condition that selects a scope's rows in ``conversations``."""
     if scope is None:
         return ScopeFilter(condition="TRUE", parameters={})
     if isinstance(scope, PartialRoom):

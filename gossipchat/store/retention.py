@@ -151,7 +151,7 @@ class Step(Struct):
 
     @property
     def is_finished(self) -> bool:
-        """Whether the transaction has done as much as it may."""
+        """Whether the transaction has reached its limit on bytes or on deletions."""
         return self.remaining_bytes <= 0 or self.remaining_deletions <= 0
 
     def spend(self, author: AuthorKey, cost: int) -> None:
@@ -170,7 +170,7 @@ class _Usage(NamedTuple):
     """Whether the author loses data before all others, because it is flooding and is
     not one of the long-established authors."""
     flood_bytes: int
-    """What the author has sent recently, or 0 if that is too little to be a flood."""
+    """The bytes that the author has sent recently, or 0 if too few to be a flood."""
     total_bytes: int
     state_bytes: float
     author: AuthorKey
@@ -232,7 +232,7 @@ class Retention:
 
     def add(self, author: AuthorKey | None, size: int, written_ms: int) -> None:
         """
-        Add to a daily total when the current transaction commits.
+        Add bytes to an author's daily total once the current transaction commits.
 
         Args:
             author: The author, or None for this node.
@@ -292,7 +292,7 @@ class Retention:
         return step
 
     def enforce_quotas(self, config: StoreConfig) -> Step:
-        """Delete some of the data that exceeds the limits for a single author."""
+        """Delete some of the data that exceeds the per-author limits."""
         step = Step(remaining_bytes=self.budget.transaction)
         quota = config.author_bytes_per_day
         for (author, day), size in self.daily_bytes.items():

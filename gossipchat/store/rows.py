@@ -121,7 +121,9 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
 
 
 def body_from_columns(text: str, encoded: bytes | None) -> Body:
-    """Put a body back together, or raise ``DecodeError`` if it is corrupt."""
+    """
+    Rebuild a message body from its columns, or raise ``DecodeError`` if it is corrupt.
+    """
     if encoded is None:
         return Say(text=text)
     body: Body = _decode(_BODY_DECODER, encoded)

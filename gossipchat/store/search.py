@@ -202,7 +202,9 @@ def stale_bytes(database: sqlite3.Connection) -> int:
 
 def clear_stalest_shard(database: sqlite3.Connection) -> bool:
     """
-    Empty the shard that has the most deleted words. Call this inside a transaction.
+    Empty the search index shard that has the most text from deleted entries.
+
+    Call this inside a transaction.
 
     Returns:
         False if no shard has any.
@@ -217,13 +219,15 @@ def clear_stalest_shard(database: sqlite3.Connection) -> bool:
 
 
 def stale_shards(database: sqlite3.Connection) -> list[int]:
-    """Return the shards that contain deleted words."""
+    """Return the search index shards that still contain words from deleted entries."""
     rows = database.execute("SELECT id FROM shards WHERE stale_bytes")
     return [shard for (shard,) in rows]
 
 
 def clear_shard(database: sqlite3.Connection, shard: int) -> None:
-    """Empty a shard, which is then built again. Call this inside a transaction."""
+    """
+    Empty a search index shard so that it is rebuilt. Call this inside a transaction.
+    """
     index = f"words_{shard}"
     database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
     database.execute("REPLACE INTO shards (id) VALUES (?)", (shard,))

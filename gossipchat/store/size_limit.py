@@ -81,14 +81,16 @@ class SizeLimit:
     @property
     def excess_bytes(self) -> int:
         """
-        By how much the data that cannot be deleted exceeds its part of the limit.
+        The number of bytes by which undeletable data exceeds its share of the limit.
 
         The directory can be larger than the limit by this amount.
         """
         return self._extra_bytes + self._extra_people_bytes
 
     def update_capacity(self) -> None:
-        """Compute the capacity again from the budget and the other files' sizes."""
+        """
+        Recompute how large the database may grow, allowing for the files next to it.
+        """
         budget = self._retention.budget
         self._full_capacity = 0
         self._extra_bytes = 0

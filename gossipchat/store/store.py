@@ -211,7 +211,7 @@ class Store:
 
     @property
     def excess_bytes(self) -> int:
-        """By how much data that cannot be deleted exceeds its part of ``max_bytes``."""
+        """The amount by which undeletable data exceeds its share of ``max_bytes``."""
         return self._size_limit.excess_bytes
 
     # --- Opening and closing ----------------------------------------------------------
@@ -484,7 +484,7 @@ class Store:
 
     def trim(self, wall_ms: int, done: Callback[bool]) -> None:
         """
-        Run one step of enforcing ``max_age`` and the limits for a single author.
+        Run one step of enforcing ``max_age`` and the per-author limits.
 
         The result is whether anything was deleted, in which case there may be more.
         """

@@ -434,8 +434,8 @@ class LogTables:
         Make the next few postponed messages visible, with new arrival numbers.
 
         These are the future-dated and restored messages that are due, and the held
-        replies whose parents have arrived. If there are none and the request ends the
-        wait for parents, they are the other held replies.
+        replies whose parents have arrived. If there are none and the request has
+        ``ends_reply_wait`` set, held replies are shown without their parents.
         """
         due = self._take_postponed(
             "due <= ? AND NOT is_hidden ORDER BY due, future.rowid",
@@ -456,7 +456,11 @@ class LogTables:
     def _take_postponed(
         self, where: str, request: events.Reveal, *parameters: int
     ) -> list[tuple[int, ChatMessage]]:
-        """Remove a few messages from ``future``, and return them with their feeds."""
+        """
+        Remove a few messages from the ``future`` table, and return them.
+
+        Each message is paired with the row ID of its feed.
+        """
         cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future"
             f" CROSS JOIN feeds ON id = feed WHERE {where} LIMIT ?",
@@ -603,7 +607,7 @@ class LogTables:
 
     def _reread_range(self, signed: FeedId, seq: int) -> tuple[int, int]:
         """
-        Return the range of batches to reread, as their first sequence numbers.
+        Return the sequence numbers at which the first and last batches to reread start.
 
         The range runs from the batch that contains ``seq`` to the feed's last batch.
         """
@@ -617,7 +621,9 @@ class LogTables:
         return first, last or 0
 
     def _reread_step_end(self, signed: FeedId, first: int, last: int) -> int:
-        """Return the first sequence number of the last batch to reread in one step."""
+        """
+        Return the highest sequence number at which a batch in this step can start.
+        """
         step_end = min(first + MAX_ENTRIES_PER_STEP, last)
         size = 0
         for batch_first, batch_size in self._select_signed_batches(
@@ -696,9 +702,10 @@ class LogTables:
 
     def _postpone(self, feed_row: int, message: ChatMessage) -> bool:
         """
-        Store a message in the table ``future``, if it is future-dated or already there.
+        Postpone a message if necessary, and return False if it can be shown now.
 
-        Returns False if the message is not already in that table and can be shown now.
+        A future-dated message is added to the ``future`` table. A message that is
+        already in that table is updated and stays postponed.
         """
         updated = self.database.execute(
             "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
@@ -745,7 +752,9 @@ class LogTables:
         return tuple(shown)
 
     def _wake_replies(self, shown: Iterable[ChatMessage | Reference]) -> bool:
-        """Make the held replies to messages due, and return whether there were any."""
+        """
+        Mark held replies to ``shown`` as ready to show, and return whether any exist.
+        """
         size = self._held.wake(shown)
         self.written_bytes += size
         return size > 0
@@ -926,7 +935,7 @@ def _future_row(feed_row: int, message: ChatMessage) -> Row:
 
 
 def _search_text(text: str, formatting: Spans | None) -> str | None:
-    """Return the text to index, or None if that is the text as it was typed."""
+    """Return a message's text for the search index, or None if it equals ``text``."""
     if not text:
         return None
     plain = text if formatting is None else plain_text(formatting)

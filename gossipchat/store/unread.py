@@ -92,7 +92,8 @@ def count_unread(
         query: What to count.
         newest: The arrival number of the conversation's last message.
         previous: An earlier result. Unless the mutes have changed, the messages that it
-            skipped are not examined again. A muted bot may have sent a million.
+            skipped are not examined again. A muted bot may have sent a million
+            messages.
     """
     if newest <= query.read_marker:
         return Unread(query=query, newest=newest)

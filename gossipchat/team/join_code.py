@@ -112,5 +112,5 @@ def _unpack_addresses(packed: bytes) -> tuple[Address, ...]:
         addresses.append(Address(str(host), port))
         packed = packed[end:]
     if not 1 <= len(addresses) <= MAX_CODE_ADDRESSES:
-        raise ValueError("wrong number of addresses")
+        raise ValueError("wrong number of addresses in the invite code")
     return tuple(addresses)

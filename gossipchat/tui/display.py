@@ -355,7 +355,9 @@ class FullScreenApp:
 
     def _replay_typeahead(self) -> None:
         """
-        Apply keys typed while a command was pending, until another one is pending.
+        Replay the keys that were typed while a command was pending.
+
+        The replay pauses if one of those keys submits another command.
         """
         if self._is_replaying:
             return

@@ -125,7 +125,7 @@ class Draft:
         self._entries = [*history, new_message]
 
     def _take(self) -> str:
-        """Remove the entry that is shown, and return to the new message."""
+        """Remove and return the text in the box, and show the history's last entry."""
         text = self._shown.text
         if self._shown is self._entries[-1]:
             self._shown.text = ""

@@ -130,7 +130,9 @@ def message_rows(message: schema.Message, label: str, columns: int | None) -> li
 
 
 def pending_rows(nick: str, text: str, columns: int) -> list[Row]:
-    """Render text that the node has not accepted yet. It has no time so far."""
+    """
+    Render a message that the node has not accepted yet, with ``--:--`` as its time.
+    """
     heading: Row = [("meta", "--:-- <"), ("bold", escape_invisible(nick)), ("", "> ")]
     return _lay_out_rows(heading, (Text(text.rstrip()),), f"  {SENDING}", columns)
 

@@ -30,9 +30,7 @@ REMOVED_BANNER = (
 
 
 class Device(NamedTuple):
-    """
-    A team's device or a cluster's member, as the terminal UI's status bar counts it.
-    """
+    """A team device or cluster member that is counted in the status bar."""
 
     name: str
     owner: schema.PersonInfo | None

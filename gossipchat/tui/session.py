@@ -81,8 +81,8 @@ class ChatSession(ABC):
         current: The conversation that the user is viewing and sending to.
         conversations: The node's list of conversations, by ID.
         has_input_history: Whether the user can press Up to recall refused text.
-        awaited: The command whose result the following keys are waiting for.
-        typeahead: The keys that are waiting. The caller adds and removes them.
+        awaited: The command that must finish before further keystrokes are applied.
+        typeahead: The buffered keystrokes. The caller adds and removes them.
         refusal_count: The number of inputs that were refused since a message was last
             sent or the conversation was switched.
         transfers: The uploads and downloads. The caller gives it a way to connect, and
@@ -133,7 +133,7 @@ class ChatSession(ABC):
     @abstractmethod
     def _perform(self, result: schema.InputResult) -> None:
         """
-        Display a command's output, and carry out its action unless that is to quit.
+        Display a command's output, and carry out any client action other than quit.
         """
 
     # --- The connection ---------------------------------------------------------------
@@ -355,7 +355,9 @@ class ChatSession(ABC):
         self.outbox.add(outgoing)
 
     def stop_waiting(self) -> None:
-        """Release the keys that are waiting for the result of a command."""
+        """
+        Stop waiting for a command's result, so that buffered keystrokes can be applied.
+        """
         self.awaited = None
 
     def switch_to(self, conversation: schema.ConversationInfo) -> None:

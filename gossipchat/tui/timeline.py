@@ -172,7 +172,9 @@ class Timeline:
                 self._replace(renamed)
 
     def reload_quotes(self, old_nick: str) -> None:
-        """Fetch the loaded quotes again if they may contain a nick that has changed."""
+        """
+        Reload the quotes shown above replies if any of them contains ``old_nick``.
+        """
         messages = self.messages
         if not any(each.quote and old_nick in each.quote.text for each in messages):
             return

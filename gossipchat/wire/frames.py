@@ -180,7 +180,7 @@ class Evidence(ArrayMessage, frozen=True, tag=53):
     statements: tuple[bytes, ...]
 
     def is_valid(self) -> bool:
-        """Check the total size of the statements."""
+        """Return whether the roster statements fit in ``MAX_EVIDENCE_BYTES``."""
         return sum(map(len, self.statements)) <= MAX_EVIDENCE_BYTES
 
 
@@ -455,7 +455,7 @@ class RosterStatements(ArrayMessage, frozen=True, tag=50):
     covers."""
 
     def is_valid(self) -> bool:
-        """Check the total size of the statements."""
+        """Return whether the roster statements fit in ``MAX_STATEMENT_FRAME_BYTES``."""
         return sum(map(len, self.statements)) <= MAX_STATEMENT_FRAME_BYTES
 
 
@@ -532,7 +532,7 @@ class TransferSegment(ArrayMessage, frozen=True, tag=70):
     """Whether the last part continues in the first part of the next segment."""
 
     def is_valid(self) -> bool:
-        """Check the total size of the parts."""
+        """Return whether the segment's parts fit in ``MAX_SEGMENT_BYTES``."""
         return sum(map(len, self.parts)) <= MAX_SEGMENT_BYTES
 
 

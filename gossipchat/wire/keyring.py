@@ -178,9 +178,9 @@ class KeyRing:
             return plain, key in self.retired
         raise KeyMismatchError(
             "encryption",
-            "the other node uses another cluster key, so one of the two hosts has an"
-            " outdated or wrong keyring.json, or belongs to a team, which needs an"
-            " invite",
+            "the other node uses another cluster key: one of the two hosts either has"
+            " an outdated or wrong keyring.json, or needs an invite to the other's"
+            " team",
         )
 
 

@@ -316,7 +316,10 @@ def encode_serf(message: SerfMessage | Coordinate) -> bytes:
     if isinstance(message, Relay):
         return _encode_relay(message)
     if isinstance(message, Query) and _is_key_query_without_key(message):
-        raise UsageError(f"{message.name} without a key would crash Serf agents")
+        raise UsageError(
+            f"cannot send the query {message.name} without a key:"
+            " it would crash Serf agents"
+        )
     return go.encode(message)
 
 

@@ -160,7 +160,7 @@ def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> 
     assert violations(io_violations, store) == []
 
 
-def test_global_reactor_is_rejected_only_below_the_node() -> None:
+def test_global_reactor_import_is_rejected_only_in_layers_below_the_node() -> None:
     text = "from twisted.internet import reactor"
     assert len(violations(reactor_violations, module("net/transport.py", text))) == 1
     assert violations(reactor_violations, module("tap.py", text)) == []

@@ -57,9 +57,9 @@ RELEASES = [Release(path) for path in sorted(FIXTURES.iterdir()) if path.is_dir(
 
 def project(actual: Any, recorded: Any) -> Any:
     """
-    Return a JSON value with only the keys that the recorded value also has.
+    Return the JSON value ``actual`` without the keys that ``recorded`` lacks.
 
-    A later version may add fields, so compare the result with the recorded value.
+    The result can be compared with ``recorded`` even if a later version adds fields.
     """
     if isinstance(actual, dict) and isinstance(recorded, dict):
         shared = [key for key in recorded if key in actual]

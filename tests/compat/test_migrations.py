@@ -72,7 +72,9 @@ def test_upgraded_database_has_the_same_schema_as_a_new_one(
     assert dump(upgraded)["version"] == dump(new)["version"] == SCHEMA_VERSION
 
 
-def test_upgrade_keeps_the_protected_room_rules_and_their_usage(path: Path) -> None:
+def test_upgrade_preserves_protected_room_rules_and_disk_usage_totals(
+    path: Path,
+) -> None:
     rule = (b"a" * 32, 1, 2, 3, 4, "#ops", "sender", b"body")
     with closing(connect(path)) as database:
         database.execute("INSERT INTO old_rules VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rule)

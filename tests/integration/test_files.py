@@ -39,7 +39,7 @@ def count_from(uploader: ChatNode, node: ChatNode) -> int:
 async def wait_for_status(
     view: PersonView, message_id: EntryId, **expected: object
 ) -> FileStatus:
-    """Wait until a message is readable, and its file's status has some values."""
+    """Wait until a message is readable, and its file has the expected status."""
     arrived = []
     unsubscribe = view.watch_messages(lambda message: arrived.append(message.id))
     if await view.message(message_id) is None:

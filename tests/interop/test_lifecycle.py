@@ -100,7 +100,7 @@ def test_restarted_node_and_agent_handle_missed_events_only_with_replay(
     assert handled_by(agent) == [*repeated, *expected]
 
 
-def test_after_a_crash_only_the_agent_handles_missed_events_when_it_rejoins(
+def test_agent_handles_the_events_missed_during_a_crash_but_a_node_does_not(
     lab: Lab,
 ) -> None:
     """The agent and the node have no seeds, and rejoin through their stored members."""

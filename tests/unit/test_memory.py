@@ -38,7 +38,9 @@ def test_full_memory_budget_evicts_the_oldest_item_of_its_largest_user(
         assert budget.used == sum(table.values()) + overhead <= budget.limit
 
 
-def test_early_small_user_of_a_memory_budget_is_not_evicted_by_many_newcomers() -> None:
+def test_newcomers_cannot_evict_a_small_early_contributor_from_a_memory_budget() -> (
+    None
+):
     budget = Budget[str, int]("test", LIMIT)
     budget.charge("honest", 0, ALLOWANCE)
 
@@ -49,7 +51,7 @@ def test_early_small_user_of_a_memory_budget_is_not_evicted_by_many_newcomers() 
     assert budget.usage().overflows > 0
 
 
-def test_filling_memory_budget_refuses_its_heavy_users_first_and_then_newcomers() -> (
+def test_memory_budget_refuses_heavy_contributors_before_newcomers_as_it_fills_up() -> (
     None
 ):
     """A known contributor that stays within its allowance is still admitted."""

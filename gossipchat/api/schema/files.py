@@ -155,7 +155,7 @@ class DownloadRequest(
 class FetchFileRequest(
     SingleRequest[FileStatusInfo], frozen=True, kw_only=True, tag="fetch_file"
 ):
-    """Start fetching a message's file from other members, or try again."""
+    """Start fetching a message's file from other members, or retry a failed fetch."""
 
     target: MessageId
 

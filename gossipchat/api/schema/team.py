@@ -133,7 +133,7 @@ class TeamLeft(Result, frozen=True, kw_only=True):
 class CreateTeamRequest(
     SingleRequest[TeamCreated], frozen=True, kw_only=True, tag="create_team"
 ):
-    """Create a team with this node's person as its owner, and restart the node."""
+    """Create a team owned by the person who runs this node, and restart the node."""
 
     name: str = ""
     """The team's name. The default is derived from the owner's nick."""

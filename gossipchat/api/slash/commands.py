@@ -60,7 +60,8 @@ async def join(call: CommandCall) -> InputResult:
     refuse_ambiguous_room(call.caller.view, room, counts_invitations=True)
     if key and not _has_key(call.caller, room):
         raise UsageError(
-            f"a room's name cannot contain spaces, and {room} does not need a key"
+            f"unexpected text after {room}; the room does not need a key, and a room's"
+            " name cannot contain spaces"
         )
     return await _enter(call.caller, schema.JoinRequest(room=room, key=key or None))
 
@@ -83,9 +84,7 @@ async def go(call: CommandCall) -> InputResult:
 
 
 async def part(call: CommandCall) -> InputResult:
-    """
-    Remove a conversation from the user's list, and stop showing it if it is current.
-    """
+    """Remove a conversation from the user's list, and switch away if they are in it."""
     caller = call.caller
     room = await _named_or_current(call)
     await conversations.part(caller, schema.PartRequest(room=room))
@@ -165,7 +164,9 @@ async def _find_conversation(caller: Caller, text: str) -> str:
         name for name in names if name[1:].casefold().startswith(wanted)
     }
     if len(matches) > 1:
-        raise RefusedError(f"{text} could mean {' or '.join(sorted(matches))}")
+        raise RefusedError(
+            f"{text} is ambiguous; it could mean {' or '.join(sorted(matches))}"
+        )
     if not matches:
         raise RefusedError(
             f"none of your conversations matches {short_repr(text)}; for another room,"

@@ -174,14 +174,14 @@ def _check_arguments(caller: Caller, command: SlashCommand, arguments: str) -> N
 
 
 def _doubt_conversation(caller: Caller, room: str) -> None:
-    """Record that the user may wrongly believe that they have left a conversation."""
+    """Require confirmation of the next message, which may be meant for another room."""
     with suppress(UsageError):  # Nothing can be sent to an unknown conversation.
         caller.doubted_conversation = caller.conversation(room)
 
 
 def _confirm_conversation(caller: Caller, room: str) -> None:
     """
-    Refuse a message if the user may wrongly believe they have left its conversation.
+    Refuse a message if the user may have meant it for another conversation.
 
     This happens after a command such as ``/join`` has failed. Only the first message is
     refused, so the user can confirm by sending it again.

@@ -31,7 +31,7 @@ _LIST_MARKER = re.compile(r" *(?:-|[0-9]+[.)]) ")
 
 
 def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
-    """Return False if a text is certainly plain, so that parsing it costs nothing."""
+    """Return whether a text may have markup. If it cannot, it needs no parsing."""
     return bool(mentions) or _has_syntax(text)
 
 

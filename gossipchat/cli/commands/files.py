@@ -108,7 +108,8 @@ def download(session: NodeSession, target: str, path: Path) -> None:
     Save the file that is attached to a message.
 
     ID is the message's ID, or the file's number as shown by `gossipchat files`. By
-    default, the file is saved in the current directory and replaces no other file.
+    default, the file is saved in the current directory and never overwrites an existing
+    file.
     """
     is_standard_output = path == Path("-")
     if is_standard_output and sys.stdout.isatty():

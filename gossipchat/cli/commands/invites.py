@@ -159,8 +159,9 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     """
     Leave your team permanently.
 
-    The team is asked to remove you. Its messages are moved aside, and the node starts
-    over with a new identity. To only stop the node, use `gossipchat stop`.
+    The team is asked to remove you. This node's copy of the team's messages is moved to
+    a backup directory, and the node starts over with a new identity. To stop the node
+    without leaving the team, use `gossipchat stop`.
     """
     from gossipchat.cli import invites
 

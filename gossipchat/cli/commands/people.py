@@ -73,8 +73,8 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
     """
     Check that a person is who they claim to be.
 
-    Compare the safety numbers with the person face to face or on the phone. A number
-    changes whenever its person gains or loses a device.
+    Compare the safety numbers with the person face to face or on the phone. A person's
+    number changes whenever they gain or lose a device.
 
     Outside a team, if someone appears with a known nick and a new key, you cannot send
     them direct messages or invite them to private rooms until you accept that key.

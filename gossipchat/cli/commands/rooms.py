@@ -194,8 +194,8 @@ def archive(session: NodeSession, room: str) -> None:
     """
     Archive a room.
 
-    The room leaves everyone's list and accepts no new messages. Its history can still
-    be read, searched and exported.
+    The room is removed from everyone's list and accepts no new messages. Its history
+    can still be read, searched and exported.
     """
     result = session.client.request(schema.ArchiveRequest(room=room))
     session.print_result(result, f"Archived {escape_controls(room)}.")

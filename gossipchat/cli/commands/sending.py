@@ -234,8 +234,9 @@ def _check_text(text: str, *, verbatim: bool) -> str | None:
     """
     Explain why text should not be posted, or return None.
 
-    Only commands for direct messages are refused. Scripts routinely send lines such as
-    ``/tmp is full`` or ``./query``, and nobody is there to confirm them.
+    Text is refused only if it looks like a direct message command, such as ``/msg``.
+    Scripts routinely send lines such as ``/tmp is full`` or ``./query``, and nobody is
+    there to confirm them.
     """
     if verbatim or len(text.split(maxsplit=1)) < 2:
         return None
@@ -271,6 +272,6 @@ def _reject_name_of_person(session: NodeSession, room: str) -> None:
     rooms = [listed.room for listed in client.stream(schema.RoomsRequest())]
     if room_name(room) not in rooms:
         raise UsageError(
-            f"{room} is a person or a node; use @NICK for a direct message, or"
-            f" '#{room}' to create a public room"
+            f"{room} is a person or a node, not a room; use @NICK for a direct message,"
+            f" or '#{room}' to create a public room"
         )

@@ -103,9 +103,9 @@ def team(
     """
     Show your team, and anything that needs attention.
 
-    A change is undone if its signer was removed or demoted at the same time, for
-    example on the other side of a partition. Check that it was not made by a thief
-    before you repeat it.
+    A change to the team, such as a removal, is undone if its signer was removed or
+    demoted at the same time, for example on the other side of a partition. Before you
+    repeat the change, check that it did not come from a stolen device.
     """
     if repeat is not None and dismiss is not None:
         raise click.UsageError("give only one of --repeat and --dismiss")
@@ -142,7 +142,8 @@ def remove(
 
     Every node closes its links to the removed devices and switches to a new cluster
     key. The messages that this node has received from them stay visible. If a removed
-    device has changed the team, you are asked which of its changes to keep.
+    device made changes to the team, such as inviting someone, you are asked which of
+    them to keep.
     """
     request = schema.RemoveRequest(
         user=nick,
@@ -188,14 +189,17 @@ def primary_device(
     discard: tuple[str, ...],
 ) -> None:
     """
-    Choose the device from which a person changes the team.
+    Choose the device from which a person manages the team.
 
-    Only a primary device can link other devices, invite or remove. So that a thief
-    cannot choose it, an admin does so for a member, the owner for an admin, and the
-    recovery key for the owner.
+    Only a primary device can link other devices, or invite and remove people. An admin
+    chooses a member's primary device, and the owner chooses an admin's. Choosing the
+    owner's requires the recovery key. This stops a thief from making a stolen device
+    primary.
     """
     if len(names) > 2:
-        raise click.UsageError("give a device's NAME, optionally after a NICK")
+        raise click.UsageError(
+            "too many arguments; give a device's NAME, optionally after a NICK"
+        )
     request = schema.PrimaryDeviceRequest(
         user=names[0] if len(names) == 2 else None,
         device=names[-1],

@@ -50,7 +50,7 @@ class Call:
 
     @property
     def view(self) -> PersonView:
-        """The chat as the user who sent the command may see and change it."""
+        """The ``PersonView`` of the user who sent the command."""
         return self.user.view
 
     @property

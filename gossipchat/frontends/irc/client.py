@@ -191,7 +191,9 @@ class IrcClient:
             self._write(reply.with_tags(batch=self._open_batch_id), sender)
 
     def relay_lines(self, data: bytes, sender: Hashable) -> None:
-        """Send encoded lines from another user, all or none of them."""
+        """
+        Send another user's encoded lines, or drop them all if the send queue is full.
+        """
         if self.send_queue.admit(sender):
             self._close_batch()
             self.send_queue.put(data, sender)

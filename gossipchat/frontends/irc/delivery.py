@@ -69,15 +69,15 @@ class DeliveryPositions:
         self.latest_arrival = max(self.latest_arrival, n)
 
     def record(self, client: IrcClient) -> None:
-        """Record the client's position in its rooms and in its direct messages."""
+        """
+        Record a client's delivery position in each room and in its direct messages.
+        """
         if client.user is None:
             return
         self.record_in(client, [*client.user.rooms, DIRECT_MESSAGES])
 
     def record_in(self, client: IrcClient, scopes: Sequence[Scope]) -> None:
-        """
-        Record how far a client has received the messages of the given conversations.
-        """
+        """Record a client's delivery position in each of the given conversations."""
         position = self.latest_arrival
         if client.is_unresponsive:
             position = client.last_active_arrival

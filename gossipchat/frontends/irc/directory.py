@@ -51,7 +51,7 @@ class UserDirectory:
     Args:
         node: The local node.
         server_name: The source of the lines that the server itself sends.
-        delivery: Updated whenever a client stops receiving a room.
+        delivery: Updated whenever a client stops receiving a room's messages.
     """
 
     def __init__(
@@ -89,7 +89,9 @@ class UserDirectory:
         return None if person is None else self.users.get(person.id)
 
     def user(self, id: PersonId) -> User:
-        """Return a person as clients know them, whether or not they are online."""
+        """
+        Return an online person's stored snapshot, or a new one if they are offline.
+        """
         return self.users.get(id) or self.describe(id, None)
 
     def nick_of(self, id: PersonId) -> str:

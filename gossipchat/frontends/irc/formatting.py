@@ -73,7 +73,7 @@ def _has_renamed_mention(spans: Spans, nick_of: Callable[[PersonId], str]) -> bo
 
 
 def _has_markdown(text: str, spans: Spans) -> bool:
-    """Return whether a text has Markdown that IRC can show in a better way."""
+    """Return whether a text has Markdown styles or links to translate for IRC."""
     # A text with IRC codes is never parsed as Markdown.
     return not has_irc_codes(text) and any(
         type(span) in _TOGGLES or _has_label(span) for span in tree.walk(spans)

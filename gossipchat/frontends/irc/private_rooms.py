@@ -190,7 +190,11 @@ class PrivateRoomRelay:
         self._report_void_changes(user, old, new)
 
     def _report_host(self, user: LocalUser, room: PrivateRoom, added: User) -> None:
-        """Say who else can read a room if its new member uses someone else's node."""
+        """
+        Warn a user that whoever runs a new member's node can also read the room.
+
+        Nothing is sent if the new member runs their own node.
+        """
         host = self._directory.node.people.host_nick(added.person)
         if host is not None:
             text = (

@@ -199,7 +199,7 @@ class MessageRelay:
         return ModeChanges(changes=changes)
 
     def _concerns_clients(self, change: ModeChange, room: Room) -> bool:
-        """Return False for a +o or +v change that another relay reports to clients."""
+        """Return whether this relay should announce a mode change to clients."""
         if isinstance(room, PrivateRoom):
             # ``PrivateRoomRelay`` reports operators along with the membership changes.
             return change.mode != "o"

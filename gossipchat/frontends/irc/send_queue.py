@@ -141,7 +141,7 @@ class SendQueue:
 
     def admit(self, sender: Hashable) -> bool:
         """
-        Return whether the queue has room for another user's lines from this sender.
+        Return whether the queue has room for more relayed lines from ``sender``.
 
         If not, a notice that lines were skipped is queued, unless one is already
         waiting.

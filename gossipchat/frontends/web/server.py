@@ -215,8 +215,8 @@ class WebFrontend(Service):
         """
         if self.is_fixed:
             raise RefusedError(
-                "the web UI is open to other devices because of --web or --web-url;"
-                " restart the node without that option"
+                "cannot close the web UI to other devices, because --web or --web-url"
+                " keeps it open; restart the node without that option"
             )
         if self._lan_port is None:
             return
@@ -272,7 +272,9 @@ class WebFrontend(Service):
             try:
                 port = listen(0)
             except CannotListenError as exc:
-                raise RefusedError(f"cannot open a port: {exc.socketError}") from None
+                raise RefusedError(
+                    f"cannot open a port for the web UI: {exc.socketError}"
+                ) from None
         try:
             write_json(self._data_dir / LAN_PORT_FILE, port.getHost().port, sync=True)
         except StoreError:

@@ -188,8 +188,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         """
         Return the rank with which this device signs an edit.
 
-        The result is None if the primary device only links or unlinks its own person's
-        other devices, which needs no rank.
+        The result is None if a person is only linking or unlinking their other devices
+        from their primary device, which needs no rank.
         """
         is_own_device_list = (
             edit.person == self.person
@@ -232,7 +232,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
         role = edit.role or self._role_of(edit.person) or TeamRank.MEMBER
         if not devices and role is TeamRank.OWNER:
             raise RefusedError(
-                "the owner would have no device left; hand over the ownership instead"
+                "cannot remove the owner's last device; hand over the ownership instead"
             )
         root_key = self.recovery_key if rank is TeamRank.ROOT else None
         return sign_grant(
@@ -322,7 +322,11 @@ def unmet_intent(roster: TeamRoster, statement: RosterStatement) -> RosterEdit |
 def _unmet_changes(
     roster: TeamRoster, body: RosterGrant | DeviceList, current_role: TeamRank
 ) -> RosterEdit | None:
-    """Return the changes to a person's devices and role that the roster lacks."""
+    """
+    Return an edit with the parts of a statement that have not taken effect, or None.
+
+    Only the changes to the person's devices and role are considered.
+    """
     returned = frozenset(
         former.proof.device
         for former in body.former

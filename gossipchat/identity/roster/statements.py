@@ -319,7 +319,11 @@ def endorse_device(
     device: AuthorKey,
     consent: bytes,
 ) -> DeviceProof:
-    """Extend the signer's own proof to a new device that has given its consent."""
+    """
+    Return a proof that a new device belongs to the same person as the signing device.
+
+    The proof extends ``own_proof``, and includes the new device's ``consent``.
+    """
     signature = key.sign(_claim(_ENDORSEMENT_DOMAIN, team.id, own_proof.person, device))
     endorsement = DeviceEndorsement(device=device, signature=signature)
     return DeviceProof(

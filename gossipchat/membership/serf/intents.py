@@ -194,7 +194,7 @@ def start_leave(state: MembershipState, now: float) -> list[Effect]:
 
 
 def continue_leave(state: MembershipState, now: float) -> list[Effect]:
-    """Start the next phase of a leave once the current message has been gossiped."""
+    """Advance a graceful leave once our leave intent or leave message is gossiped."""
     phase = state.leave_phase
     if phase is LeavePhase.SENDING_INTENT:
         queue = state.broadcasts.intents

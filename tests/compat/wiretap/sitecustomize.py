@@ -25,7 +25,11 @@ def write(format: str, data: bytes, **context: bytes) -> None:
 
 
 def after(module: str, name: str) -> Callable[[Callable[..., None]], None]:
-    """Call the decorated function with the result and arguments of another function."""
+    """
+    Return a decorator that runs an observer after each call of ``module.name``.
+
+    The observer receives the call's result, followed by its arguments.
+    """
     owner: Any = import_module(f"gossipchat.{module}")
     class_name, _, attribute = name.rpartition(".")
     if class_name:

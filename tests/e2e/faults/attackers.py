@@ -101,7 +101,7 @@ class SybilMembers(FakeMember):
 
     def link(self, stream: socket.socket, number: int) -> bool:
         """
-        Open a link as the fake member with this index and advertise invented feeds.
+        Open a link as the fake member with this index and advertise fake feeds.
 
         Returns whether the handshake and every frame were sent without a TLS error.
         """

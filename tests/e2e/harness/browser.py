@@ -180,7 +180,9 @@ class Browser:
         self.wait_for(click, f"{label!r} can be clicked")
 
     def wait_for_text(self, words: str, selector: str = "body") -> None:
-        """Wait until an element that matches a CSS selector contains some words."""
+        """
+        Wait until an element that matches a CSS selector contains the given words.
+        """
         self.wait_for(
             lambda: any(words in text for text in self.texts(selector)),
             f"{selector} shows {words!r}",

@@ -18,7 +18,7 @@ IRC_PORT_PATTERN = re.compile(r" irc=127\.\S*:(\d+)")
 def irc_port(node: NodeProcess) -> int:
     """Read the node's IRC port from its startup line."""
     match = IRC_PORT_PATTERN.search(node.output())
-    assert match is not None, f"no irc= in {node.output()}"
+    assert match is not None, f"no IRC port in the node's output: {node.output()}"
     return int(match[1])
 
 
@@ -73,7 +73,7 @@ class Irc:
                 self.received += received
                 return received
             received.append(line.rstrip("\r\n"))
-        raise AssertionError(f"the node closed the connection after {received}")
+        raise AssertionError(f"the node closed the connection after sending {received}")
 
     def close(self) -> None:
         """Close the connection without sending QUIT."""

@@ -293,7 +293,7 @@ class Attacker:
         return statement.encode()
 
     def profile(self, size: int) -> bytes:
-        """Return the presence data of an invented person who is in many rooms."""
+        """Return the presence data of a fake person who is in many rooms."""
         rooms = [SHARED_ROOM, *(f"#{self._word(4)}" for _ in range(30))]
         state = SessionState(
             rooms=tuple(map(RoomName, rooms)), away=costly_text(self.rng, size)
@@ -332,7 +332,7 @@ class Attacker:
 
     def file_record(self, size: int) -> bytes:
         """
-        Return a log entry body that announces two invented files, with added padding.
+        Return a log entry body that announces two fake files, with added padding.
         """
         files = tuple(
             (self.rng.randrange(MAX_FILE_BYTES), self.rng.randbytes(32))
@@ -354,8 +354,7 @@ class Attacker:
 
     def handover(self, size: int) -> bytes:
         """
-        Return an entry that shares keys with the target as if it were another of the
-        attacker's own devices.
+        Return a key-sharing entry that treats the target as the attacker's own device.
         """
         return self._cipher.encrypt(self.rng.randbytes(size), [self.target.key])
 
@@ -417,7 +416,7 @@ class Attacker:
         """
         Return a message body of the given kind.
 
-        Moderation actions target only invented people and messages, because hiding or
+        Moderation actions target only fake people and messages, because hiding or
         banning honest people would not test any resource limit.
         """
         target = self._reference()

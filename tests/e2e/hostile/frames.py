@@ -39,7 +39,7 @@ def encoded_frame(attacker: Attacker, cls: Any, address: Address) -> bytes:
     Args:
         attacker: The sender.
         cls: The type of the frame.
-        address: The address for invented members, so that no traffic leaves the host.
+        address: The address for fake members, so that no traffic leaves the host.
     """
     return _first_valid(
         cls, lambda: frames.encode_frame(_message(attacker, cls, address))
@@ -129,7 +129,7 @@ def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
 
 
 def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
-    """List the honest feeds, then fill the frame with invented feeds that have gaps."""
+    """List the honest feeds, then fill the frame with fake feeds that have gaps."""
     honest_feeds = sorted({message.id.feed for message in attacker.target.messages})
     listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
     with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))

@@ -319,7 +319,9 @@ class HonestTeam:
 
 
 def current_texts(node: NodeProcess, room: str, ids: Container[str]) -> dict[str, str]:
-    """Page through a room's history, and return the current text of some messages."""
+    """
+    Page through a room's history, and return the current text for each of ``ids``.
+    """
     texts = {}
     before = None
     with node.connect() as client:

@@ -37,7 +37,7 @@ def nicks_on(node: NodeProcess) -> set[str]:
 
 def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> None:
     """
-    The attacker's invented history makes the removal too large to be flooded.
+    The attacker's fake history makes the removal too large to be flooded.
 
     The nodes therefore have to fetch it from each other, while the attacker gives each
     of them different statements to pass on.

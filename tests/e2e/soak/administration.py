@@ -195,9 +195,7 @@ class Administration:
             self._remove(primary, [linked], linked.name)
 
     def _remove(self, by: Device, devices: list[Device], name: str | None) -> None:
-        """
-        Remove the device called ``name`` from the team, or its person if it is None.
-        """
+        """Remove the named device, or the owner of ``devices`` if ``name`` is None."""
         person = devices[0].person
         device_count = sum(d.person == person for d in self._team.current_devices)
 

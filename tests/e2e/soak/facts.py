@@ -206,7 +206,7 @@ class Facts:
 
     @staticmethod
     def _is_party_to(person: str, conversation: str) -> bool:
-        """Return whether a person is in a public room or a direct conversation."""
+        """Return whether a conversation is public, or the person is a party to it."""
         return conversation.startswith("#") or person in conversation[1:].split(":")
 
 

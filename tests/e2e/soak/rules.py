@@ -246,9 +246,10 @@ def members_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    An acknowledged message reaches every device of its readers, including those that
-    join or are linked later. So does any other message that one of them shows
-    (guarantees 3 and 5).
+    Check that each acknowledged message reaches every device of its readers.
+
+    This includes devices that join or are linked later. An unacknowledged message must
+    also reach them all if any device shows it (guarantees 3 and 5).
     """
     at = checkpoint.at
     snapshots = facts.current(checkpoint)
@@ -361,8 +362,9 @@ def files_are_available(facts: Facts, checkpoint: Checkpoint) -> Violations:
     A file can be downloaded if its uploader is still in the team, or if a node has
     reported the file as safe (stored by both of its replicas).
 
-    A safe file outlives its uploader and one replica at a time. If both replicas may
-    have been removed at once, it is due only if another device still has a copy.
+    A safe file survives the removal of its uploader, and of one replica at a time. If
+    both replicas may have been removed at once, the file must be available only if
+    another device still has a copy.
     """
     at = checkpoint.at
     safe = {

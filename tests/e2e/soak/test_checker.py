@@ -470,7 +470,9 @@ def test_kicked_member_may_read_a_message_only_if_its_sender_had_missed_the_kick
     assert story.violated_rules() == {"private_text_stays_private"}
 
 
-def test_kicked_member_must_leave_the_list_of_members(story: Story) -> None:
+def test_checker_reports_a_kicked_person_who_is_still_listed_as_a_room_member(
+    story: Story,
+) -> None:
     story.kick_bert()
     story.alter("anna", room_members={ROOM: PAIR})
 

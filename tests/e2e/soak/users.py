@@ -218,7 +218,9 @@ class User:
         return replace(write, outcome=Outcome.ACKNOWLEDGED, id=message_id)
 
     def _file_content(self, marker: str) -> bytes:
-        """Return file content with a unique token, which reveals unencrypted copies."""
+        """
+        Return file content with a marker, so that unencrypted copies can be found.
+        """
         return marker.encode() + self._rng.randbytes(self._rng.choice(FILE_SIZES))
 
     def _upload(self, client: Client, write: Write, content: bytes) -> str:

@@ -39,7 +39,7 @@ def start_new_member(lab: Lab, team: TeamBuilder, seed: NodeProcess) -> NodeProc
     return lab.start("bert", seeds=[seed])
 
 
-def test_new_members_message_is_not_repeated_if_their_admission_was_not_saved(
+def test_message_is_not_delivered_twice_if_the_admission_of_its_sender_was_not_saved(
     lab: Lab,
 ) -> None:
     """
@@ -62,7 +62,7 @@ def test_new_members_message_is_not_repeated_if_their_admission_was_not_saved(
     assert len(numbers | arrival_numbers(anna, "hello")) == 1
 
 
-def test_removed_members_message_is_not_repeated_if_the_removal_was_not_saved(
+def test_message_is_not_delivered_twice_if_the_removal_of_its_sender_was_not_saved(
     lab: Lab,
 ) -> None:
     """

@@ -83,7 +83,7 @@ def test_two_people_who_each_created_a_team_can_end_up_in_the_same_team(
     assert bert.output("status").startswith("bert has been up")
 
 
-def test_chat_that_accept_opened_restarts_its_node_after_a_crash(
+def test_chat_opened_by_the_accept_command_restarts_its_node_after_a_crash(
     wired: NamespaceLab, laptops: list[Laptop]
 ) -> None:
     anna, bert = laptops

@@ -32,7 +32,7 @@ def start_mixed_cluster(lab: Lab) -> tuple[list[NodeProcess], list[NodeProcess]]
 
 
 def test_node_without_chat_rejects_say_and_stores_no_messages(lab: Lab) -> None:
-    """Its data directory stays small while the other nodes replicate 8 MB."""
+    """The node's data directory stays small while the chat nodes replicate 8 MB."""
     chat_nodes, no_chat_nodes = start_mixed_cluster(lab)
     result = no_chat_nodes[0].run_in_process("say", "lobby", "hello")
     assert result.returncode == 1

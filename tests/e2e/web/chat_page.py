@@ -53,7 +53,7 @@ def open_conversation(ui: Browser, name: str) -> None:
 
 
 def message_action(ui: Browser, words: str, button: str, item: str = "") -> None:
-    """Select the first message with some words, and use its toolbar and menu."""
+    """Select the first message with the given words, and use its toolbar and menu."""
     ui.wait_for(lambda: ui.driver.execute_script(_FOCUS_MESSAGE, words), repr(words))
     activate(ui, button, ".message:focus-within")
     if item:

@@ -88,7 +88,7 @@ def take_back_refused_text(ui: Browser) -> None:
         activate(ui, "Edit", ".send-failure")
 
 
-def test_typing_after_changing_conversation_goes_there_even_if_the_node_is_paused(
+def test_typed_text_goes_to_the_newly_selected_conversation_even_if_the_node_is_paused(
     ui: Browser, room: str
 ) -> None:
     ui.wait_for_text("anna", ".profile-card")

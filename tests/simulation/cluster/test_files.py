@@ -354,7 +354,7 @@ def test_three_downloads_saturate_a_slow_uplink_without_delaying_chat(
 
     received = sum(node.counters["file_bytes.received"] for node in receivers) - before
     usage = received / (cluster.scheduler.now - started_at) / rate
-    assert not replicas(cluster, file), "the receivers could have helped each other"
+    assert not replicas(cluster, file), "the file must have only one source"
     assert usage >= 0.85
     assert worst < 0.3
     assert count_suspicions(cluster) == 0

@@ -278,7 +278,8 @@ def test_false_death_reports_cause_no_storm_of_probes_behind_a_firewall(
 ) -> None:
     """
     Each refused TCP ping starts a crash check, and each abandoned crash check asks for
-    another probe. Those probes must not run back to back, as the reported ones do.
+    another probe. Unlike the probes of members that a push/pull reports as dead, those
+    probes must not run back to back.
     """
     cluster = start_cluster(seed, size=6)
     node = cluster.nodes["n0"]

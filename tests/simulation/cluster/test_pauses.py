@@ -54,7 +54,9 @@ def test_member_that_stays_paused_is_declared_dead_within_13_seconds(
 def test_members_that_pause_together_repeatedly_are_not_declared_dead(
     seed: int,
 ) -> None:
-    """Each of them learns of the others' pauses late, and is soon paused again."""
+    """
+    Each paused member learns of the others' pauses late, and is soon paused again.
+    """
     cluster = SimulatedCluster(seed)
     victims = cluster.start_converged(16)[:4]
     cluster.run(3)

@@ -297,7 +297,7 @@ def test_sole_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
 def test_office_lan_starts_using_relays_when_one_member_joins_a_public_node(
     seed: int,
 ) -> None:
-    """Until then, the members of the office see no sign that they need relays."""
+    """Before that join, the office's members see no sign that they need relays."""
     cluster = SimulatedCluster(seed, INTERNET)
     office = cluster.add_site("office", subnet="10.1.0")
     cluster.start("ann", site=office)
@@ -319,7 +319,7 @@ def test_office_lan_starts_using_relays_when_one_member_joins_a_public_node(
 def test_relayed_member_whose_host_vanishes_is_not_mistaken_for_a_paused_one(
     seed: int,
 ) -> None:
-    """Its link still appears to work when the first probe fails."""
+    """The member's link still appears to work when the first probe fails."""
     cluster = SimulatedCluster(seed, INTERNET)
     cluster.start("relay0")
     cluster.start("relay1", ["relay0"])

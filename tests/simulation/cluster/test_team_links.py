@@ -28,7 +28,7 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
 
 
 def start_heal(team: SimulatedTeam) -> None:
-    """Let a dead member return, so the others send their member lists on new links."""
+    """Crash and restart n2 to start a heal, in which new links carry member lists."""
     cluster = team.cluster
     cluster.crash("n2")
     assert cluster.run_until(lambda: cluster.all_consider(Status.DEAD, "n2"), timeout=5)
@@ -37,7 +37,9 @@ def start_heal(team: SimulatedTeam) -> None:
 
 
 def was_listed_at_own_address(cluster: SimulatedCluster, name: str) -> bool:
-    """Return whether another node has ever listed a host at its current address."""
+    """
+    Return whether any peer has ever listed the node at its host's current address.
+    """
     return any(
         event.member.address == cluster.nodes[name].address
         for _, observer, event in cluster.notifications_of(MemberChanged)

@@ -253,7 +253,7 @@ def test_device_whose_removal_is_undone_is_admitted_again(
     assert anna.is_linked
 
 
-def test_device_learns_its_removal_was_undone_even_if_its_peers_roster_is_full() -> (
+def test_peer_with_a_full_roster_still_tells_a_device_that_its_removal_was_undone() -> (
     None
 ):
     """

@@ -144,10 +144,13 @@ UNSEEN_ENTRIES = {
 
 
 @pytest.mark.parametrize("kind", UNSEEN_ENTRIES)
-def test_missing_dependency_of_an_unseen_entry_is_reported_by_the_next_message(
+def test_next_message_gets_the_gap_flag_if_an_undisplayed_entry_lacks_a_dependency(
     kind: str,
 ) -> None:
-    """A second unseen entry, whose dependency does arrive, must not hide the first."""
+    """
+    The dependency of a second undisplayed entry does arrive. That must not clear the
+    gap that the first entry left.
+    """
     carl = Author(CARL, 3)
     ann = FakeChatNode()
     ann.receive(BATCHES["new"])  # The other messages are now too old to be held back.
@@ -162,7 +165,7 @@ def test_missing_dependency_of_an_unseen_entry_is_reported_by_the_next_message(
     assert shown_texts(ann).endswith(" next* last")
 
 
-def test_missing_dependency_of_an_unseen_entry_does_not_flag_earlier_messages() -> None:
+def test_undisplayed_entry_that_lacks_a_dependency_flags_no_earlier_message() -> None:
     """Backfill delivers a feed newest first."""
     carl = Author(CARL, 3)
     earlier = next_batch(carl, "earlier")
@@ -390,7 +393,9 @@ def test_message_is_flagged_as_missing_context_if_its_dependency_cannot_be_saved
     assert shown_texts(ann) == following + "*"
 
 
-def test_message_is_flagged_if_its_unsaved_dependency_arrives_again_behind_it() -> None:
+def test_message_gets_the_gap_flag_if_a_failed_write_makes_its_dependency_late() -> (
+    None
+):
     ann = FakeChatNode(causal_wait=0)
     failed = ann.begin_write(BATCHES["question"])
     answer = ann.begin_write(BATCHES["answer"])

@@ -169,7 +169,7 @@ def register_batch(author: Author, body: bytes) -> Batch:
     return author.compose([entry])
 
 
-def test_persons_sessions_are_merged_into_one_online_status_on_every_node(
+def test_sessions_of_one_person_are_merged_into_one_online_status_on_every_node(
     ann: Node, bob: Node
 ) -> None:
     """

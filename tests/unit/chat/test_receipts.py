@@ -83,7 +83,7 @@ def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
     assert not node.timers
 
 
-def test_delivery_count_includes_a_member_once_and_only_if_its_receipt_covers_it() -> (
+def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages() -> (
     None
 ):
     node = node_in_cluster(3)

@@ -25,7 +25,7 @@ def run_until_wait_ends(node: FakeChatNode, *, is_backfilling: bool = False) -> 
             return node.now
 
 
-def test_idle_node_stops_waiting_after_the_causal_wait() -> None:
+def test_idle_node_releases_a_held_reply_when_the_causal_wait_expires() -> None:
     node = node_with_held_reply()
 
     assert run_until_wait_ends(node) == 2
@@ -33,7 +33,7 @@ def test_idle_node_stops_waiting_after_the_causal_wait() -> None:
     assert not node.timers
 
 
-def test_wait_continues_while_stored_messages_are_being_decrypted() -> None:
+def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
     node = node_with_held_reply()
 
     step = events.RereadDone(messages=(), remaining=None, has_held_replies=True)
@@ -48,7 +48,7 @@ def test_endless_backfill_does_not_hold_a_reply_forever() -> None:
     assert run_until_wait_ends(node, is_backfilling=True) == MAX_REPLY_WAIT
 
 
-def test_wait_starts_again_after_a_restart() -> None:
+def test_timeout_for_held_replies_starts_again_after_a_restart() -> None:
     node = FakeChatNode(stored={"has_held_replies": True}).start()
 
     assert run_until_wait_ends(node) == BACKFILL_WAIT

@@ -175,7 +175,7 @@ def test_continuous_guessing_barely_delays_an_honest_login(
 
 
 def test_queued_password_guesses_barely_delay_a_login_from_the_same_address() -> None:
-    """The login is also for the account whose password is being guessed."""
+    """The honest login and the guesses are for the same account."""
     port = Port()
     for _ in range(500):
         port.log_in(port.connect(ATTACKER), "carl", is_correct=False)

@@ -107,7 +107,7 @@ async def test_stale_socket_from_a_killed_node_is_replaced(served: ServedNode) -
         assert client.hello.name == "alice"
 
 
-async def test_empty_file_from_an_interrupted_shutdown_is_replaced(
+async def test_empty_socket_file_left_by_an_interrupted_shutdown_is_replaced(
     served: ServedNode,
 ) -> None:
     await served.frontend.stopService()

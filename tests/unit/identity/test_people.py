@@ -188,7 +188,7 @@ def test_handle_of_an_offline_person_cannot_be_taken(
 def test_disputed_handle_goes_to_its_original_holder_and_others_get_a_suffix(
     node: Node,
 ) -> None:
-    """The other three are a renamed person, an account and a guest."""
+    """A renamed person, an account and a guest all claim the holder's handle."""
     admitted = node.hear(1, "bert")
     renamed = node.hear(2, "bert", is_renamed=True)
     account = node.hear(3, "bert", ACCOUNT)
@@ -226,7 +226,7 @@ def test_typo_does_not_select_a_person_with_a_similar_handle(node: Node) -> None
 def test_id_that_is_brute_forced_to_match_a_suffix_gets_a_longer_suffix(
     node: Node, handle: str
 ) -> None:
-    """The familiar nick with the short suffix must then match neither person."""
+    """The victim's previous nick, with the short suffix, must match neither person."""
     node.hear(1, "boss", BOT)
     boss = node.hear(2, "boss", BOT)
     familiar = node.nick(boss)
@@ -253,7 +253,7 @@ def test_bots_on_different_nodes_share_a_handle_without_a_warning(node: Node) ->
         node.create(BOT, "cron")
 
 
-def test_guests_handle_is_unavailable_only_to_other_guests_and_only_while_online(
+def test_guest_reserves_a_handle_only_against_other_guests_and_only_while_online(
     node: Node,
 ) -> None:
     guest = node.hear(1, "zoe", GUEST)

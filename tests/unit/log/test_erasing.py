@@ -57,7 +57,7 @@ def test_batch_with_an_erased_message_has_the_same_hashes_but_no_body_or_salt() 
     assert erased.erase(KEYS) is erased
 
 
-def test_partly_used_batch_erases_a_deleted_body_even_outside_the_part_in_use() -> None:
+def test_batch_excerpt_also_erases_a_deleted_body_outside_its_own_range() -> None:
     excerpt = compose(ERASABLE, PERMANENT).excerpt(2, 2)
     assert PASSWORD in excerpt.encoded
 
@@ -100,7 +100,7 @@ def test_erased_batch_with_any_flipped_bit_is_rejected() -> None:
 
 
 def test_batch_is_rejected_if_erasing_its_bodies_would_exceed_the_size_limit() -> None:
-    """A node that erased it would be disconnected by every neighbor it sent it to."""
+    """Otherwise, neighbors would disconnect any node that sent the erased batch."""
     large = [replace(PERMANENT, body=bytes(MAX_ENTRY_BYTES - 100))] * 5
     spare = MAX_BATCH_BYTES - len(compose(*large, ERASABLE, PERMANENT).encoded)
     spare -= len(ERASABLE.erase(KEY).encode()) - len(ERASABLE.encode())

@@ -254,7 +254,7 @@ def test_isolated_node_warns_within_seconds_that_it_is_alone(
 
 
 def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None:
-    """Otherwise, the cluster would have to refute them all when the partition ends."""
+    """Otherwise, every suspect would have to refute when the partition ends."""
     others = b.numbered_names(12)
     node = Verifier(accuser=ME, others=others, unresponsive=others)
 
@@ -656,10 +656,10 @@ def test_peer_confirms_a_crash_only_for_the_incarnation_that_it_knows(
 
 
 @pytest.mark.parametrize("refused", [True, False])
-def test_witness_repeats_the_test_for_a_member_that_it_already_lists_as_dead(
+def test_witness_sends_a_tcp_ping_even_to_a_member_that_it_already_lists_as_dead(
     refused: bool,
 ) -> None:
-    """The earlier verdict neither confirms the crash nor cancels the peer's check."""
+    """The witness reports the result of the TCP ping, not its earlier verdict."""
     node = node_linked_to_bob_and(*OTHERS)
     node.receive(dead(BOB))
 
@@ -671,7 +671,7 @@ def test_witness_repeats_the_test_for_a_member_that_it_already_lists_as_dead(
     assert node.effects.frames(Verified) == [Verified(NONCE, gone=refused)]
 
 
-def test_witness_does_not_repeat_the_test_for_a_confirmed_crash() -> None:
+def test_witness_sends_no_tcp_ping_if_the_crash_is_already_confirmed() -> None:
     node = node_linked_to_bob_and(*OTHERS)
     node.receive(dead(BOB))
     node.receive_frame(b.key_of("ann"), BOB_CRASHED)

@@ -88,7 +88,7 @@ def test_tcp_ping_that_fails_without_signs_of_a_pause_does_not_delay_death(
 @pytest.mark.parametrize(
     ("probe_was_accepted", "status"), [(True, Status.SUSPECT), (False, Status.DEAD)]
 )
-def test_pause_that_the_probe_saw_counts_even_if_the_verifiers_connection_is_lost(
+def test_pause_detected_by_a_probe_delays_death_even_if_the_next_tcp_ping_is_lost(
     probe_was_accepted: bool, status: Status
 ) -> None:
     node = node_whose_probe_of_bob_failed(silent=probe_was_accepted)
@@ -100,7 +100,7 @@ def test_pause_that_the_probe_saw_counts_even_if_the_verifiers_connection_is_los
     assert node.status_after(2, BOB) is status
 
 
-def test_pause_that_the_probe_saw_does_not_count_after_a_refutation() -> None:
+def test_pause_detected_by_a_probe_is_forgotten_once_the_member_refutes() -> None:
     node = node_whose_probe_of_bob_failed(silent=True)
     node.receive(b.signed_alive(BOB, incarnation=2))
     node.receive(*(suspect(BOB, incarnation=2, by=name) for name in OTHERS))
@@ -165,7 +165,7 @@ def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
     assert node.receive_frame(EVES_KEY, pause_report()) == []
 
 
-def test_paused_members_refutation_is_flooded_over_the_links_once() -> None:
+def test_refutation_from_a_paused_member_is_flooded_over_the_links_once() -> None:
     node = node_that_suspects_bob()
     fail_tcp_pings(node, silent=True)
     refutation = Claims(messages=(encode(b.signed_alive(BOB, incarnation=2)),))

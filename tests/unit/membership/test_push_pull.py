@@ -280,7 +280,7 @@ def report_dead(node: Harness, names: list[NodeName]) -> None:
 
 
 def test_silent_member_that_a_push_pull_lists_as_dead_is_probed_out_of_turn() -> None:
-    """The members listed before it are probed first, and respond."""
+    """Four other members are listed as dead too. They are probed first, and ack."""
     names = b.numbered_names(30)
     node = Harness(b.quiet_config(MembershipConfig()), auto_ack=True).start()
     node.add_nodes(*names).advance(60)

@@ -393,7 +393,7 @@ def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> Non
 
 
 def test_node_survives_an_attack_that_exhausts_its_incarnation_number() -> None:
-    """It warns once, keeps probing, and starts again at 1 after a restart."""
+    """The node warns once and keeps probing. A restart resets its incarnation to 1."""
     node = Harness().start(BOB)
     warning_count = 0
     while node.member(ME).incarnation < MAX_INCARNATION:

@@ -96,7 +96,7 @@ def written_upload(device: Device) -> Upload:
     return upload
 
 
-def test_captioned_file_can_be_a_reply_can_be_edited_and_survives_a_crash(
+def test_file_message_supports_replies_and_caption_edits_and_survives_a_crash(
     devices: Devices,
 ) -> None:
     anna = devices.laptop

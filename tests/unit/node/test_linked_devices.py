@@ -282,7 +282,7 @@ def test_linked_device_cannot_delete_a_message_until_it_has_the_deletion_secret(
     assert phone.entry(message).is_erased
 
 
-def test_removed_device_cannot_erase_later_messages_or_use_an_accomplice(
+def test_removed_device_cannot_erase_later_messages_or_erase_any_through_an_accomplice(
     team: Devices,
 ) -> None:
     laptop, bert = team.laptop, team.bert

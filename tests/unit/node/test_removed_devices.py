@@ -236,7 +236,7 @@ def test_removal_that_names_a_nonexistent_entry_causes_no_endless_requests(
     assert team["bert"].texts() == ["hello"]
 
 
-def test_newcomers_entries_are_fetched_as_soon_as_their_admission_arrives(
+def test_entries_of_a_newcomer_are_fetched_as_soon_as_their_admission_arrives(
     team: InlineTeam,
 ) -> None:
     erik = admit_newcomer(team, via="anna")
@@ -519,7 +519,7 @@ def test_private_room_message_sent_after_its_authors_removal_is_hidden(
     assert bert.texts("&plans") == ["kept"]
 
 
-def test_removed_devices_flood_of_messages_is_hidden_in_small_steps(
+def test_message_flood_from_a_removed_device_is_hidden_in_small_steps(
     team: InlineTeam,
 ) -> None:
     thief = team.thief("carl")

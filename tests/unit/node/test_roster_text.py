@@ -40,7 +40,7 @@ def test_description_of_a_request_to_leave_names_the_devices_that_it_lists() -> 
     assert "planted" in text_on_owners_node(team).statement(request)
 
 
-def test_undone_change_warns_that_its_device_may_have_signed_it_after_removal() -> None:
+def test_report_warns_that_an_undone_change_may_be_signed_by_a_removed_device() -> None:
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = team.roster
     team.remove("bert")

@@ -79,7 +79,9 @@ def test_options_for_shared_keys_are_refused_in_a_team(
         make_team(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
 
 
-def test_delayed_write_does_not_overwrite_a_later_revision(tmp_path: Path) -> None:
+def test_delayed_write_does_not_overwrite_a_later_revision_of_the_team_file(
+    tmp_path: Path,
+) -> None:
     team = TeamBuilder()
     write_team(tmp_path, team.stored("anna"))
     earlier = TeamRevision(number=1, stored=team.stored("anna"))
@@ -94,7 +96,7 @@ def test_delayed_write_does_not_overwrite_a_later_revision(tmp_path: Path) -> No
     assert read_team(tmp_path) == later.stored
 
 
-def test_staged_revision_is_retried_until_it_has_been_written_once(
+def test_staged_team_file_revision_is_retried_until_a_write_succeeds(
     tmp_path: Path,
 ) -> None:
     team = TeamBuilder()

@@ -135,7 +135,10 @@ def test_packet_is_split_among_state_machines_and_unknown_parts_are_counted() ->
 
 
 def test_identity_key_of_a_renamed_node_resolves_to_its_current_name() -> None:
-    """The old name dies and is later forgotten, which must not affect the new name."""
+    """
+    The member record with the old name is declared dead and later forgotten, which must
+    not affect the record with the new name.
+    """
     node = PeerHarness()
     renamed = replace(BEN, name=NodeName("ben2"), address=OTHER_ADDRESS, incarnation=2)
     node.report(BEN, renamed)

@@ -46,7 +46,9 @@ MAX_FORKS = 4
 
 
 def write_forking_feed(rng: Random) -> list[Batch]:
-    """Build a feed whose entries are one second apart, and may fork in a batch."""
+    """
+    Build a feed of one-entry batches, one second apart, that may fork at any entry.
+    """
     writers = [author(1)]
     batches = []
     fork_probability = rng.choice((0, 0.05, 0.2))
@@ -252,7 +254,7 @@ class Fuzzer:
             steps = 0
             while self._step():
                 steps += 1
-                assert steps < 10_000, "the nodes are in a loop"
+                assert steps < 10_000, "the nodes never became idle"
             for node in self.nodes.values():
                 node.advance(delay)
         while self._step():

@@ -94,9 +94,7 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
     assert bool(node.core.behind()) == (reason == "busy")
 
 
-def test_members_log_is_accepted_even_if_the_limit_on_unknown_authors_is_reached() -> (
-    None
-):
+def test_log_of_a_member_is_accepted_even_at_the_limit_on_unknown_authors() -> None:
     node = node_with(ONE_PER_AUTHOR, max_unknown_authors=2)
 
     node.update_members(ONE_PER_AUTHOR[4].feed.author)

@@ -74,9 +74,7 @@ def test_newest_entries_are_requested_before_older_ones() -> None:
     assert take_wants(node) == [(1, want(1, 90))]
 
 
-def test_repeated_history_request_asks_urgently_for_the_newest_entries_only_once() -> (
-    None
-):
+def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() -> None:
     node = node_with_offers(100, newest_first=5)
     node.receive_batches(1, BATCHES[-1])
     node.drain_all()

@@ -200,7 +200,7 @@ class RoutingHarness:
         return self.handle(SendPacket(member.address, parts or (PART,)))
 
     def hops(self, output: Output) -> list[str | Address]:
-        """Return the peer of each frame, and the address of each packet, in order."""
+        """Return each destination in order: a frame's peer, or a packet's address."""
         return [
             self._peers[effect.link] if isinstance(effect, SendIfRoom) else effect.to
             for effect in output

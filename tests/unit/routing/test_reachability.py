@@ -42,7 +42,7 @@ COLLEAGUE = replace(reachable("colleague"), address=Address("192.168.1.11", 7946
 def request_join(node: RoutingHarness, seed: Address = SEED.address) -> OpenStream:
     """Ask the node to join, and return its request for a reachability test."""
     output = node.handle(JoinClusterRequest(seed))
-    assert not output.of(JoinClusterRequest), "the test must come first"
+    assert not output.of(JoinClusterRequest), "joined before testing reachability"
     (request,) = output.of(OpenStream)
     return request
 
@@ -163,7 +163,9 @@ def test_node_that_learns_of_the_cluster_without_joining_tests_its_address(
     assert retry.to == SEED.address
 
 
-def test_node_that_has_moved_repeats_an_unanswered_test_every_three_seconds() -> None:
+def test_unanswered_reachability_test_is_repeated_every_three_seconds_after_sleep() -> (
+    None
+):
     node = node_in_office()
     node.handle(Stalled(60.0))
     node.advance(60)
@@ -392,7 +394,10 @@ def test_restarted_node_sends_no_packets_until_its_address_has_been_tested() -> 
 
 
 def test_restarted_relay_can_ping_a_remembered_client_that_has_dialed_it() -> None:
-    """The relay has nobody to ask for a test, and its clients believe that it left."""
+    """
+    The relay has nobody to ask for a reachability test, and its clients believe that it
+    has left.
+    """
     node = RoutingHarness()
     client = relayed("client", "me", status=Status.DEAD)
     node.learn(client)

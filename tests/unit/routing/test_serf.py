@@ -91,7 +91,7 @@ def test_message_with_a_relayed_address_is_sent_only_to_gossipchat_nodes(
     assert node.send(SERVER, part) == [SendPacket(SERVER.address, (part,))]
 
 
-def test_user_event_that_happens_to_contain_a_relayed_address_is_not_removed() -> None:
+def test_user_event_is_sent_to_an_agent_even_if_it_contains_a_relayed_address() -> None:
     event = serf.UserEventMessage(1, "deploy", BOB.address.packed, coalesce=False)
     part = memberlist.encode(UserMessage(serf.encode_serf(event)))
 
@@ -171,11 +171,11 @@ def test_event_that_is_not_forwardable_is_not_bridged() -> None:
     assert node.advance(1) == []
 
 
-def test_node_without_a_link_to_a_relayed_member_bridges_nothing() -> None:
+def test_node_without_a_link_to_a_relayed_member_bridges_no_serf_events() -> None:
     assert bridge(mixed_cluster_node(), b"v1") == []
 
 
-def test_relay_bridges_nothing_once_the_last_agent_is_dead() -> None:
+def test_relay_stops_bridging_events_once_the_last_serf_agent_is_dead() -> None:
     node = relay_of_bob()
     node.learn(replace(AGENT, status=Status.DEAD))
 

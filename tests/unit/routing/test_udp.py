@@ -61,7 +61,7 @@ def test_node_with_blocked_udp_keeps_its_address_and_uses_relays_until_udp_works
 
 
 def test_end_of_a_partition_is_not_mistaken_for_blocked_udp() -> None:
-    """Connections that were waiting get through a moment before the next packet."""
+    """When a partition ends, pending TCP pings arrive before the next UDP packet."""
     node = node_linked_to_bob()
 
     output = receive_tcp_pings(node, 3)

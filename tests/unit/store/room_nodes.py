@@ -229,7 +229,9 @@ class Node:
             self.feed(Salvaged((batch.encoded,)))
 
     def begin_writes(self, *batches: Batch) -> list[events.Persist]:
-        """Receive batches one at a time, and return their writes for ``feed``."""
+        """
+        Receive batches one at a time, and return the writes to pass to ``feed()``.
+        """
         moment = effects.Moment(next(TICKS) / 1000, WALL)
         return [
             effect

@@ -88,7 +88,7 @@ def last_of(batch: Batch) -> Reference:
 
 
 def erased_by(deletion: Batch, batch: Batch) -> Batch:
-    """Return a batch as a node that has applied a deletion would send it."""
+    """Apply a deletion to a batch, and return the erased copy."""
     key = deletion.entries()[-1].deletes
     assert key is not None
     return batch.erase({lock_of(key): key})
@@ -281,7 +281,7 @@ def test_future_dated_message_is_erased_before_it_is_due(store: BlockingStore) -
 def test_deleted_body_is_erased_from_both_stored_parts_of_a_forked_batch(
     store: BlockingStore,
 ) -> None:
-    """Each excerpt contains the whole batch, including the entries of the other."""
+    """Each stored part contains the whole batch, including the other part's entries."""
     ann = Sender()
     batch = ann.send("trunk", SENSITIVE)
     store.put(batch)

@@ -174,7 +174,9 @@ def test_download_of_a_huge_file_cannot_evict_all_replicas_and_uploads(
     assert disk.counts() == {LOCAL: SLOTS // 4, ANNA: SLOTS // 4, MALLORY: 1}
 
 
-def test_own_file_is_evicted_only_once_another_member_has_it(disk: Disk) -> None:
+def test_local_upload_is_evicted_only_once_another_member_has_a_copy(
+    disk: Disk,
+) -> None:
     own = [disk.upload() for _ in range(SLOTS)]
 
     with pytest.raises(RefusedError, match="cannot evict"):

@@ -126,7 +126,7 @@ def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStore) ->
     assert not store.messages()[-1].gap
 
 
-def test_move_to_a_branch_is_ignored_if_it_does_not_match_the_stored_batches(
+def test_request_to_move_entries_to_a_branch_is_ignored_unless_it_matches_the_store(
     store: BlockingStore,
 ) -> None:
     store.put(TRUNK, LEFT)

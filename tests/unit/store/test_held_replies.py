@@ -82,10 +82,10 @@ def test_held_reply_survives_a_restart(store: BlockingStore) -> None:
     assert not store.restart().has_held_replies
 
 
-def test_only_the_first_reply_of_a_chain_is_flagged_when_the_wait_ends(
+def test_only_the_first_of_a_chain_of_held_replies_gets_the_gap_flag_on_timeout(
     store: BlockingStore,
 ) -> None:
-    """The chain arrives backward, and is longer than one step."""
+    """The replies arrive newest first, and are too many to release in one step."""
     length = MAX_ENTRIES_PER_STEP + 10
     store.put(*reversed(thread(length)[1:]))
 

@@ -367,7 +367,7 @@ def test_demoted_operator_cannot_remove_more_members() -> None:
     assert ann.members() == "ann bob dan"
 
 
-def test_members_actions_are_valid_before_they_leave_the_room_but_not_after() -> None:
+def test_actions_are_valid_only_if_taken_before_the_member_left_the_room() -> None:
     ann, bob, cat, _, eve = family(
         "ann mode +o bob; sync; bob invite dan; bob say goodbye; sync"
     )

@@ -102,7 +102,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
-def test_retention_trims_the_largest_authors_just_enough_to_free_the_excess_bytes(
+def test_retention_deletes_just_enough_data_from_the_authors_that_store_the_most(
     sizes: list[int], excess: int
 ) -> None:
     """

@@ -214,7 +214,7 @@ def invent_people(store: BlockingStore) -> None:
 
 
 def shorten_names(store: BlockingStore) -> None:
-    """Shrink most of the invented people's records, which leaves their pages in use."""
+    """Shrink most of the fake people's records, which leaves their pages in use."""
     records = [
         PersonRecord(
             device=AuthorKey(number.to_bytes(32)),
@@ -229,7 +229,9 @@ def shorten_names(store: BlockingStore) -> None:
 
 
 def invent_members(store: BlockingStore) -> None:
-    """Persist many more members than their part of ``LIMIT`` can hold."""
+    """
+    Persist far more fake members than fit in the member list's share of ``LIMIT``.
+    """
     for group in range(100):
         names = [NodeName(f"{group} {number}".ljust(250, "x")) for number in range(50)]
         address = Address("10.0.0.1", 7946)
@@ -415,7 +417,7 @@ def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
     assert {floor.feed for floor in floors} == {store.ann.feed}
 
 
-def test_one_step_trims_many_idle_authors_if_the_flooder_has_only_its_reserve(
+def test_one_retention_step_trims_many_authors_once_the_flooder_has_little_data_left(
     store: BlockingStore,
 ) -> None:
     """Each step ranks all authors, so trimming one author per step would be slow."""
@@ -490,7 +492,7 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
     assert store.texts() == ["honest"]
 
 
-def test_names_that_exceed_their_part_of_the_limit_do_not_displace_messages(
+def test_names_of_people_do_not_displace_messages_even_if_they_exceed_their_disk_quota(
     store: BlockingStore,
 ) -> None:
     """The names cannot be deleted, and they would fill the database on their own."""
@@ -545,9 +547,10 @@ def test_busy_author_stays_protected_when_a_flood_shrinks_the_space_for_messages
 # --- The size of the directory --------------------------------------------------------
 
 
-def test_file_shrinks_when_the_limit_is_lowered(store: BlockingStore) -> None:
+def test_database_file_shrinks_when_max_bytes_is_lowered(store: BlockingStore) -> None:
     """
-    The two largest authors are cut to the same size, and lose their oldest messages.
+    The two authors that store the most lose their oldest messages, until both store the
+    same amount.
     """
     store.write(make_entry("meeting notes", wall_ms=1000))
     large = [make_author(BOB), make_author(identity(1))]
@@ -601,7 +604,7 @@ def test_other_files_count_toward_max_bytes_but_cannot_displace_all_messages(
     assert store.texts() == ["honest"]
 
 
-def test_fork_of_a_feed_that_fills_the_database_first_frees_space_for_the_wal(
+def test_store_frees_space_for_the_wal_before_moving_a_huge_feed_to_a_fork_branch(
     store: BlockingStore,
 ) -> None:
     """Moving the entries to a branch rewrites all of them in one transaction."""
@@ -674,7 +677,10 @@ def test_room_removals_and_bans_survive_floods_by_their_author_and_by_others(
 def test_protected_room_rules_take_up_at_most_about_twice_their_recorded_size(
     store: BlockingStore, mask_length: int
 ) -> None:
-    """The rows are just over a quarter or a half of a page, which wastes the most."""
+    """
+    Each row takes just over a quarter or a half of a database page. Those sizes waste
+    the most space.
+    """
     ban = ModeChange(mode="b", is_set=True, value="x" * mask_length)
     rule = make_entry(body=ModeChanges(changes=(ban,) * 4), wall_ms=1000)
     empty = used_bytes(store)
@@ -708,7 +714,7 @@ def test_new_room_rules_are_not_protected_from_retention_once_their_space_is_ful
 
 
 @pytest.mark.parametrize("order", [range(20), range(19, -1, -1)])
-def test_signers_newest_room_rules_are_retained_in_any_order_of_arrival(
+def test_newest_room_rules_of_a_signer_are_retained_in_any_order_of_arrival(
     store: BlockingStore, order: range
 ) -> None:
     for number in order:
@@ -789,7 +795,7 @@ def test_text_deleted_by_retention_is_erased_from_every_file(
 def test_zeroing_of_unused_space_skips_a_database_page_with_a_corrupt_header(
     tmp_path: Path,
 ) -> None:
-    """The header claims that the rows are unused space, but they can be salvaged."""
+    """The corrupt header marks rows as unused space, but they can still be salvaged."""
     path = tmp_path / "corrupt.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         database.execute("CREATE TABLE notes (text)")

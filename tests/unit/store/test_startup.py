@@ -154,7 +154,9 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
 def test_listed_and_loaded_rooms_are_limited_in_number(
     store: BlockingStore,
 ) -> None:
-    """The listing keeps the first rooms seen, while startup loads the most recent."""
+    """
+    The room list has the earliest rooms, while startup loads the most recent ones.
+    """
     names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
     for chunk in batched(names, 256):
         store.write(*(make_entry(room=name) for name in chunk))

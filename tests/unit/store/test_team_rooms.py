@@ -387,7 +387,9 @@ def test_kicked_operator_cannot_undo_earlier_changes_by_unlinking_a_device() -> 
         office["ann"].start()
 
 
-def test_removed_devices_account_stays_out_of_rooms_if_the_device_is_relinked() -> None:
+def test_account_on_a_removed_device_stays_out_of_rooms_if_the_device_is_relinked() -> (
+    None
+):
     office = Office()
     phone = office.link("phone", to="cat")
     phone.add_account("granny")
@@ -401,7 +403,7 @@ def test_removed_devices_account_stays_out_of_rooms_if_the_device_is_relinked() 
     assert phone.key not in office["ann"].access.member_nodes(ROOM)
 
 
-def test_kicked_operator_cannot_forge_room_details_for_anothers_invitation() -> None:
+def test_kicked_operator_cannot_forge_room_details_for_an_existing_invitation() -> None:
     """
     After being kicked, Bob tries to set the topic that Cat sees by forging a *room
     snapshot*, the encrypted entry that gives an invitee the room's details.

@@ -55,7 +55,7 @@ def flood_device_lists(
 def flood_invitations(
     team: TeamBuilder, admin: str, count: int
 ) -> list[RosterStatement]:
-    """Invite many invented people without adding them to the team's statements."""
+    """Invite many fake people without adding them to the team's statements."""
     signer = team.roster.people[team.person(admin)]
     statements = []
     for _ in range(count):
@@ -216,7 +216,9 @@ def test_roster_too_large_for_one_request_is_transferred_in_bounded_pages() -> N
     assert all(sum(map(len, page)) <= PAGE_BYTES for page in pages)
 
 
-def test_unknown_signers_statement_is_accepted_if_a_removal_lists_it_as_valid() -> None:
+def test_statement_by_an_unknown_signer_applies_if_a_removal_lists_it_as_valid() -> (
+    None
+):
     """
     The statement that admitted an admin is missing, but the admin's removal lists one
     of their invitations as still valid. That invitation must be fetched and applied.
@@ -371,7 +373,7 @@ def test_each_verification_task_takes_a_limited_part_of_a_statement_flood() -> N
     assert len(large.statements) == 1
 
 
-def test_flood_from_one_persons_devices_does_not_crowd_out_others_statements() -> None:
+def test_statement_flood_from_the_devices_of_one_person_does_not_block_others() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     phones = [f"phone{number}" for number in range(MAX_LARGE_ITEMS - 1)]
     for phone in phones:
@@ -426,7 +428,9 @@ def test_statement_floods_by_lower_or_equal_ranks_do_not_evict_any_removal() -> 
     assert sum(map(size_of, roster.retained.values())) <= 3 * 40_000
 
 
-def test_removed_admins_statements_do_not_use_up_the_admins_memory_budget() -> None:
+def test_statements_by_a_removed_admin_do_not_use_up_the_memory_budget_for_admins() -> (
+    None
+):
     team = TeamBuilder.of("anna", "good", "bad", admins=["good", "bad"])
     flood = flood_invitations(team, "bad", 60)
     team.remove("bad")

@@ -36,7 +36,7 @@ class FakeClient:
         self._responses = []
 
     def connect_again(self) -> "FakeClient":
-        raise AssertionError("transfers need a real node")
+        raise AssertionError("FakeClient cannot open a connection for a file transfer")
 
     def reconnect(self) -> None:
         self.is_down = False

@@ -64,7 +64,7 @@ def test_nodes_that_die_at_different_times_are_shown_as_offline_not_partitioned(
     assert listed == [["dave", "online"], ["bob", "offline"], ["carol", "offline"]]
 
 
-def test_last_colleague_going_offline_is_not_blamed_on_the_local_network() -> None:
+def test_no_network_warning_is_shown_when_the_only_colleague_goes_offline() -> None:
     ui = ui_with_colleagues("bob")
 
     set_warnings(ui.node, StatusWarning(ui.node.name, "nobody is responding"))

@@ -229,7 +229,7 @@ async def test_background_node_stops_after_the_chat_is_interrupted(
     argument: Any,
     status: int,
 ) -> None:
-    """The case of a normal exit is covered by tests/e2e/chat/test_chat.py."""
+    """The case of a normal exit is covered by tests/e2e/chat/test_chat_command.py."""
     data_dir = tmp_path / "me"
     terminal = open_chat(
         "--data", str(data_dir), "--listen", "127.0.0.1:0", "--name", "me"

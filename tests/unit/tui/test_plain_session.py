@@ -314,7 +314,7 @@ def test_membership_changes_of_a_private_room_are_announced(
     assert "-- bob is no longer a member of &club." in chat.type("/kick bob")
 
 
-def test_notice_of_an_invited_account_names_the_host_who_can_also_read_the_room(
+def test_inviting_an_account_warns_that_the_owner_of_its_node_can_also_read_the_room(
     chat: SessionDriver,
 ) -> None:
     chat.node.remote("wren", "bob")

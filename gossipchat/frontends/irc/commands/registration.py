@@ -197,7 +197,7 @@ async def _is_admitted(call: Call) -> bool:
 
 async def _check_pass(call: Call, password: str) -> bool:
     """
-    Return whether the argument of PASS is the guest password or an account's.
+    Return whether PASS supplied a valid guest or account password.
 
     The result is also recorded on the client.
     """

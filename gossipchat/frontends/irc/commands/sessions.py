@@ -212,7 +212,11 @@ class _ConversationFollower:
         self._has_loaded = False
 
     async def start(self, call: Call) -> None:
-        """Enter the person's rooms as part of a response, and follow later changes."""
+        """
+        Join the person's open rooms, and follow changes to their conversation list.
+
+        The initial JOIN lines are added to the response to ``call``.
+        """
         view = self._user.view
         self._user.stop_following = view.watch_conversations(self._handle_state)
         try:

@@ -87,7 +87,7 @@ def test_wrong_password_does_not_admit_the_client_as_a_guest(server: Server) -> 
 def test_another_persons_nick_is_refused_even_while_they_are_offline(
     server: Server, nick: str
 ) -> None:
-    """The holders are a guest, the owner, an account and a remote person."""
+    """The nicks belong to a guest, the owner, an account and a remote person."""
     server.register("anna")
     server.account("carl")
     server.node.remote("bert")

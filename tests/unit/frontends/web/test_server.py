@@ -303,7 +303,7 @@ async def test_web_port_opened_by_a_node_option_cannot_be_closed_from_the_web_ui
     web: WebServer, lan_address: str
 ) -> None:
     assert web.node.web_access is not None
-    with pytest.raises(RefusedError, match="because of --web"):
+    with pytest.raises(RefusedError, match="because --web"):
         web.node.web_access.close()
 
 

@@ -156,7 +156,7 @@ class History(FakeTeam):
             if person.primary and person.role > above
         ]
         if not signers:
-            raise RefusedError("nobody can make this change")
+            raise RefusedError("no member has a high enough role to sign this change")
         return self.rng.choice(signers)
 
     def _some_devices(self, view: TeamRoster, person: PersonId) -> list[DeviceProof]:

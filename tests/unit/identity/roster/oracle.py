@@ -71,7 +71,7 @@ class Oracle:
 
     def role(self, person: PersonId, above: int = 0) -> int:
         """
-        Return a person's role, or 0, considering only signers who outrank ``above``.
+        Return the role that signers who outrank ``above`` gave a person, or 0 if none.
         """
         grant = self.grant_above(person, above)
         if grant is None:

@@ -89,7 +89,7 @@ def sign_with_nonce(seed: bytes, signer: bytes, message: bytes, nonce: bytes) ->
     return commitment + bindings.crypto_core_ed25519_scalar_add(scalar, product)
 
 
-def test_member_cannot_make_later_entries_of_the_owners_removed_phone_valid(
+def test_member_cannot_change_the_cutoff_of_a_phone_that_the_owner_has_removed(
     team: FakeTeam,
 ) -> None:
     member = team.invite(team.owner, MEMBER)
@@ -277,7 +277,7 @@ def test_roster_statement_with_an_unknown_field_at_any_depth_is_rejected(
         RosterStatement.parse(team.team, signer + signature + payload)
 
 
-def test_known_weakness_admin_with_a_members_removed_key_can_impersonate_them(
+def test_known_weakness_admin_can_impersonate_a_member_with_a_removed_device_key(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -345,7 +345,7 @@ def test_only_an_admin_can_hide_a_removed_persons_history_by_linking_their_devic
     role: TeamRank,
 ) -> None:
     """
-    Mallory claims removed Bert's device as her own, to hide his messages.
+    After Bert's removal, Mallory claims his device as her own to hide his messages.
 
     The claim fails if she is a member. It succeeds if she is an admin, because an
     admin's claim on a device is never overruled.
@@ -379,7 +379,7 @@ def test_only_an_admin_can_hide_a_removed_persons_history_by_linking_their_devic
     assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
 
 
-def test_removing_a_member_who_linked_a_stolen_device_restores_its_messages() -> None:
+def test_messages_of_a_stolen_device_return_when_the_thief_is_removed() -> None:
     team = TeamBuilder.of("anna", "bert", "mallory")
     team.link("phone", to="bert")
     phone = team.device("phone")

@@ -326,7 +326,7 @@ def test_changes_undone_by_concurrent_removal_of_their_signer_can_be_redone(
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
-def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
+def test_no_retry_is_needed_when_two_admins_remove_the_same_person(
     team: FakeTeam,
 ) -> None:
     admins = [team.invite(team.owner, TeamRank.ADMIN) for _ in range(2)]
@@ -339,7 +339,7 @@ def test_duplicate_removal_of_a_person_does_not_need_to_be_redone(
     assert unmet_intent(roster, void.statement) is None
 
 
-def test_undone_removal_is_reported_prominently_despite_other_signers_floods(
+def test_undone_removal_is_listed_near_the_top_even_if_other_signers_flood_the_list(
     team: FakeTeam,
 ) -> None:
     """

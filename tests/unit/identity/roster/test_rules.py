@@ -126,7 +126,7 @@ def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
     assert not roster.former_devices[accomplice.person, accomplice.device].is_removed
 
 
-def test_thief_cannot_make_a_withheld_forgery_valid_through_an_approved_change(
+def test_approving_a_change_does_not_approve_a_hidden_forgery_that_it_lists_as_valid(
     team: FakeTeam,
 ) -> None:
     """
@@ -162,7 +162,7 @@ def test_admin_cannot_trick_the_owner_into_approving_another_admins_change(
     assert intruder.person not in team.roster().people
 
 
-def test_reinvited_devices_newer_entries_stay_valid_after_it_is_removed(
+def test_removing_a_reinvited_device_preserves_the_entries_written_since_its_return(
     team: FakeTeam,
 ) -> None:
     """The device's first invitation was undone when its inviter was removed."""
