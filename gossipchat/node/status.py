@@ -205,8 +205,7 @@ def team_warnings(team: TeamMachine | None) -> list[str]:
     if team is not None and team.write_error:
         warnings.append(
             f"{team.write_error}; until this is fixed, this device cannot change the"
-            " team, may be unable to store messages, and forgets others' changes to the"
-            " team when it restarts"
+            " team, and forgets others' changes when it restarts"
         )
     return warnings
 

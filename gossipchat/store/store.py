@@ -660,8 +660,10 @@ class Store:
             results.append(job.work())
             if self._tables.written_bytes - written_before >= self._budget.transaction:
                 break
-        # Some jobs only read, and those must keep working on a full disk.
-        if self._connection.total_changes != changes_before:
+        # Some jobs only read. They must keep working on a full disk, and their success
+        # does not show that the disk has recovered.
+        has_changes = self._connection.total_changes != changes_before
+        if has_changes:
             self._save_other_files()
         self._connection.execute("COMMIT")
         self._tables.commit()
@@ -669,7 +671,7 @@ class Store:
 
         written = self._tables.written_bytes - written_before
         self._bytes_until_checkpoint -= WAL_BYTES_PER_COMMIT + written
-        if self.failure and _has_free_space(self.path):
+        if self.failure and has_changes and _has_free_space(self.path):
             self.failure = ""
         return results
 

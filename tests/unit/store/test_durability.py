@@ -188,6 +188,7 @@ def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
     assert store.raw.failure == "cannot write the roster"
     assert store.texts() == []
     call_and_wait(store.raw.load_keys, LoadKeys(ids=()))
+    assert not store.raw.ok
 
     store.raw.before_commit = lambda: None
     store.put(batch)
