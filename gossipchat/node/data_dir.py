@@ -379,12 +379,18 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
     temporary = path.with_name(path.name + ".new")
     # Never reuse an existing file: it could be a link, or readable by other users.
     temporary.unlink(missing_ok=True)
-    with open(temporary, "xb", opener=open_private) as file:
-        file.write(content)
-        if sync:
-            file.flush()
-            sync_file(file.fileno())
-    move_file(temporary, path)
+    try:
+        with open(temporary, "xb", opener=open_private) as file:
+            file.write(content)
+            if sync:
+                file.flush()
+                sync_file(file.fileno())
+        move_file(temporary, path)
+    except OSError:
+        # On a nearly full disk, the partial file would take up all remaining space.
+        with suppress(OSError):
+            temporary.unlink()
+        raise
     if sync:
         sync_directory(path.parent)
 

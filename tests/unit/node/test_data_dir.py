@@ -271,3 +271,13 @@ def test_member_file_skips_saving_if_there_is_no_writable_directory(
     MemberFile(clock, data_dir).remember([BEN, PersistCounter("clock", 1)])
 
     assert clock.getDelayedCalls() == []
+
+
+def test_failure_to_replace_a_file_leaves_no_temporary_file(tmp_path: Path) -> None:
+    occupied = tmp_path / "state"
+    occupied.mkdir()
+
+    with pytest.raises((IsADirectoryError, PermissionError)):
+        replace_file(occupied, b"content")
+
+    assert list(tmp_path.iterdir()) == [occupied]
