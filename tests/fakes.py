@@ -604,8 +604,8 @@ class RemotePerson:
         sent = self.node.stored_messages[-1]
         return next((message for message in received if message.id == result), sent)
 
-    def rename(self, handle: str) -> None:
-        self.node.people.rename(self.id, handle=handle)
+    def rename(self, handle: str, name: str | None = None) -> None:
+        self.node.people.rename(self.id, handle=handle, name=name)
 
     def set_presence(
         self, *rooms: str, away: str | None = None, reason: str | None = None

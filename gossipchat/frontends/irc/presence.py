@@ -208,13 +208,25 @@ class PresenceRelay:
 
     def _report_profile_changes(self, old: User, user: User) -> None:
         directory = self._directory
+        # The clients that monitor a new nick have only just seen this user come online,
+        # so nothing has changed for them. This is common for a new guest on another
+        # node, whose presence can arrive before their nick and name.
+        has_same_nick = casefold_handle(old.nick) == casefold_handle(user.nick)
         if old.away != user.away:
             params = [] if user.away is None else [user.away or "away"]
             reply = Reply(user.source, "AWAY", params)
-            directory.send_to_observers(user, reply, "away-notify")
+            directory.send_to_observers(
+                user, reply, "away-notify", include_monitors=has_same_nick
+            )
         if old.person.name != user.person.name:
             reply = Reply(user.source, "SETNAME", [user.real_name or user.nick])
-            directory.send_to_observers(user, reply, "setname", include_self=True)
+            directory.send_to_observers(
+                user,
+                reply,
+                "setname",
+                include_self=True,
+                include_monitors=has_same_nick,
+            )
 
     # --- Joining and leaving rooms ----------------------------------------------------
 

@@ -96,6 +96,20 @@ def test_rename_on_another_node_is_one_nick_line(server: Server) -> None:
     assert line.endswith(" NICK :robert")
 
 
+def test_monitoring_client_gets_name_changes_only_after_the_nick_has_come_online(
+    server: Server,
+) -> None:
+    anna = server.register("anna", "extended-monitor", "setname")
+    bert = server.node.add_user("bert", "north")
+    anna.send("MONITOR + robert")
+
+    bert.rename("robert", name="Robert")
+    assert commands(anna.send()) == ["730"]  # RPL_MONONLINE
+
+    bert.rename("robert", name="Robert Smith")
+    assert commands(anna.send()) == ["SETNAME"]
+
+
 def test_whois_describes_an_offline_person_but_ison_does_not(server: Server) -> None:
     server.node.remote("bert")
     anna = server.register("anna")
