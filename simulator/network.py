@@ -287,7 +287,11 @@ class Network:
         return rng.random() < self._host_loss.get(target, _NO_LOSS).inbound
 
     def sample_delay(self, *hostnames: str) -> float:
-        """Draw a random one-way delay in seconds, for traffic between some hosts."""
+        """
+        Return a random one-way network delay in seconds.
+
+        Any extra delay that is configured for the given hosts is added to it.
+        """
         conditions = self.conditions
         rng = self.scheduler.rng
         delay = conditions.latency

@@ -296,7 +296,7 @@ class KnownRoom:
                 return RoomRoster(
                     roster, statements, self._people, self._local_key, with_lapsed
                 )
-        raise AssertionError("an evaluation must end with a roster")
+        raise AssertionError("evaluate_room() finished without yielding a roster")
 
     def has_joined(self, grant: RoomStatement) -> bool:
         """
@@ -322,7 +322,8 @@ class KnownRoom:
         """
         Return the name and byte limit of the memory budget that a statement uses.
 
-        Each signer has a budget, but the statements with which members leave share one.
+        A statement normally counts against its signer's budget. Departures from the
+        room count against a separate budget, which all members share.
         """
         if statement.terms.is_leave:
             return _LEAVES, LEAVE_BYTES

@@ -56,7 +56,7 @@ class LogView(Protocol):
         """Return the ID that a feed was signed with. A branch has a different ID."""
 
     def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
-        """Return the feed that was signed with this ID, and its branches."""
+        """Return the feed with this ID, along with its branches if it has forked."""
 
     def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
         """Return an author's feeds, ending with the one that changed most recently."""

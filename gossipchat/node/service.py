@@ -113,7 +113,7 @@ class NodeService(Service):
         parent.setComponent(ILogObserver, self.node.log)
 
     def privilegedStartService(self) -> None:
-        """Take charge of the process. twistd calls this right after it has forked."""
+        """Install signal handlers and lock the PID file, right after twistd forks."""
         self._process.take_over()
 
     def startService(self) -> None:

@@ -87,7 +87,7 @@ def check_file(database: sqlite3.Connection, path: Path) -> None:
     # quick_check does not compare indexes with their tables, so it can miss corruption
     # that a query has run into.
     if get_mark(database, "damaged"):
-        raise corruption_error(path, "an earlier query failed")
+        raise corruption_error(path, "corruption was detected in an earlier run")
     result = fetch_value(database, "PRAGMA quick_check(1)")
     if result != "ok":
         raise corruption_error(path, str(result).splitlines()[-1])

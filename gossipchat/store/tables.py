@@ -607,9 +607,10 @@ class LogTables:
 
     def _reread_range(self, signed: FeedId, seq: int) -> tuple[int, int]:
         """
-        Return the sequence numbers at which the first and last batches to reread start.
+        Return the range of batches to decode again.
 
         The range runs from the batch that contains ``seq`` to the feed's last batch.
+        Each of these two batches is identified by its first sequence number.
         """
         (containing_first,) = self._select_signed_batches(
             "min(first)", signed, seq - MAX_BATCH_ENTRIES, seq, f"AND last >= {seq}"

@@ -46,7 +46,7 @@ class PresenceNotice(str):
     Attributes:
         time: The time of the most recent change, in ISO 8601.
         names: The escaped names of the people.
-        action: What happened to them, in the singular.
+        action: The phrase after the names, in its singular form, such as "is back".
         person: The last person that the notice is about.
     """
 

@@ -67,7 +67,7 @@ class InputQueue:
         self._in_flight: PendingRequest | None = None
 
     def add(self, outgoing: Outgoing) -> None:
-        """Queue an input."""
+        """Queue a message or command, and send it now if the queue was empty."""
         self.queue.append(outgoing)
         if len(self.queue) == 1:
             self._send_first()

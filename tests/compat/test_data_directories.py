@@ -59,7 +59,7 @@ def read_all_files(directory: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=str)
-def test_team_started_from_an_earlier_releases_data_loses_nothing_and_works(
+def test_team_keeps_its_data_and_still_works_after_an_upgrade(
     lab: Lab, release: Release
 ) -> None:
     set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")

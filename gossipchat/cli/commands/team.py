@@ -299,7 +299,8 @@ def _find_change(prefix: str, ids: list[str]) -> str:
     matches = [id for id in ids if id.startswith(prefix)]
     if len(matches) != 1:
         raise UsageError(
-            f"--discard {prefix}: expected the ID of exactly one of the earlier changes"
+            f"--discard {prefix} matches {len(matches)} of the roster changes under"
+            " review; specify the ID of one change, or a unique prefix of that ID"
         )
     return matches[0]
 

@@ -79,7 +79,7 @@ def test_keys_from_a_removed_device_are_accepted_but_preferences_are_not(
     assert read(team, "anna", "phone", body) == KEYS
 
 
-def test_mismatched_keys_and_far_future_preference_versions_are_dropped(
+def test_linked_device_drops_invalid_keys_and_preferences_dated_far_in_the_future(
     team: TeamBuilder,
 ) -> None:
     invalid = [

@@ -205,7 +205,7 @@ async def test_status_does_not_import_twisted_or_other_heavy_modules(
     assert command.lines[-1] == "[]"
 
 
-async def test_run_time_of_status_is_recorded_in_the_test_report(
+async def test_status_command_duration_is_recorded_in_the_test_report(
     served: ServedNode, request: pytest.FixtureRequest
 ) -> None:
     """The target is 0.3 s. It is not asserted, because it depends on the hardware."""

@@ -200,7 +200,7 @@ async def test_idle_stream_raises_broken_pipe_when_the_output_is_closed(
     os.close(write_fd)
 
 
-def test_suggested_command_names_and_quotes_only_a_nondefault_directory() -> None:
+def test_command_hint_includes_the_quoted_data_dir_unless_it_is_the_default() -> None:
     assert command_for(default_data_dir(), "stop") == "gossipchat stop"
     assert command_for(Path("/my team"), "stop") == "gossipchat stop --data '/my team'"
 

@@ -26,7 +26,7 @@ def test_device_name_cannot_forge_text_in_the_description_of_a_roster_change() -
     assert f"({team.device('bert').hex()[:16]}), invited carl" in described
 
 
-def test_description_of_a_request_to_leave_names_the_devices_that_it_lists() -> None:
+def test_leave_request_description_reveals_a_device_planted_in_the_request() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("planted", to="bert")
     request = sign_device_list(

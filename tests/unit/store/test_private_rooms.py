@@ -330,7 +330,7 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         assert node.texts() == HONEST
 
 
-def test_kick_leaves_the_same_messages_valid_however_they_were_batched() -> None:
+def test_batching_does_not_affect_which_messages_stay_valid_after_a_kick() -> None:
     """
     Ann removes Bob after his first message. Cat has that message and Bob's second one
     in a single batch.
@@ -1005,7 +1005,7 @@ def test_records_of_strangers_rooms_are_not_loaded_into_memory_even_at_startup()
     assert bytes_in_memory(ann) == before
 
 
-def test_invited_node_loads_the_rooms_earlier_removals_from_disk() -> None:
+def test_node_loads_earlier_kicks_from_disk_when_it_is_invited_to_a_room() -> None:
     nodes = family("ann kick bob; sync")
     ann, *_, dan, _ = nodes
     assert bytes_in_memory(dan) == 0

@@ -126,7 +126,7 @@ def test_recovery_discards_what_a_thief_did_with_the_owners_laptop(
     assert not roster.former_devices[accomplice.person, accomplice.device].is_removed
 
 
-def test_approving_a_change_does_not_approve_a_hidden_forgery_that_it_lists_as_valid(
+def test_forgery_stays_invalid_even_if_an_approved_invitation_vouches_for_it(
     team: FakeTeam,
 ) -> None:
     """
