@@ -97,7 +97,7 @@ def measure(size: int, idle_time: float) -> list[TaskCost]:
 
 
 class _Session:
-    """The benchmark's tasks for one node, whose peers a ``Crowd`` impersonates."""
+    """A runner for the benchmark's tasks on one real node with fake ``Crowd`` peers."""
 
     def __init__(
         self, node: ChatNode, process: "subprocess.Popen[str]", size: int

@@ -107,7 +107,11 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def measure_normal_use(team: RemoteTeam, args: Namespace) -> Iterator[Figure]:
-    """Measure a message and a query from each member in turn, with no faults."""
+    """
+    Measure message latency, receipts and query responses when there are no faults.
+
+    The members take turns sending a message and a query.
+    """
     names = {node.name for node in team.nodes}
     latencies: list[float] = []
     missing_receipts = 0
@@ -343,7 +347,7 @@ def _arrival_time(nodes: Sequence[NodeProcess], message_id: str) -> float:
 
 
 def _time_delivery(team: RemoteTeam, sender: NodeProcess) -> float:
-    """Time a message to all members, and then let the cluster settle."""
+    """Time the delivery of a message to all members, then let the cluster settle."""
     sent_at = time.time()
     message_id = sender.say("is anyone there?")
     delay = _arrival_time(team.nodes, message_id) - sent_at

@@ -76,7 +76,7 @@ def main(argv: Sequence[str] | None = None) -> None:
 
 
 def format_table(results: Mapping[str, Sequence[float]], members: int) -> str:
-    """Format the median and the worst value of each figure."""
+    """Format a table with the median and the worst value of each measurement."""
     rows = [
         [
             description,

@@ -84,7 +84,7 @@ class NotAdmittedError(RefusedError):
     """
 
     def __init__(self, message: str, mode: str) -> None:
-        """Record the mode that caused the error."""
+        """Record the room mode that keeps the user out."""
         super().__init__(message)
         self.mode = mode
 
@@ -153,7 +153,11 @@ class KeyMismatchError(DecodeError):
     """The two nodes have different cluster keys, or only one of them has a key."""
 
     def __init__(self, where: str, message: str) -> None:
-        """Use a plain message, because this is a common mistake and not corruption."""
+        """
+        Use ``message`` as it is, without the "got ..., expected ..." format.
+
+        That format suggests corrupt input, but a wrong key is a common setup mistake.
+        """
         PeerError.__init__(self, message)
         self.where = where
 
@@ -188,10 +192,11 @@ class StoreCorruptError(StoreError):
 @contextmanager
 def as_refusal() -> Iterator[None]:
     """
-    Raise any ``UsageError`` in the block as a ``RefusedError``.
+    Convert any ``UsageError`` raised in the ``with`` block to a ``RefusedError``.
 
-    Scripts rely on exit status 1 when a node rejects the contents of a message. Use
-    this for the parts of a message that are validated before it is submitted.
+    Scripts rely on exit status 1 when a node rejects the contents of a message. Wrap
+    any validation that runs before the message is submitted, so that its errors give
+    the same exit status.
     """
     try:
         yield

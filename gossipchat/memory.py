@@ -50,7 +50,7 @@ number. The guarantees then add up to a quarter of the limit."""
 
 
 def text_size(text: str) -> int:
-    """Return the most bytes that the characters of a string can take in memory."""
+    """Return an upper bound on the memory used by a string's characters, in bytes."""
     # A single emoji makes Python use four bytes for every character.
     return len(text) if text.isascii() else 4 * len(text)
 
@@ -223,7 +223,7 @@ class Budget(Generic[Contributor, Item]):
         return False
 
     def total_with(self, contributor: Contributor, growth: int) -> int:
-        """Return what ``used`` would be if a contributor grew by the given size."""
+        """Return the total usage if a contributor were to add ``growth`` bytes."""
         is_new = contributor not in self._accounts
         return self.used + growth + (ACCOUNT_BYTES if is_new else 0)
 
@@ -264,7 +264,7 @@ class Budget(Generic[Contributor, Item]):
         return account
 
     def _find_largest(self) -> Contributor:
-        """Return the contributor that uses the most beyond its allowance."""
+        """Return the contributor that exceeds its allowance by the most bytes."""
         heap = self._heap
         while True:
             if not heap:

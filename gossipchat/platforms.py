@@ -89,8 +89,8 @@ def create_private_directory(path: Path) -> None:
     """
     Create a directory that only this user can access, along with any missing parents.
 
-    Nothing happens if the path exists, even if it is not a directory. Opening a file in
-    it gives the better error message.
+    Nothing happens if the path exists, even if it is not a directory. In that case, the
+    caller gets a clearer error later, when it tries to open a file under the path.
     """
     with suppress(FileExistsError):
         if sys.platform == "win32":
@@ -110,7 +110,8 @@ def describe_exposure(path: Path) -> str | None:
 
     Such a user could replace the node's files and impersonate it. Root and the groups
     of this process are trusted, because that is how containers get access to volumes.
-    On Windows, files inherit the directory's ACL, so even read access is too much.
+    On Windows, files inherit the directory's ACL, so even read access by other users is
+    reported.
     """
     if sys.platform == "win32":
         from gossipchat import win32
@@ -230,7 +231,8 @@ def move_file(source: str | Path, destination: str | Path) -> None:
     Atomically rename a file or a directory, replacing any file at the destination.
 
     Windows refuses while either file is open, so the caller must close its own
-    descriptors first. Other programs, such as virus scanners, get a moment to do so.
+    descriptors first. The rename is retried briefly, in case another program such as a
+    virus scanner has a file open.
     """
     deadline = time.monotonic() + SHARING_TIMEOUT
     while True:
@@ -376,8 +378,8 @@ class SelectableInput:
     """
     A terminal, pipe or file that ``wait_for_io`` can wait for together with sockets.
 
-    Windows can wait only for sockets, so a thread copies the input to one. That thread
-    also converts console input to UTF-8.
+    Windows can wait only for sockets, so a thread copies the input to a socket. That
+    thread also converts console input to UTF-8.
     """
 
     def __init__(self, descriptor: int) -> None:

@@ -346,7 +346,7 @@ class Options(usage.Options):
 
     def _check_pid_file(self, path: Path) -> None:
         """
-        Remove a stale PID file, or explain how to run a second node if it is in use.
+        Remove a stale PID file, or exit with instructions if another node is using it.
 
         twistd checks the file right after this. It would complain only about the file,
         and the user might then get a second error about the data directory.

@@ -98,7 +98,7 @@ class Address(NamedTuple):
 
     @property
     def is_private(self) -> bool:
-        """Whether the address has a meaning only inside one organization's network."""
+        """Whether the address is in a private range, such as 10.0.0.0/8."""
         return _is_private_host(self.host)
 
     def __str__(self) -> str:

@@ -201,7 +201,11 @@ class _QueuedClaim(NamedTuple):
 
 
 class _Suspicion(NamedTuple):
-    """An active suspicion. A confirmation replaces this object to cancel its timer."""
+    """
+    An active suspicion.
+
+    Each confirmation creates a new instance, which invalidates the previous timer.
+    """
 
     started_at: float
     expected_confirmations: int

@@ -1213,7 +1213,9 @@ class SimulatedNode(Process):
         self.cluster.links.close(effect.link, effect.reason)
 
     def _check_identity(self, effect: membership.CheckIdentity) -> None:
-        """Simulate a handshake, and report whether an address has the expected key."""
+        """
+        Simulate a handshake, and report if the node at an address has the expected key.
+        """
         target = self.cluster.node_at(effect.address, self.site)
         found = (
             target is not None
@@ -1376,7 +1378,7 @@ def _fill_member_lists(nodes: Sequence[SimulatedNode], now: float) -> None:
 
 
 def _announce_members(nodes: Sequence[SimulatedNode]) -> None:
-    """On each node, persist the other members and report them to the state machines."""
+    """Add all other members to each node's disk, and notify its state machines."""
     records = [node.running_peer.membership.state.local for node in nodes]
     members = [record.as_member() for record in records]
     writes = [

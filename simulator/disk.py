@@ -180,7 +180,11 @@ class SimulatedDisk:
             self._apply_rename(request)
 
     def reveal(self, request: Reveal) -> Revealed:
-        """Make future-dated messages and held replies visible once they are due."""
+        """
+        Reveal the hidden messages whose waiting time has ended.
+
+        These are future-dated messages, and replies that arrived before their parents.
+        """
         if self.write_error:
             return Revealed(messages=(), next_due_ms=None, failed=True)
         table = self.future_messages
@@ -368,9 +372,9 @@ class SimulatedDisk:
 
     def _wake_replies(self, shown: Sequence[ChatMessage]) -> bool:
         """
-        Schedule the held replies to the ``shown`` messages to become visible.
+        Release the replies that were waiting for a parent message in ``shown``.
 
-        Return whether there were any such replies.
+        The next ``reveal`` makes them visible. Return whether there were any.
         """
         woken = {
             entry_id: replace(reply, due_ms=0)
@@ -386,7 +390,8 @@ class SimulatedDisk:
         """
         Return the feed in which to store a batch, creating the feed if needed.
 
-        The feed's ``root`` is replaced with the batch's root if that is lower.
+        This also updates the feed's ``root``, the earliest known point of its hash
+        chain, if the batch starts earlier.
         """
         root = Segment.of(batch).root
         feed = self._feeds.get(batch.feed)
@@ -648,7 +653,9 @@ class WriteBackDisk(SimulatedDisk):
 
 def _is_parent(message: ChatMessage, reply: ChatMessage) -> bool:
     """
-    Return whether ``reply`` is a reply to ``message``, even if its feed has forked.
+    Return whether ``reply`` answers ``message``.
+
+    The branch is not compared, because a fork can move a message to another branch.
     """
     parent = reply.reply_to
     return (

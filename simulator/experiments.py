@@ -340,7 +340,9 @@ class Harness:
         return list(delays.values())
 
     def _count_pauses_causing(self, status: Status, starts: Sequence[float]) -> int:
-        """Count the pauses that led others to list a faulty member with ``status``."""
+        """
+        Count the pauses that caused the paused member to be reported as ``status``.
+        """
         observations = self.observations_of(status, since=min(starts, default=inf))
         pauses = {
             (observation.subject, bisect(starts, observation.at))

@@ -110,7 +110,9 @@ def download(scenario: FaultScenario) -> None:
 
 
 def corrupt_block(scenario: FaultScenario) -> None:
-    """Corrupt one copy of a file that has enough replicas."""
+    """
+    Choose a fully replicated file on a random node, and corrupt one of its blocks.
+    """
     assert isinstance(scenario, FileScenario)
     store = scenario.random_node().files
     for file in store.complete:

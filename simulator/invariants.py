@@ -74,9 +74,7 @@ class Violation:
 
 
 class CausalReply(NamedTuple):
-    """
-    A message whose sender had already seen another message, and so must sort after it.
-    """
+    """A message that must sort after ``parent``, which its sender had already seen."""
 
     parent: EntryId
     """The message that was delivered first."""
@@ -179,7 +177,7 @@ class InvariantChecker:
                 self._check_death_behind_relay(node, member.name)
 
     def _check_death_behind_relay(self, observer: SimulatedNode, name: str) -> None:
-        """Check that one relay's failure did not get a healthy member declared dead."""
+        """Check that the failure of a single relay did not cause a false positive."""
         namesakes = self._nodes_named(name)
         if len(namesakes) != 1 or (observer.site or namesakes[0].site) is None:
             return
@@ -279,7 +277,7 @@ class InvariantChecker:
         self.loaded_at_startup[node.hostname] = set()
 
     def unsynced_writes_lost(self, node: SimulatedNode) -> None:
-        """Record that a node lost recent messages, which it may then deliver again."""
+        """Record a node's loss of unsynced messages, so that redelivery is allowed."""
         self._members_that_lost_data.add(node.name)
         hostname = node.hostname
         self.delivered[hostname] = {
@@ -360,7 +358,11 @@ class InvariantChecker:
         return node.alive_members() - {node.name}
 
     def _reachable_from(self, node: SimulatedNode) -> list[SimulatedNode]:
-        """Return a node and all running nodes connected to it, in either direction."""
+        """
+        Return a node and all running nodes that it is in contact with, even indirectly.
+
+        A route counts even if it works in only one direction.
+        """
         running = self._cluster.running_nodes
         reachable = [node]
         for current in reachable:  # The list grows as the search proceeds.

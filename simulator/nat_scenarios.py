@@ -104,9 +104,10 @@ class NatScenario(FaultScenario):
 
     def start(self, node: SimulatedNode) -> None:
         """
-        Restart a node, using as seeds any relays missing from its stored members.
+        Restart a node, giving it as seeds the relays that it does not remember.
 
-        Nobody can contact a laptop that is behind NAT or has moved, so it has to dial.
+        Other nodes cannot contact a laptop that is behind NAT or has moved, so the
+        laptop has to dial. Relays restart without seeds.
         """
         seeds = [
             hostname

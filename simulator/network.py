@@ -134,7 +134,9 @@ class Network:
 
     def attach(self, hostname: str, site: Site | None) -> None:
         """
-        Move a host to a private network or the public one, which ends its connections.
+        Move a host to ``site``, or to the public network if ``site`` is None.
+
+        The host's existing connections stop working.
         """
         self._moved_at[hostname] = self.scheduler.now
         if site is None:
@@ -276,7 +278,7 @@ class Network:
         return self.is_reachable(source, target) and not self.loses(source, target)
 
     def loses(self, source: str, target: str) -> bool:
-        """Decide at random whether a packet is lost on a route that works."""
+        """Decide at random whether a packet is lost, without considering partitions."""
         rng = self.scheduler.rng
         if rng.random() < self.conditions.loss:
             return True

@@ -17,7 +17,7 @@ LocalActivity = WriteRequest | SessionsChanged | PeopleEdited
 
 
 class SilentChat:
-    """A chat state machine that starts only when one of its people does something."""
+    """A chat state machine that postpones its startup until a local user is active."""
 
     def __init__(self, chat: Chat) -> None:
         self._chat = chat

@@ -244,7 +244,7 @@ def link(scenario: FaultScenario) -> None:
 
 
 def unlink(scenario: FaultScenario) -> None:
-    """Let a primary device remove one of its person's other devices."""
+    """Make a person's primary device unlink another of that person's devices."""
     assert isinstance(scenario, TeamScenario)
     for node in scenario.cluster.running_nodes:
         person = node.team.roster.people.get(node.team.person)

@@ -105,9 +105,10 @@ class SimulatedTeam:
 
     def link(self, name: str, *, to: str, site: Site | None = None) -> None:
         """
-        Add a device to the person whose primary device is ``to``, and start it.
+        Link a new device to an existing person, and start the new device.
 
-        The device is not started if ``to`` fails to persist the change.
+        ``to`` is the person's primary device. If it fails to persist the roster change,
+        the new device is not started.
         """
         statement = self.builder.link(name, to=to, view=self.roster_of(to))
         self._admit(name, to, statement, site)

@@ -339,7 +339,7 @@ class FakeNode(ChatNode):
     def add_user(
         self, nick: str, node: str, *rooms: str, away: str | None = None
     ) -> RemotePerson:
-        """Put a person on another node online, in exactly the given rooms."""
+        """Report a remote person as online in exactly the given rooms."""
         person = self.remote(nick, node)
         person.set_presence(*rooms, away=away)
         return person

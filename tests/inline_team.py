@@ -211,7 +211,7 @@ class InlineTeam:
         return self.nodes[name]
 
     def start(self, name: str, nick: str | None = None) -> TeamNode:
-        """Start a device with the builder's current roster and an empty database."""
+        """Start a device with the team's latest roster and an empty database."""
         self.nodes[name] = TeamNode(self, name, nick)
         return self.nodes[name]
 
@@ -256,7 +256,7 @@ class InlineTeam:
         return {key: replication.cutoff_tips(key) for key in self[name].roster.devices}
 
     def announce(self, *names: str) -> None:
-        """Give the builder's current roster to some devices."""
+        """Deliver the team's latest roster to the named devices."""
         roster = self.builder.roster
         for name in names:
             self[name].learn(roster)

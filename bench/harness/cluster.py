@@ -134,7 +134,9 @@ class ProcessCluster:
 
     @property
     def regular_members(self) -> list[Member]:
-        """The members, excluding the slow one if only one member has a slow link."""
+        """
+        All members, except the delayed member of a network with a single slow host.
+        """
         return [
             member
             for index, member in enumerate(self.members)
@@ -258,7 +260,11 @@ class ProcessCluster:
         self.startup_time = time.monotonic() - started_at
 
     def _list_each_other(self, members: Sequence[Member]) -> bool:
-        """Connect to starting members, and return whether all list each other."""
+        """
+        Return whether the given members all consider each other alive.
+
+        This first tries to connect to any member that the harness has not reached yet.
+        """
         is_connected = [
             member.name in self._connections or self._try_to_connect(member)
             for member in members

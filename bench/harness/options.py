@@ -120,7 +120,9 @@ def add_mode(parser: ArgumentParser) -> None:
 
 
 def add_only_mode(parser: ArgumentParser, flag: str) -> None:
-    """Accept ``--sim`` or ``--real`` in a benchmark that supports only one of them."""
+    """
+    Add a no-op ``--sim`` or ``--real`` flag to a benchmark that has only that mode.
+    """
     parser.add_argument(
         flag, action="store_true", help="no effect; this benchmark has only one mode"
     )

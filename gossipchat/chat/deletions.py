@@ -62,7 +62,9 @@ class DeletionSecrets(Protocol):
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         """
-        Return the secret for deriving the key that can erase a person's next message.
+        Return the master secret for a person's new messages.
+
+        The key that erases each message is derived from this secret.
         """
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:

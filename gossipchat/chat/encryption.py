@@ -165,7 +165,11 @@ class NodeCipher:
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
     ) -> tuple[bytes, bytes]:
-        """Return the key and the note, both empty if this node cannot decrypt them."""
+        """
+        Decrypt an envelope, and return its key and its payload.
+
+        Both are empty if this node cannot decrypt the envelope.
+        """
         key = self.handed_keys.get(envelope.sum) or self._unwrap(context, by, envelope)
         note = _open_box(context, by, envelope, key) if key else None
         return (b"", b"") if note is None else (key, note)
@@ -271,7 +275,11 @@ def _open_box(
 def _key_wrapping_cipher(
     private_key: x25519.X25519PrivateKey, other: bytes, salt: bytes
 ) -> ChaCha20Poly1305:
-    """Derive the cipher for one reader, or raise ValueError if ``other`` is invalid."""
+    """
+    Derive the cipher that wraps an envelope's key for one recipient.
+
+    Raises ValueError if the public key ``other`` is invalid.
+    """
     shared = private_key.exchange(x25519.X25519PublicKey.from_public_bytes(other))
     return ChaCha20Poly1305(HKDF(SHA256(), KEY_BYTES, salt, KEY_DOMAIN).derive(shared))
 

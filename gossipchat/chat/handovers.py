@@ -217,7 +217,9 @@ class Handovers:
 
     def current_deletion_secret(self, sender: PersonId) -> bytes:
         """
-        Return the secret for deriving the key that can erase a person's next message.
+        Return the master secret for a person's new messages.
+
+        The key that erases each message is derived from this secret.
         """
         account = self._people.account_on(sender, self.local_key) or OWNER
         generation = self._generation() if account == OWNER else 0

@@ -92,7 +92,11 @@ class Heads:
             self._charge(conversation, position)
 
     def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
-        """Update the heads after some of a feed's entries have moved to a branch."""
+        """
+        Update the IDs of each conversation's latest entries after a feed forks.
+
+        The entries in ``moved`` have moved from the feed ``old`` to the branch ``new``.
+        """
         items = self.budget.items_of(old.author)
         affected = [conversation for conversation, epoch in items if epoch == old.epoch]
         for conversation in affected:

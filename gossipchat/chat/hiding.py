@@ -86,7 +86,7 @@ class Hiding:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no removed device has stored messages left to hide or restore."""
+        """Whether hiding and restoring the messages of removed devices has finished."""
         return not self._queue
 
     def start(self) -> list[Effect]:

@@ -77,7 +77,7 @@ MAX_UNREPORTED_PER_FEED = 16
 
 
 class _PartialBatch(Struct):
-    """A batch whose entries before ``next_seq`` have been decoded."""
+    """A partly decoded batch. Decoding resumes at entry ``next_seq``."""
 
     incoming: IncomingBatch
     next_seq: int

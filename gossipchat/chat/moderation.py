@@ -264,7 +264,7 @@ class Moderation:
         implicitly.
 
         Raises:
-            NotAdmittedError: The room's modes do not allow that.
+            NotAdmittedError: The room's modes do not allow the sender to join.
         """
         presence = self._presence.get(sender)
         if presence is not None and room.name in presence.rooms:

@@ -146,7 +146,7 @@ def validate_mode_changes(body: ModeChanges) -> None:
 
 
 def mode_argument(item: ModeChange | Register, people: PeopleLookup) -> str:
-    """Return the argument that IRC shows for a change or for an item in a list."""
+    """Return the argument that IRC shows for a mode change, ban or exception."""
     if item.value or item.person is None:
         return item.value
     nick = people.get(item.person).nick

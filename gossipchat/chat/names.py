@@ -93,7 +93,9 @@ class Names:
         return [] if write is None else [write]
 
     def handle_local_write_failed(self, batch: Batch) -> None:
-        """Mark the names in a local batch as unpublished, because its write failed."""
+        """
+        Mark a local batch's name statements as unpublished after its write failed.
+        """
         for entry_id, statement in _statements_in(batch):
             person = self._people.person_on(entry_id.author, statement.account)
             self._people.mark_unpublished(person)

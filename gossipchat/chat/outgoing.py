@@ -247,7 +247,9 @@ class LocalFeed:
 
     def _check_rate_limit(self, request: WriteRequest) -> TokenBucket | None:
         """
-        Return the limiter to charge for a request, or raise RateLimitError.
+        Check the sender's rate limit, and return their token bucket if one applies.
+
+        Raises RateLimitError if the sender is over the limit.
 
         Excess messages are rejected rather than delayed, since every node stores them.
         """
@@ -274,7 +276,7 @@ class LocalFeed:
         self._waiting_bytes += pending.size
 
     def _take_next_entries(self) -> tuple[list[ReadyEntry], list[RequestRejected]]:
-        """Dequeue the next batch's entries, and return them with any rejections."""
+        """Dequeue the entries for the next batch, and reject any invalid requests."""
         batch = _NextBatch()
         rejections = []
         while self._waiting and batch.can_take(self._waiting[0]):

@@ -64,7 +64,7 @@ class _Node(Struct):
 
 
 class PresenceTable:
-    """The people who are online on all nodes."""
+    """The table of who is online across the cluster."""
 
     def __init__(self, state: ChatState) -> None:
         self._state = state

@@ -56,7 +56,7 @@ class LocalRegisters:
         self._unpublished[profile.account] = profile
 
     def postpone(self) -> None:
-        """Delay the next update by a full ``PUBLISH_INTERVAL``."""
+        """Delay the next presence update by a full ``PUBLISH_INTERVAL``."""
         self._published_at = self._state.now
 
     def publish(self) -> list[Effect]:
@@ -69,7 +69,7 @@ class LocalRegisters:
         return self._write_changed() + self.publish()
 
     def close(self) -> list[Effect]:
-        """Publish the queued changes immediately, and nothing after them."""
+        """Publish the queued presence changes immediately, then stop publishing."""
         self._is_closed = True
         return self._write_changed()
 

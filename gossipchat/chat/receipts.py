@@ -64,7 +64,7 @@ TIMER_SLACK = 1e-6
 
 
 class Tally(NamedTuple):
-    """The members that have reported on an entry, and whether each of them has it."""
+    """The delivery receipts for one log entry: which members have it or lack it."""
 
     id: EntryId
     room: PrivateRoom | None
@@ -391,7 +391,9 @@ class Receipts:
 
 def _rank(author: AuthorKey, member: AuthorKey) -> bytes:
     """
-    Return the hash that decides who sends receipts to an author. The lowest are chosen.
+    Return a member's rank, as a hash, for sending receipts to an author.
+
+    The members with the lowest hashes are chosen to send receipts.
     """
     return sha256(author + member).digest()
 

@@ -30,7 +30,7 @@ to someone else's text, and must not affect it."""
 
 
 class ParentState(StrEnum):
-    """What a reader can see of a reply's parent."""
+    """Whether the message being replied to is visible, edited, deleted and so on."""
 
     PRESENT = "present"
     EDITED = "edited"

@@ -381,8 +381,8 @@ class RoomActions:
         if not roster.outranks(inviter, invitee):
             raise RefusedError(
                 f"{person.nick} left {room.name} as an operator, and cannot be invited"
-                " back until the founder's device has been online to confirm that;"
-                " try again later"
+                " back until the founder's device has been online to confirm the"
+                " departure; try again later"
             )
         # An invitation hands over the topic, the members and possibly all of history.
         self._people.require_trusted(invitee)
@@ -465,7 +465,7 @@ class RoomActions:
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
-        Yield the room members whom a person's node both hosts and invited.
+        Yield the accounts on a person's node that the same node invited to a room.
 
         These accounts are removed along with the person, who could otherwise use them
         to keep reading the room. Accounts on the local node are not included.
@@ -650,7 +650,7 @@ class RoomActions:
         self, known: KnownRoom, statements: Iterable[RoomStatement]
     ) -> Iterator[EntryDraft]:
         """
-        Yield an entry that republishes each membership statement missing from our log.
+        Yield entries that republish the membership statements missing from our log.
         """
         for statement in statements:
             latest = known.local_copies.get(

@@ -40,7 +40,11 @@ class ReadableKey(NamedTuple):
 
 
 def key_seq_of(entry: Entry) -> int | None:
-    """Return the sequence number of the key that an entry needs, if it needs one."""
+    """
+    Return the sequence number of the entry that published a room message's key.
+
+    The result is None if ``entry`` is erased or is not an encrypted room message.
+    """
     is_encrypted = entry.kind == EntryKind.ROOM_MESSAGE and not entry.is_erased
     return key_seq(entry.body) if is_encrypted else None
 

@@ -21,7 +21,11 @@ from gossipchat.types import EntryId, FeedId
 
 
 class _StaleFeed(Struct, kw_only=True):
-    """The room keys in one feed whose messages have to be decoded again."""
+    """
+    The pending work of decoding one feed's private room messages again.
+
+    ``keys`` identifies the room keys that those messages were encrypted with.
+    """
 
     keys: set[int] = field(default_factory=set)
     next_step: Reread | None = None
@@ -61,7 +65,7 @@ class RereadQueue:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no reread is waiting or in progress."""
+        """Whether all work of decoding stored messages again has finished."""
         return not self._stale and self._in_progress is None
 
     def add(self, key: EntryId, retained: Iterable[HeldSpan]) -> None:
@@ -87,7 +91,11 @@ class RereadQueue:
                     del table[key.feed]
 
     def clear(self) -> None:
-        """Drop the waiting rereads, because the store is known to be up to date."""
+        """
+        Cancel the queued work of decoding stored messages again.
+
+        Call this when the store is known to be up to date.
+        """
         self._stale.clear()
 
     def may_validate_removed_messages(self, batch: Batch) -> bool:

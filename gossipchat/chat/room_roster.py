@@ -172,13 +172,13 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
 
     @property
     def invitation(self) -> bytes:
-        """The ID of the invitation that began the membership this statement affects."""
+        """The ID of the invitation that brought the affected person into the room."""
         return self.terms.invitation or self.id
 
     @property
     def membership(self) -> MembershipId:
         """
-        The person and invitation that identify the membership this statement affects.
+        The affected room membership, as a person and the ID of their invitation.
 
         A person who is removed and invited again has a different membership.
         """
@@ -438,7 +438,7 @@ class RoomRoster:
         return None if ending is None or ending.terms.is_leave else ending
 
     def required_statements(self) -> Iterator[RoomStatement]:
-        """Yield the statements that another node needs to compute the same members."""
+        """Yield the statements that another node needs to rebuild this member list."""
         yield from (self.statements[id] for id in self.roster.counting)
         yield from self.leaves.values()
 
@@ -453,7 +453,7 @@ class RoomRoster:
 
     def _keep_ended(self, with_lapsed: RoomRoster) -> None:
         """
-        Keep out the people who were removed by a device that has since left the team.
+        Preserve the room removals signed by a device that has since left the team.
 
         The same applies to people who left the room from such a device. ``with_lapsed``
         is the member list computed as if those devices' statements were still valid.
@@ -483,7 +483,7 @@ class RoomRoster:
 
     def _replaced_removals(self, person: PersonId) -> dict[MembershipId, RoomStatement]:
         """
-        Return the removals of a person, by the membership that each one ended.
+        Map each of a person's past room memberships to the removal that ended it.
 
         The search starts at the person's current statement, and follows each statement
         to the earlier statements that it replaced.
@@ -510,7 +510,9 @@ class RoomRoster:
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
     """
-    Return, per person, the timestamp of the oldest message their keys may decrypt.
+    Return how far back each person's room keys may be able to decrypt messages.
+
+    Each value is a hybrid timestamp.
     """
     starts: dict[PersonId, int] = {}
     for grant in grants:

@@ -202,7 +202,9 @@ class RoomRules:
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
         """
-        Return whether a change, made in the message ``by``, has since been overridden.
+        Return whether a later message has overridden a mode change.
+
+        ``by`` is the ID of the message that made the change.
         """
         register = self._registers.get(RuleKey.of(change))
         return register is not None and register.position[1] != by

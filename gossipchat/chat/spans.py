@@ -173,7 +173,7 @@ def with_current_nicks(spans: Spans, nick_of: Callable[[PersonId], str]) -> Span
 def replace_leaves(
     spans: Iterable[Span], replacement: Callable[[Leaf], Spans]
 ) -> Spans:
-    """Return a copy of the tree in which each leaf is replaced with some spans."""
+    """Return a copy of a span tree with each leaf replaced by ``replacement(leaf)``."""
     result: list[Span] = []
     for span in spans:
         if isinstance(span, Container):

@@ -142,7 +142,11 @@ class TypingHints:
         return [Notify(PersonTyping(hint.person, conversation))]
 
     def _is_due(self, person: PersonId) -> bool:
-        """Apply the rate limit, and return whether a person's hint is within it."""
+        """
+        Return whether the rate limit allows a typing hint from a person now.
+
+        An allowed hint counts toward the limit.
+        """
         now = self._state.now
         if now - self._last_hint_at.get(person, -inf) < MIN_HINT_INTERVAL:
             return False

@@ -91,7 +91,7 @@ def _is_exported(message: schema.Message) -> bool:
 
 
 def as_json(messages: Iterable[schema.Message]) -> Iterator[str]:
-    """Yield the pieces of a JSON array that has one message per line."""
+    """Yield a JSON array in chunks, with one message per line."""
     yield "["
     for index, message in enumerate(messages):
         yield ",\n" if index else "\n"
@@ -102,7 +102,7 @@ def as_json(messages: Iterable[schema.Message]) -> Iterator[str]:
 def as_html(
     conversations: Iterable[ExportedConversation], messages: Iterable[schema.Message]
 ) -> Iterator[str]:
-    """Yield the pieces of a page. The messages must be grouped by conversation."""
+    """Yield an HTML page in chunks. The messages must be grouped by conversation."""
     yield _PAGE_START
     yield "<nav>"
     for id, name in conversations:

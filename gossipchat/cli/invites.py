@@ -140,7 +140,7 @@ def _join(client: Client, request: schema.AcceptRequest) -> None:
             _tell(progress.text)
             return
     raise RefusedError(
-        "the node stopped before it had joined; try again with the same invite code"
+        "the node stopped before joining the team; try again with the same invite code"
     )
 
 

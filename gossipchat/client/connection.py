@@ -520,7 +520,7 @@ class Client:
 
     def _take_content(self, chunk: bytes, start: int) -> int:
         """
-        Queue the received file bytes in ``chunk`` as an item of their response stream.
+        Queue the file content in ``chunk`` as a streamed response item.
 
         Returns the offset of the first byte of ``chunk`` that was not consumed.
         """

@@ -181,7 +181,9 @@ def download_file(
             report(TransferStage.SAVING, done, size)
     client.send(schema.StopRequest(stream=watch_id))
     if done != size:
-        raise RefusedError(f"the node sent {done} of {size} bytes; try again")
+        raise RefusedError(
+            f"the download ended after {done} of {size} bytes; try again"
+        )
 
 
 def save_file(
@@ -274,12 +276,15 @@ def _open_regular_file(path: Path) -> Iterator[BinaryIO]:
     if not stat.S_ISREG(path.stat().st_mode):
         raise RefusedError(
             f"{path} is not a regular file; "
-            "pack it into a file first, for example with tar"
+            "create an archive of it first, for example with tar"
         )
     with path.open("rb") as file:
         # The files in /proc claim to be empty.
         if not os.fstat(file.fileno()).st_size and file.read(1):
-            raise RefusedError(f"the size of {path} is unknown; upload a copy of it")
+            raise RefusedError(
+                f"cannot determine the size of {path}; "
+                "copy it to a regular file and upload the copy"
+            )
         yield file
 
 

@@ -12,7 +12,7 @@ from gossipchat.identity.person import PersonId
 
 
 class Style(Enum):
-    """A property of a piece of text. Each display decides how to show it."""
+    """A text style, such as bold or link. Each UI decides how to render it."""
 
     BOLD = auto()
     ITALIC = auto()

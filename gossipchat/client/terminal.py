@@ -30,7 +30,9 @@ def write_line(stream: TextIO, text: str) -> None:
 
 
 def fit_to_terminal(stream: TextIO, text: str) -> str:
-    """Prepare text for a stream. It is unchanged unless the stream is a terminal."""
+    """
+    Wrap text to the terminal's width. If ``stream`` is not a terminal, do not wrap.
+    """
     if not stream.isatty():
         return text
     columns = terminal_columns(stream)

@@ -69,7 +69,7 @@ class Backlog(Generic[T]):
 
 
 class StopNotice:
-    """Tells the subscriptions of a member that it has stopped."""
+    """Notify a member's subscriptions when the member stops."""
 
     def __init__(self) -> None:
         self._watchers: Watchers[None] = Watchers()

@@ -97,7 +97,9 @@ class TwistedCluster:
         replay: bool = False,
     ) -> None:
         if data == "":  # This usually comes from an unset environment variable.
-            raise UsageError("Cluster: data is empty: specify a directory, or omit it")
+            raise UsageError(
+                "Cluster: data is an empty string: specify a directory, or omit data="
+            )
         if chat and data is None:
             raise UsageError("Cluster: chat=True requires a data directory: pass data=")
 
@@ -683,7 +685,7 @@ class BroadcastMessage(Struct, frozen=True):
 
 
 def _require_key_if_needed(settings: NodeSettings) -> None:
-    """Refuse settings that need a cluster key, unless a keyring file provides one."""
+    """Raise ``RefusedError`` if the settings need a cluster key but provide none."""
     if settings.lacks_key:
         raise RefusedError(
             f"{settings.listen[0]} is reachable from other hosts, but there"

@@ -145,11 +145,11 @@ class BlockedConnector:
         self.connect()
 
     def connect(self) -> None:
-        """Schedule the next attempt."""
+        """Schedule the next connection attempt."""
         self._timer = self._reactor.callLater(SYN_INTERVAL, self._retry)
 
     def disconnect(self) -> None:
-        """Abandon the attempt, or close the connection that it has led to."""
+        """Cancel the connection attempt, or close the connection if it is open."""
         if self._connector is not None:
             self._connector.disconnect()
         elif self._timer.active():
@@ -157,7 +157,7 @@ class BlockedConnector:
             self._factory.clientConnectionFailed(self, Failure(error.UserError()))
 
     def stopConnecting(self) -> None:  # noqa: N802
-        """Abandon the attempt."""
+        """Cancel the connection attempt."""
         self.disconnect()
 
     def getDestination(self) -> Any:  # noqa: N802

@@ -370,9 +370,10 @@ class TransferChannels:
 
     def _call(self, peer: AuthorKey, search: _PathSearch, now: float) -> None:
         """
-        Ask a member to connect to this node, or to the relay that is being tried.
+        Ask a member to open a file-transfer connection to this node or to a relay.
 
-        The request waits until this node is connected to that relay.
+        If the connection goes through a relay, the request is not sent until this node
+        has connected to the relay too.
         """
         hop = search.hops[0]
         is_ready = hop == self._members.local or hop in self._direct

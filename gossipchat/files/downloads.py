@@ -316,5 +316,9 @@ class DownloadQueue:
 
 
 def _slots_of(download: PendingDownload) -> list[tuple[bool, AuthorKey | None]]:
-    """Return the keys of the total and per-uploader counters that limit a download."""
+    """
+    Return the keys of the two counters that a download counts toward.
+
+    One counter covers all uploaders, and the other covers only this file's uploader.
+    """
     return [(download.is_wanted, None), (download.is_wanted, download.file.uploader)]

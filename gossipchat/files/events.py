@@ -217,9 +217,7 @@ class ReplicasChanged(Struct, frozen=True):
 
     @property
     def is_safe(self) -> bool:
-        """
-        Whether a file that we uploaded would survive losing this node and another.
-        """
+        """Whether our upload would survive the loss of this node and one replica."""
         return len(self.replicas) >= REPLICA_COUNT
 
 

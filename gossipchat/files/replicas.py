@@ -87,7 +87,8 @@ class ReplicaPlanner:
     """
     Track which members have backup copies (replicas) of files, and request more.
 
-    This covers the files that this node has uploaded or is itself a replica of.
+    This covers the files that this node has uploaded and those for which it stores a
+    replica.
 
     Args:
         members: The member list.

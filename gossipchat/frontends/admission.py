@@ -208,7 +208,7 @@ class ConnectionSlots:
         self._authenticated.add(slot)
 
     def remove(self, slot: Slot) -> None:
-        """Remove a slot from its pool."""
+        """Stop counting a connection toward the connection limits."""
         self._anonymous.pop(slot, None)
         self._authenticated.discard(slot)
 
@@ -370,7 +370,7 @@ class LoginQueue:
         self, slot: Slot, name: str, check: Callable[[], Awaitable[T]]
     ) -> T:
         """
-        Wait for a turn, and then check a secret.
+        Wait in the login queue, and then check a password or other secret.
 
         Args:
             slot: The connection that sent the secret.
@@ -400,7 +400,7 @@ class LoginQueue:
             self._schedule(0)
 
     def cancel(self) -> None:
-        """Abandon the waiting attempts, because the frontend is stopping."""
+        """Drop the queued login attempts, because the frontend is stopping."""
         self._waiting.clear()
         self._schedule(0)
 
@@ -430,7 +430,7 @@ class LoginQueue:
         chosen.turn.callback(None)
 
     def _delay(self, attempt: _Attempt) -> float:
-        """Return the seconds until the rate limits allow an attempt."""
+        """Return how many seconds a login attempt must wait because of rate limits."""
         ready_at = self._record_of(attempt).ready_at
         if not attempt.slot.is_authenticated:
             ready_at = max(ready_at, self._anonymous_ready_at)

@@ -224,10 +224,11 @@ class SocketFrontend(ApiFrontend):
     """
     A service that listens for API clients on a Unix socket.
 
-    Only the node's user and the given group can connect.
+    Only the node's user and the given group can connect. The arguments other than
+    ``group`` are described in ``ApiFrontend``.
 
     Args:
-        group: The name or ID of a Unix group. See ``ApiFrontend`` for the others.
+        group: The name or ID of a Unix group.
     """
 
     def __init__(

@@ -388,7 +388,7 @@ class People:
         return [record for record in self._records.values() if record.device == device]
 
     def local_records(self) -> list[PersonRecord]:
-        """Return the records of the local people whose names others should learn."""
+        """Return the records of the local people whose names should be published."""
         records = (self._records[id] for id in self._local)
         return [
             record
@@ -689,7 +689,7 @@ class People:
             self._refresh(self._claims.add(self._claim_of(record)))
 
     def take_changes(self) -> Changes:
-        """Return the changes since the previous call, and forget them."""
+        """Return and clear the pending changes to the table of people."""
         records = self._records
         changes = Changes(
             people=[self.get(id) for id in self._changed],
@@ -831,7 +831,8 @@ class People:
         oldest = next(filter(self._has_lapsed, self._local), None)
         if oldest is None:
             raise RefusedError(
-                f"this node already has {MAX_LOCAL_PEOPLE} accounts, bots and guests"
+                f"this node already has {MAX_LOCAL_PEOPLE} accounts, bots and guests,"
+                " which is the limit"
             )
         self._forget(oldest)
 
@@ -840,10 +841,10 @@ class People:
 
     def _restore_chosen_handle(self, current: NameStatement) -> None:
         """
-        Rename the owner back if an old statement overrides their newly chosen handle.
+        Reapply the owner's new handle if an old name statement has overridden it.
 
-        This can happen after the database was lost, because peers still have the
-        statements from before.
+        This can happen after the database was lost, because peers still have this
+        node's earlier name statements.
         """
         if self._chosen_handle is None or self._chosen_handle == current.handle:
             return

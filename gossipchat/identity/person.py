@@ -75,7 +75,9 @@ class Person(Struct, frozen=True, kw_only=True):
 
 
 class PersonChanged(Struct, frozen=True):
-    """A notification that a person is new, or that their description has changed."""
+    """
+    A notification that a person is new, or that details such as their nick changed.
+    """
 
     person: Person
 

@@ -28,7 +28,9 @@ numbers are reserved for the real person to override it."""
 
 
 class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The body of a ``person`` entry, in which a node names one of its people."""
+    """
+    The body of a ``person`` log entry, which announces a person's handle and name.
+    """
 
     account: CheckedAccountId = OWNER
     person: CheckedPersonId | None = None
@@ -78,7 +80,7 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    A person's latest statement, and this node's own observations about the person.
+    A person's latest name statement, and what this node has observed about them.
 
     Records are persisted, so the field names are part of the storage format.
     """

@@ -76,7 +76,7 @@ _HEADER_DECODER = msgspec.msgpack.Decoder(
 
 
 def clamp_wall_ms(wall_ms: int) -> int:
-    """Return the nearest wall time that an entry can have."""
+    """Clamp a wall time to the range that a log entry's timestamp allows."""
     return min(max(wall_ms, 0), MAX_WALL_MS)
 
 
@@ -281,7 +281,7 @@ def _decode(content: bytes) -> Entry:
 def _decode_body(
     rest: bytes, lock: bytes | None, *, is_erased: bool
 ) -> tuple[bytes, bytes, Erasure | None]:
-    """Return the salt, the body and the erasure in the bytes after the header."""
+    """Decode the bytes after an entry's header into its salt, body and ``Erasure``."""
     if is_erased:
         key = rest[_HASH_BYTES:]
         if len(key) != DELETION_KEY_BYTES or lock_of(key) != lock:

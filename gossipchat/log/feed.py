@@ -156,7 +156,9 @@ class Feed:
 
     @property
     def end(self) -> Root:
-        """The point where the feed's next entry would attach."""
+        """
+        The sequence number and previous hash that the feed's next entry would have.
+        """
         if self.segments:
             return Root(first=self.segments[-1].last + 1, prev=self.segments[-1].tip)
         if self.floor:

@@ -120,9 +120,10 @@ def handle_suspect(state: MembershipState, claim: Suspect, now: float) -> list[E
     """
     Handle a suspect message that arrived in a packet.
 
-    The accuser may have missed that the member was already declared dead, for example
-    while its host was asleep. It is then sent the dead message. No other node would
-    confirm its suspicion, so it would otherwise wait for the longest timeout.
+    The member may already have been declared dead without the accuser's knowledge, for
+    example while the accuser's host was asleep. In that case, we send the accuser the
+    dead message. Otherwise the accuser would wait for the maximum suspicion timeout,
+    because no other node would confirm its suspicion.
     """
     return _send_missed_verdict(state, claim, now) + apply_suspect(state, claim, now)
 

@@ -417,11 +417,11 @@ def _sweep_dead_members(state: MembershipState, now: float) -> list[Effect]:
     """
     Ping the members that are still dead shortly after the start of a heal.
 
-    Heal requests are flooded over links, so they do not reach Serf agents or members in
-    a third part of the partitioned cluster. Each node normally pings only the members
-    that it is responsible for. In a small cluster it pings all of them: it may be the
-    only node that knows of a death, in which case no other node would prompt the member
-    to refute.
+    Heal requests are flooded over links, so they do not reach Serf agents or, if the
+    cluster split more than two ways, the members in the other partitions. Each node
+    normally pings only the members that it is responsible for. In a small cluster it
+    pings all of them: it may be the only node that knows of a death, in which case no
+    other node would prompt the member to refute.
     """
     dead_members = _dead_members(state)
     sample_size = min(len(dead_members), MAX_SWEEP_CANDIDATES)
@@ -487,9 +487,10 @@ def _find_disputed_members(
     """
     Find the members that are considered alive on only one side of a partition.
 
-    A peer that has just restarted may not list most members yet. It accepts those from
-    our list without a refutation, so they are disputed only if there are more members
-    on its side, which could still consider them dead.
+    A peer that has just restarted may not list most members yet. It learns of the
+    missing members from our list, and they do not have to refute anything. They are
+    therefore disputed only if the peer's side of the partition has other nodes, which
+    could still consider them dead.
 
     Returns:
         Each member's name and the incarnation that it must exceed. That is its
@@ -517,7 +518,11 @@ def _find_disputed_members(
 def _has_members_on_its_side(
     state: MembershipState, peer: Address, response: PushPull
 ) -> bool:
-    """Return whether the peer considers any third member alive that we do not."""
+    """
+    Return whether the peer has other members on its side of a partition.
+
+    These are members that are alive in the peer's list but not in ours.
+    """
     for node in response.nodes:
         if node.state is State.ALIVE and node.address != peer:
             member = state.members.get(node.name)
@@ -611,7 +616,7 @@ def _ping_if_still_dead(
 def _record_heal_requests(
     state: MembershipState, requests: Iterable[tuple[NodeName, int]], now: float
 ) -> list[NodeName]:
-    """Record requests to refute, and return the members whose request is new."""
+    """Record which members are asked to refute, and return the newly asked ones."""
     names = []
     for name, incarnation in requests:
         member = state.members.get(name)

@@ -89,7 +89,7 @@ def ring_position(name: str) -> int:
 
 
 def digest_term(*values: int | str) -> int:
-    """Hash some values to one of the terms that are XORed to form a digest."""
+    """Hash the given values to an integer. A digest is the XOR of such hashes."""
     encoded = " ".join(map(str, values)).encode(errors="surrogateescape")
     return int.from_bytes(blake2b(encoded, digest_size=DIGEST_BYTES).digest())
 
@@ -296,7 +296,7 @@ class MemberRecord(Struct, eq=False):
 
     def is_up_to_date_with(self, node: NodeState) -> bool:
         """
-        Return whether a push/pull's record is alive and adds nothing to our own record.
+        Return whether a push/pull lists this member as alive, with no new information.
         """
         return (
             self.in_table

@@ -63,7 +63,7 @@ def check_agent(
 
 def looks_paused(state: MembershipState, check: Check, failure: StreamFailed) -> bool:
     """
-    Return whether the failure of a check's TCP ping suggests that a suspect is paused.
+    Return whether the way a TCP ping failed suggests that a suspect is paused.
 
     TCP waits a second before it retransmits a handshake, so two lost segments are
     enough to make a paused process look like a vanished host. The TCP ping of the probe
@@ -92,10 +92,10 @@ def handle_pause_report(
     state: MembershipState, peer: AuthorKey, claim: Suspect, now: float
 ) -> list[Effect]:
     """
-    Apply and forward a report that a suspect is paused, which arrived over a link.
+    Apply and forward a linked peer's report that a suspect is paused.
 
-    The report is not checked. A false one can do no more than postpone the verdict on a
-    dead member until the pause limit, because a member that is running refutes it.
+    The report is not checked. If it is false, a running member refutes it, and a dead
+    member is still declared dead once the pause limit expires.
     """
     effects = apply_suspect(state, claim, now)
     suspect = state.members.suspects.get(claim.node)

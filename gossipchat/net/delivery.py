@@ -45,7 +45,7 @@ TCP_INFO_LAYOUT = struct.Struct("=2xB21xI16xI20xI")
 
 
 class DeliveryState(Enum):
-    """What has become of the data that was written to a link."""
+    """Whether the peer is acknowledging the data that was written to a link."""
 
     COMPLETE = auto()
     PENDING = auto()
@@ -75,7 +75,7 @@ class DeliveryMonitor(Protocol):
 
 class KernelMonitor:
     """
-    Follow a link through Linux's ``TCP_INFO``.
+    Track whether a link's data is being delivered, using Linux's ``TCP_INFO``.
 
     The kernel enforces the timeout by failing the connection, so ``check`` never
     returns ``TIMED_OUT``.
@@ -132,7 +132,7 @@ class KernelMonitor:
 
 class AckMonitor:
     """
-    Follow a link through the peer's ``LinkAck`` frames.
+    Track whether a link's data is being delivered, using ``LinkAck`` frames.
 
     Time is measured by counting checks instead of reading a clock. A node that was
     paused or asleep therefore does not blame the peer for acks that it has yet to read.

@@ -286,7 +286,7 @@ class LinkManager:
         return link.send(frames)
 
     def send_if_room(self, number: int, frame: Frame) -> None:
-        """Write a frame immediately, or drop it if the link is too far behind."""
+        """Write a frame immediately, or drop it if too much data is already queued."""
         link = self.open.get(number)
         if link is None or link.is_ended:
             return

@@ -46,7 +46,8 @@ class Proxy:
     A proxy server, and the state that all connections through it share.
 
     Attributes:
-        is_needed: Whether the most recent race was won by the tunnel.
+        is_needed: Whether the proxy beat the direct attempt in the most recent
+            ``ConnectionRace``.
     """
 
     def __init__(self, reactor: Any, config: ProxyConfig) -> None:
@@ -138,21 +139,21 @@ class ConnectionRace(ClientFactory):
         self._direct = proxy.reactor.connectTCP(address.host, address.port, self, None)
 
     def disconnect(self) -> None:
-        """Abandon both attempts."""
+        """Cancel both the direct connection attempt and the proxied attempt."""
         if not self._is_over:
             self._end()
             self._direct.disconnect()
             self._tunnel.cancel()
 
     def buildProtocol(self, addr: IAddress | None) -> Any:
-        """Use the direct connection."""
+        """Use the direct connection, which opened first, and cancel the tunnel."""
         self._end()
         self._tunnel.cancel()
         self._proxy.is_needed = False
         return self._factory.buildProtocol(addr)
 
     def clientConnectionFailed(self, connector: IConnector, reason: Failure) -> None:
-        """Rely on the tunnel, because the direct attempt has failed."""
+        """Fall back on the proxy, because the direct connection attempt has failed."""
         self._direct_failure = reason
         if self._timer.active():
             self._timer.reset(0)

@@ -62,7 +62,11 @@ reconnects in a loop from causing a write each time."""
 
 
 class SessionKind(StrEnum):
-    """The kind of client that a session is for. Other kinds cannot use its token."""
+    """
+    Whether a session is for a browser or an IRC client.
+
+    A session's token works only with that kind of client.
+    """
 
     BROWSER = "browser"
     IRC = "irc"
@@ -407,7 +411,7 @@ class Accounts:
 
     def _find_password_holder(self, handle: str) -> PersonId | None:
         """
-        Find the person who signs in with a user name and a password of their own.
+        Look up a person by login name, among those who have set a password.
 
         The name can be their current handle or nick. If nobody matches, it can also be
         the handle that a person had when they set their password.

@@ -159,7 +159,7 @@ def _may_be_remote(host: str) -> bool:
 def _wildcard_host(
     seed_ips: Sequence[Sequence[str]], saved: _SavedAddress | None
 ) -> str:
-    """Return the host that listens on all interfaces, using IPv6 only if needed."""
+    """Return the wildcard address to listen on, which is IPv6 only if necessary."""
     # An IPv6 socket also handles IPv4, but not every host supports IPv6.
     has_ipv6_only_seed = any(_are_all_ipv6(ips) for ips in seed_ips)
     used_ipv6 = saved is not None and saved.host == "::"

@@ -331,7 +331,7 @@ class ConversationList:
 
 class RefreshScheduler:
     """
-    Collect the conversations that have changed, and refresh the watched lists.
+    Batch changes to conversations, and refresh the lists that clients are watching.
 
     Args:
         reactor: The reactor that times the refreshes.

@@ -81,7 +81,7 @@ def stage_switch(data_dir: Path, *, replaces_identity: bool) -> Iterator[Path]:
 
 
 def is_switch_pending(data_dir: Path) -> bool:
-    """Return whether a team change has left new files that are not yet in place."""
+    """Return whether files staged on joining or leaving a team have yet to be moved."""
     return os.path.isdir(data_dir / _COMMITTED)
 
 

@@ -305,7 +305,7 @@ class Enrollment:
             raise RefusedError(SHARED_KEY_CLUSTER)
         if code.inviter == fingerprint_of(self._node.key):
             raise RefusedError(
-                "this code was created on this device; enter it on the new one"
+                "this code was created on this device; enter it on the invited device"
             )
         teammates = map(fingerprint_of, self._node.team.roster.devices)
         if code.inviter in teammates and not self._is_removed():

@@ -125,8 +125,8 @@ class JoinClient(Struct):
         """
         Send a join request to every address in the invite code concurrently.
 
-        The Deferred fires with the first valid response, or with None if all of them
-        fail.
+        The Deferred fires with the first valid response, or with None if every request
+        fails.
         """
         requests = [
             send_invite_query(self.net, address, query, REQUEST_TIMEOUT).addCallback(

@@ -122,7 +122,11 @@ class PeopleService:
         return self._people.person_on(device, account)
 
     def host_nick(self, person: Person) -> str | None:
-        """Return the nick of whoever runs a person's node, or None if they run it."""
+        """
+        Return the nick of the owner of the node that hosts a person.
+
+        The result is None if the person runs their own node or has no device.
+        """
         if person.kind is PersonKind.OWNER or not person.devices:
             return None
         return self.get(self.person_on(person.devices[0], OWNER)).nick
@@ -379,5 +383,5 @@ class OnlineSession:
         self._service._update(self, replace(self.state, modes=modes))
 
     def end(self, reason: str | None = None) -> None:
-        """End the session, showing the reason. Repeated calls have no effect."""
+        """End the session, showing ``reason`` to other people. This is idempotent."""
         self._service._end(self, reason)

@@ -83,7 +83,7 @@ class FileReader:
             ) from None
 
     def close(self) -> None:
-        """Finish reading."""
+        """Close the reader, so that later reads fail."""
         self._is_closed = True
 
 
@@ -198,7 +198,7 @@ class PersonFiles:
 
     def status(self, message: ChatMessage) -> FileStatus:
         """
-        Return the status of a message's attachment, and report changes to watchers.
+        Return an attachment's status, and report its future changes to watchers.
 
         The caller must already have checked that the person may read the message.
         """

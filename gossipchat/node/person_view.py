@@ -68,7 +68,7 @@ MAX_PAGE_SIZE = 10_000
 
 
 class RoomSummary(Struct, frozen=True, kw_only=True):
-    """A room that has messages or people."""
+    """A room's topic, number of people and latest activity, for the list of rooms."""
 
     room: Room
     people: int = 0
@@ -404,7 +404,7 @@ class PersonView:
 
     @deferred
     async def message(self, target: EntryId) -> ChatMessage | None:
-        """Look up a message. The result is None if it is missing or unreadable."""
+        """Return a message, or None if it is missing or the person may not read it."""
         scope = self._access.readable()
         return await self._read_one(lambda reader: reader.message(target, scope))
 
@@ -690,9 +690,7 @@ class PersonView:
     async def create_private_room(
         self, name: str, *, allow_suffix: bool = True
     ) -> PrivateRoom:
-        """
-        Create a private room. If another room has the name, a suffix is added to it.
-        """
+        """Create a private room, adding a suffix to its name if the name is taken."""
         self._access.require_active()
         return await self._rooms.create(self.id, name, allow_suffix=allow_suffix)
 
@@ -771,7 +769,7 @@ class PersonView:
 
     @deferred
     async def open(self, conversation: Conversation) -> None:
-        """Add a conversation to the ones that the person has joined."""
+        """Mark a conversation as joined in the person's conversation list."""
         self._access.require(conversation)
         bookmark = self._preferences.bookmark(conversation)
         opened = replace(bookmark, is_open=True, closed_at=None, closed_hlc=None)
@@ -894,7 +892,9 @@ class PersonView:
         await self._notify_watchers(None)
 
     def watch_muted_people(self, watcher: Callable[[PersonId], None]) -> Unsubscribe:
-        """Call a watcher with each person who is muted or unmuted."""
+        """
+        Call a watcher with a person's ID whenever that person is muted or unmuted.
+        """
         self._access.require_active()
         return self._preferences.mute_watchers.add(watcher)
 

@@ -224,7 +224,7 @@ class StartupReporter:
 
     @property
     def has_forked(self) -> bool:
-        """Whether a parent process is waiting for the report."""
+        """Whether twistd has forked, and its parent awaits the startup report."""
         return self._pipe is not None
 
     def succeeded(self, stdout: Sequence[str] = (), stderr: Sequence[str] = ()) -> None:

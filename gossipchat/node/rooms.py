@@ -313,7 +313,7 @@ class RoomService:
 
     async def _catch_up(self, room: PrivateRoom) -> None:
         """
-        Wait for the announced log entries of a private room's members to arrive.
+        Wait for known gaps in the logs of a private room's members to be filled.
 
         Removing a member requires this, because the removal lists which of that
         member's entries remain valid. Entries that had not arrived yet would be left
@@ -339,7 +339,7 @@ class RoomService:
 
     async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
         """
-        Wait to receive the log entries that neighbors have announced for these authors.
+        Wait for missing log entries by ``authors`` that neighbors are known to have.
         """
         replication = self._member.peer.replication
         # In a busy cluster some newer entry is always in transit, so only the gaps that

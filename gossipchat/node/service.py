@@ -200,7 +200,7 @@ class NodeService(Service):
 
     def _open_with_plan(self, plan: ListenPlan) -> None:
         """
-        Open a node at an automatically chosen address, if ``--listen`` is not set.
+        Open the node at the address that was chosen in the absence of ``--listen``.
         """
         node = self.node
         node.settings = replace(node.settings, listen=plan.address)

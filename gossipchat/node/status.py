@@ -224,9 +224,7 @@ def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
 def name_contributor(
     usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
 ) -> MemoryUsage:
-    """
-    Return ``usage`` with its largest contributor identified by node name, not by key.
-    """
+    """Replace the key of a memory budget's largest consumer with that node's name."""
     if not isinstance(usage.largest, bytes):
         return usage
     key = AuthorKey(usage.largest)
@@ -334,9 +332,7 @@ class ActiveWarnings:
                 self._record_undecodable(event)
 
     def list(self, *extra: str) -> tuple[StatusWarning, ...]:
-        """
-        Return the active warnings, preceded by the ``extra`` ones about this node.
-        """
+        """Return the ``extra`` warnings about this node, then the active warnings."""
         self._expire_undecodable()
         warnings = [
             StatusWarning(member=None, text=text)
@@ -398,7 +394,9 @@ class InboundMonitor:
 
     @property
     def is_reachable(self) -> bool:
-        """Whether members can reach this node. This is true if it has no live peers."""
+        """
+        Whether members can reach this node, which is assumed if it has no live peers.
+        """
         if self._has_peers_since is None:
             return True
         now = self._now()

@@ -188,7 +188,7 @@ class TeamAdmin:
         ]
 
     def leaving(self) -> list[PersonId]:
-        """Return the people who have asked to be removed."""
+        """Return the people who have asked to be removed from the team."""
         return list(_leave_requests(self.roster))
 
     def stored_recovery_key(self) -> str | None:
@@ -197,7 +197,7 @@ class TeamAdmin:
         return str(path) if path.exists() else None
 
     def warnings(self) -> list[str]:
-        """Return warnings about the team that need this node's user to act."""
+        """Return warnings about team problems that this node's user should fix."""
         warnings = [
             f"{change.text} See `gossipchat team`." for change in self.void_changes()
         ]
@@ -451,11 +451,11 @@ class TeamAdmin:
 
     def _has_entries(self, person: PersonId, tips: Iterable[CutoffTip]) -> bool:
         """
-        Return whether this node has received all that a departing person has written.
+        Return whether this node has all the log entries of a departing person.
 
         ``tips`` are the last positions in the person's logs, from their request to
         leave. A removal preserves only the entries that its signer has, so signing it
-        earlier would hide the person's latest messages.
+        before they all arrive would hide the person's latest messages.
         """
         cutoff_tips = self._member.peer.replication.cutoff_tips
         stored = {

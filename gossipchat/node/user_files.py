@@ -72,7 +72,7 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class _Saved(Struct, frozen=True, kw_only=True):
-    """The contents of a person's file."""
+    """The contents of a person's preferences file."""
 
     bookmarks: tuple[tuple[Conversation, Bookmark], ...] = ()
     muted_conversations: tuple[Conversation, ...] = ()

@@ -80,7 +80,7 @@ def work_of(batch: Batch) -> int:
 
 
 class Comparison:
-    """Compare one batch with the stored entries of the feed that it was signed for."""
+    """Compare a batch with the stored copy of its feed, including any branches."""
 
     def __init__(
         self, state: ReplicationState, queue: ComparisonQueue, batch: Batch

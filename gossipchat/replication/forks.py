@@ -35,7 +35,7 @@ class BranchLimitError(Exception):
 
 class ForkedFeed:
     """
-    Rearrange one signed feed and its branches in the inventory.
+    Move entries between a forked feed and its branches in the inventory.
 
     Args:
         state: The replication state, which is updated in place.
@@ -81,7 +81,7 @@ class ForkedFeed:
 
     def place(self, batch: Batch, first: int, last: int) -> Batch:
         """
-        Choose the feed for a range of new entries, and create it if necessary.
+        Assign new entries to the feed or a branch, creating the branch if necessary.
 
         Returns:
             An excerpt under the ID of that feed. It starts at ``first``, and it ends

@@ -238,9 +238,9 @@ def _wait_for_pending_copies(
     """
     Postpone a local batch while a received copy of its entries awaits a disk write.
 
-    Such a copy comes from a clone of this node. Writing it will fail, because our own
-    batch is already on disk, and that failure would remove the entries from the
-    inventory.
+    Such a copy comes from a clone of this node. Writing the copy will fail, because our
+    own batch is already on disk. If our batch were inserted first, that failure would
+    remove its entries from the inventory.
     """
     cache = state.inventory.cache
     for first, _last in span(local.first, local.last).minus(outcome.new):
@@ -398,7 +398,7 @@ class _Intake:
         return [Count("batches.duplicate")]
 
     def drop_for_now(self) -> list[Effect]:
-        """Drop a batch because the disk is behind, and request it again later."""
+        """Drop a batch because disk writes are backlogged, and refetch it later."""
         self._record_arrival()
         return [Count("dropped.busy")]
 
@@ -516,10 +516,10 @@ class _Intake:
 
     def _mark_examined(self) -> None:
         """
-        Avoid requesting the batch from its sender again, even if it looks missing.
+        Record that this batch must not be requested from the same sender again.
 
-        It can look missing under the sender's feed ID if we store its entries under
-        another ID after a fork, or have deleted them.
+        Otherwise, its entries could still appear to be missing, because we store them
+        under a different feed ID after a fork or have deleted them.
         """
         feed_id = self._offered.feed
         entries = self._offered.span
@@ -539,7 +539,7 @@ class _Intake:
 
 
 def _as_offered(batch: EncodedBatch, branch: int | None) -> EncodedBatch:
-    """Label a batch with the ID under which its sender stores it."""
+    """Return the batch with its feed ID set to the ID that the sender uses."""
     feed_id = batch.signed
     if branch is not None and branch not in REGISTERS and not _is_register(feed_id):
         feed_id = FeedId(feed_id.author, branch)

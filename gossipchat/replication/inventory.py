@@ -146,7 +146,7 @@ class Inventory:
         return self.branches(signed) or [feed]
 
     def sendable(self, feed_id: FeedId) -> Ranges:
-        """Return the entries that a neighbor can request under a feed ID."""
+        """Return the entries of a feed that this node can send to its neighbors."""
         if self.restricted is not None and self.is_restricted(feed_id.author):
             return self.restricted.offered(feed_id)
         return self[feed_id].ranges
@@ -320,9 +320,9 @@ class Inventory:
         """
         Return an author's limit on branches or segments, tripled for a removed device.
 
-        A thief may have used up the normal limit before the device was removed. The
-        extra capacity leaves room for the device's valid entries, which are the only
-        ones that are accepted after the removal.
+        If the device was stolen, the thief may have used up the normal limit before the
+        removal. The extra capacity leaves room for the device's valid entries, which
+        are the only ones that are accepted after the removal.
         """
         return 3 * limit if self.is_restricted(author) else limit
 
@@ -549,7 +549,7 @@ class Inventory:
 
     def _has_moved(self, feed_id: FeedId, seq: int, moves: list[Rename]) -> bool:
         """
-        Return whether a fork has moved an entry that the store reported in ``feed_id``.
+        Return whether entry ``seq`` was moved out of ``feed_id`` because of a fork.
         """
         feed = self[feed_id]
         cached = self.cache.find(feed_id, seq)
@@ -608,7 +608,7 @@ class EncodedBatch(Struct):
         """
         Create an instance from a parsed batch.
 
-        The range of a register value also includes all lower sequence numbers.
+        A register value supersedes all earlier values, so its range starts at 1.
         """
         first = 1 if batch.feed.epoch in REGISTERS else batch.first
         last = batch.last
@@ -626,9 +626,10 @@ class BatchCache:
     """
     An in-memory cache of batches, used to serve neighbors that are up to date.
 
-    Batches that are also on disk are evicted, starting with the largest author's oldest
-    batch. Pending batches and register values have no other copy, so they are never
-    evicted here. Call ``admits`` before adding a pending batch.
+    Batches that are also on disk can be evicted. Eviction starts with the oldest batch
+    of the author that uses the most cache space. Pending batches and register values
+    have no other copy, so they are never evicted here. Call ``admits`` before adding a
+    pending batch.
 
     Attributes:
         batches: All cached batches, by their encoding.

@@ -230,9 +230,10 @@ class Replication:
 
     def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
         """
-        Return a device's last stored entries, for removing the device from the team.
+        Return the cutoff points to record when a device is removed from the team.
 
-        The removal lists these entries to mark where the device's valid history ends.
+        They mark where the device's valid history ends. Each one is the last entry of a
+        stored segment of the device's log. The most recently changed feed comes first.
 
         There is one for each segment, and the most recently changed feed comes first.
         """

@@ -53,7 +53,7 @@ class Outbox:
         return bool(self.urgent or self.normal)
 
     def queued(self, feed: FeedId) -> Ranges:
-        """Return the entries of a feed that are in either queue."""
+        """Return a feed's queued entries, from both the urgent and normal queues."""
         return self.urgent.get(feed, NO_RANGES).union(self.normal.get(feed, NO_RANGES))
 
     def add(self, feed: FeedId, ranges: Ranges, *, urgent: bool = False) -> None:
@@ -76,7 +76,7 @@ class Outbox:
         self.add(feed, ranges, urgent=not has_backlog)
 
     def remove(self, feed: FeedId, ranges: Ranges) -> None:
-        """Remove entries from both queues, because they no longer need to be sent."""
+        """Dequeue entries that no longer need to be sent, whether urgent or not."""
         for queue in (self.urgent, self.normal):
             if feed in queue:
                 queue[feed] = queue[feed].minus(ranges)

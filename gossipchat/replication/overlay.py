@@ -357,7 +357,12 @@ class Overlay:
         return [*effects, Notify(LinkMade(new.peer))]
 
     def _counts_toward_target(self, neighbor: Neighbor) -> bool:
-        """Return False if the peer is relayed, or cannot replicate our logs."""
+        """
+        Return whether a link counts toward this node's target number of links.
+
+        A link does not count if the peer is relayed, or if only one of the two nodes
+        replicates logs.
+        """
         is_relayed = neighbor.peer in self._relayed
         return neighbor.has_log == self._state.has_log and not is_relayed
 
@@ -398,9 +403,10 @@ class Overlay:
         """
         Choose between two links to the same peer, so that both sides agree.
 
-        If both sides dialed at about the same time, the link that the smaller key
-        dialed wins. Otherwise the new link wins: the peer has probably lost the old
-        one, or a second process is using its key and needs a chance to replicate.
+        If both sides dialed at about the same time, the link dialed by the node with
+        the smaller key wins. Otherwise the new link wins: the peer has probably lost
+        the old one, or a second process is using its key and needs a chance to
+        replicate.
         """
         is_simultaneous = (
             new.dialed != old.dialed

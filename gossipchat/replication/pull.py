@@ -114,7 +114,7 @@ def _examine_forked_feed(
     state: ReplicationState, sender: Neighbor, item: FeedRanges
 ) -> None:
     """
-    Work out which advertised entries we already have, by their hash and not their ID.
+    Use hashes to find which of a forked feed's advertised entries we already have.
 
     A node that lacks the entries around a fork point cannot derive the IDs of the
     branches, so the sender's IDs may differ from ours.
@@ -212,7 +212,7 @@ def _has_conflicting_tip(
     state: ReplicationState, feed_id: FeedId, last: int, tip_prefix: bytes
 ) -> bool:
     """
-    Return whether to fetch a neighbor's last entry because its hash differs.
+    Return whether a neighbor's last entry differs from ours and should be fetched.
 
     A different hash indicates either a fork or another value of one of our registers.
     """

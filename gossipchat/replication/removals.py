@@ -95,9 +95,10 @@ class Removals:
 
     def _reconsider(self, neighbor: Neighbor, authors: set[AuthorKey]) -> None:
         """
-        Cancel queued sends of some authors' entries, and recheck what a neighbor has.
+        Restart replication of the given authors' logs with one neighbor.
 
-        This is needed when a roster change alters which of their entries are valid.
+        Queued sends are canceled, and the neighbor's offers are checked again. This is
+        needed when a roster change alters which of the authors' entries are valid.
         """
         outbox = neighbor.outbox
         queues = (outbox.urgent, outbox.normal, neighbor.unannounced, neighbor.deferred)

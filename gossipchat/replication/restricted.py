@@ -147,7 +147,7 @@ class UnverifiedBatches:
 
     def add(self, batch: Batch, sender: AuthorKey) -> None:
         """
-        Buffer a batch until the next batch of its feed verifies it.
+        Buffer a batch until it can be verified against the hash in the next batch.
 
         The caller must have checked the signature. The batch counts toward the memory
         budget of the neighbor that sent it.

@@ -88,7 +88,7 @@ class Arrival(NamedTuple):
 
 
 class ComparisonQueue(Struct):
-    """The batches of one signed feed that wait to be compared with stored entries."""
+    """A feed's incoming batches, waiting to be compared with its stored entries."""
 
     arrivals: deque[Arrival] = field(default_factory=deque)
     size: int = 0
@@ -305,7 +305,11 @@ class Neighbor(Struct, eq=False):
         return self.known.get(feed, NO_RANGES)
 
     def offered_ranges(self, feed: FeedId) -> Ranges:
-        """Return the entries of a feed that the peer has and we have not examined."""
+        """
+        Return the peer's entries of a feed, except those not worth requesting.
+
+        Entries are excluded by ``mark_examined``.
+        """
         known = self.known_ranges(feed)
         return known.minus(self.examined[feed]) if feed in self.examined else known
 
@@ -395,9 +399,9 @@ class Neighbor(Struct, eq=False):
         """
         Discard state about the peer to stay within a memory limit.
 
-        The limit applies separately to the number of ranges that the peer is known to
-        have and to the number of feeds in each other table. Discarding is safe because
-        a later digest exchange rediscovers any differences.
+        Each table is limited separately. For ``known``, the limit is a number of
+        ranges, and for the other tables it is a number of feeds. Discarding is safe
+        because a later digest exchange rediscovers any differences.
         """
         for table in (self.lacks, self.doubted, self.examined):
             for feed in list(islice(table, max(0, len(table) - limit))):
@@ -419,7 +423,9 @@ class Neighbor(Struct, eq=False):
 
     def _value(self, feed_id: FeedId, inventory: Inventory) -> int:
         """
-        Rank a feed in ``known`` by usefulness, so the least useful is dropped first.
+        Score how useful it is to remember which entries of a feed the peer has.
+
+        The feeds with the lowest score are evicted from ``known`` first.
         """
         feed = inventory.feeds.get(feed_id)
         if feed is not None and not self.known[feed_id].minus(feed.ranges):

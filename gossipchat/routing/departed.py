@@ -3,8 +3,9 @@ Rejoin through members that have left, after this host has moved.
 
 A member leaves whenever it is stopped cleanly. When it restarts, it rejoins through the
 addresses that it remembers, so nobody has to look for it. That fails if this node is
-the only other one running and has a new address, and this node then has to make the
-contact. A relayed node needs none of this, because it dials every possible relay.
+the only other running member and its address has changed. This node then has to contact
+the restarted member. A relayed node needs none of this, because it dials every possible
+relay.
 """
 
 from gossipchat.membership.events import JoinClusterRequest, Status
@@ -25,7 +26,11 @@ def handle_move(state: RoutingState, now: float) -> list[Effect]:
 
 
 def _try_one(state: RoutingState, moved_at: float, now: float) -> list[Effect]:
-    """If no member is live, try to join through one that left before the move."""
+    """
+    If no other member is live, try to rejoin through a member that has left.
+
+    Only members that left before this host's address changed are tried.
+    """
     if moved_at != state.moved_at or state.is_leaving:
         return []
     departed = [

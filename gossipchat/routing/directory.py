@@ -133,8 +133,8 @@ class RouteDirectory:
     """
     The other members, indexed by key and by address.
 
-    A key can have several names, and an address can be reused. ``_MemberIndex``
-    decides which member counts in those cases.
+    A key can have several names, and an address can be reused. ``_MemberIndex`` decides
+    which member a lookup returns in those cases.
 
     Attributes:
         relayed: The members that use relays, including dead ones.
@@ -237,12 +237,12 @@ class RouteDirectory:
 
 
 def relay_id(key: AuthorKey) -> bytes:
-    """Return the prefix of a key by which a tag refers to a relay."""
+    """Return the key prefix that identifies a relay in a ``gc-route`` tag."""
     return key[:RELAY_ID_BYTES]
 
 
 def address_hash(address: Address) -> int:
-    """Return a short form of an address, for frames that only need to compare it."""
+    """Return an address's CRC-32, which frames carry in place of the full address."""
     return crc32(str(address).encode())
 
 

@@ -75,7 +75,7 @@ class ReachabilityChanged(Struct, frozen=True):
 
 
 class UdpChanged(Struct, frozen=True):
-    """UDP packets have stopped reaching this node although TCP works, or resumed."""
+    """Incoming UDP has become blocked while TCP still works, or has been unblocked."""
 
     is_blocked: bool
 

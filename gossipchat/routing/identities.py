@@ -61,7 +61,7 @@ def handle_result(
 def handle_query(
     state: RoutingState, peer: AuthorKey, query: AddressQuery
 ) -> list[Effect]:
-    """Handle a query about which key is at an address, or the response to one."""
+    """Answer a request to confirm a member's address, or handle a relay's answer."""
     if query.is_confirmed is None:
         response = AddressQuery(
             target=query.target,

@@ -104,7 +104,7 @@ class Routing:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether membership's traffic is dropped because our address is untested."""
+        """Whether membership traffic is suppressed until our reachability is tested."""
         return reachability.must_stay_quiet(self.state)
 
     @property

@@ -132,10 +132,10 @@ def _follow_neighbor(
     state: RoutingState, source: Address, request: Ping, now: float
 ) -> list[Effect]:
     """
-    Become relayed if a relayed member on our LAN is about to bring us into its cluster.
+    Start using relays if this node is joining through a relayed member on its LAN.
 
-    This happens when the member responds to our discovery beacon. It would otherwise
-    gossip our private address.
+    This happens when the member responds to our discovery beacon. Unless we switch to
+    relays first, the member would gossip our private address to its cluster.
     """
     # A router or proxy on our subnet makes the members behind it look like neighbors.
     if request.source is not None and request.source.host != source.host:
@@ -423,8 +423,9 @@ def _speaks_for_everyone(
     """
     Return whether one member's test of our reachability holds for all members.
 
-    It does not if the member that ran the test may be behind the same NAT as this node,
-    while other members are outside it.
+    The result can be misleading if the tester may be behind the same NAT as this node
+    while other members are outside that NAT. Once a member has failed to connect to us,
+    only that member's tests count.
     """
     witness = _witness(state)
     if witness is not None:
@@ -433,7 +434,12 @@ def _speaks_for_everyone(
 
 
 def _witness(state: RoutingState) -> KnownNode | None:
-    """Return the member that could not connect to us, unless it has left since."""
+    """
+    Return the member whose failure to connect to us showed that we need relays.
+
+    The result is None if there is no such member, or if the member has since left or
+    stopped accepting connections.
+    """
     key = state.schedule.witness
     member = state.members.get(key) if key else None
     return member if member is not None and member.can_relay else None
@@ -544,7 +550,7 @@ def suspect_move(state: RoutingState, now: float) -> list[Effect]:
 
 def consider_tester(state: RoutingState, member: KnownNode, now: float) -> list[Effect]:
     """
-    Ask a member to test our reachability if it is the first seen on a remote network.
+    Request a reachability test from the first member seen on each remote network.
 
     The members of an office can all reach each other. They find out that they are
     behind NAT only when a member appears outside the office.
@@ -656,8 +662,8 @@ def _testers_for_direct_node(state: RoutingState) -> Sequence[AuthorKey]:
     """
     Return the members that could test our reachability while we are not relayed.
 
-    Every other turn is reserved for members with public addresses, if there are any.
-    Otherwise, alive members are preferred.
+    Every second test uses only members with public addresses, if there are any. The
+    remaining tests prefer alive members.
     """
     reachable = [member for member in state.members if member.can_relay]
     # After a move, the members that we can still reach are probably public ones.

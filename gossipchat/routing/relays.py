@@ -271,8 +271,8 @@ def _shorten_backoffs(state: RoutingState, now: float) -> None:
     """
     Shorten any pending redial delay that exceeds the current limit.
 
-    A delay that was chosen while this node had a relay would otherwise keep it from
-    dialing the only other relay for half a minute after losing the first.
+    Delays can reach half a minute while this node has a working relay. If that relay
+    fails, the node must not wait so long before it dials a replacement.
     """
     latest = now + _redial_limit(state, now) * (1 + REDIAL_JITTER)
     for history in state.dial_history.values():

@@ -119,7 +119,9 @@ class _Run(NamedTuple):
     batch: Batch
 
     def number_of(self, seq: int) -> int:
-        """Return the arrival number that was reserved for one of the entries."""
+        """
+        Return the arrival number that was reserved for entry ``seq`` of this batch.
+        """
         return self.n + seq - self.batch.first
 
 
@@ -152,7 +154,7 @@ class Eraser:
         self._placeholders = []
 
     def take_placeholders(self) -> list[Reference]:
-        """Return the messages that were given a placeholder since the last call."""
+        """Return the erased messages that got a placeholder row since the last call."""
         placeholders = self._placeholders
         self._placeholders = []
         return placeholders
@@ -160,7 +162,11 @@ class Eraser:
     # --- Arriving batches -------------------------------------------------------------
 
     def before_write(self, batches: Sequence[StoredBatch]) -> list[StoredBatch]:
-        """Record the deletions in new batches, and return the batches to be written."""
+        """
+        Record the deletions in new batches, and prepare the batches for writing.
+
+        In the returned batches, any messages that have already been deleted are erased.
+        """
         for stored in batches:
             for device, published in _by_device(stored).items():
                 keys = [key for _, key in published]

@@ -226,7 +226,7 @@ class FileStore:
         self._open_for_reading: dict[FileRef, int] = {}
 
     def usage(self) -> FileUsage:
-        """Return the current totals. Any thread can call this."""
+        """Return the file store's usage statistics. Any thread can call this."""
         return FileUsage(
             files=self._count,
             used_bytes=self._used_bytes,

@@ -44,7 +44,7 @@ class HeldReplies:
         """False if no reply is held, which spares most writes a query."""
 
     def roll_back(self) -> None:
-        """Reset the cached result of ``exist`` after a transaction is rolled back."""
+        """Invalidate the cached check for held replies after a transaction rollback."""
         self._may_exist = True
 
     def exist(self) -> bool:
@@ -134,10 +134,11 @@ class HeldReplies:
         self, messages: Sequence[ChatMessage], parents: dict[int, Reference]
     ) -> list[int]:
         """
-        Return the positions of the replies whose parents are in ``entries``.
+        Return the indexes of the replies whose parents are in the ``entries`` table.
 
-        Like ``Reader.resolve``, this searches all branches of the parent's feed. It
-        ignores other conversations, or a reply could reveal that a message is in one.
+        Like ``Reader.resolve``, this searches all branches of the parent's feed. A
+        parent must be in the same conversation as its reply. Otherwise, a reply could
+        reveal that a message exists in another conversation.
         """
         wanted = [
             (

@@ -96,7 +96,9 @@ def migrate(database: sqlite3.Connection, migrations: Sequence[Migration]) -> No
 
 
 def _forbid_commits(action: int, *_details: str | None) -> int:
-    """Keep a migration from ending the transaction when only part of it is done."""
+    """
+    Deny transaction statements, so that a migration cannot commit partway through.
+    """
     if action == sqlite3.SQLITE_TRANSACTION:
         return sqlite3.SQLITE_DENY
     return sqlite3.SQLITE_OK

@@ -65,7 +65,9 @@ class ReadPosition(Struct, frozen=True, array_like=True):
     """The arrival number that this position was derived from on the reading device."""
 
     def capped(self, hlc: int) -> ReadPosition:
-        """Return a copy with all timestamps limited to ``hlc``, and no ``until_ms``."""
+        """
+        Return a copy with each timestamp capped at ``hlc`` and ``until_ms`` unset.
+        """
         authors = {key: min(read, hlc) for key, read in self.authors.items()}
         return ReadPosition(authors=authors, floor=min(self.floor, hlc))
 

@@ -678,7 +678,7 @@ class Reader:
         return replace(edit, id=reference.id, hlc=reference.hlc or 0, fork=True)
 
     def _withdrawn_reactions(self, amendments: Amendments) -> set[EntryId]:
-        """Return the IDs of the reactions that have themselves been redacted."""
+        """Return the IDs of the reactions that have been withdrawn by a redaction."""
         reactions = [
             amendment
             for amendment in chain.from_iterable(amendments.values())
@@ -807,7 +807,11 @@ def _amend(
 
 
 def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> ChatMessage:
-    """Make an edit reflect the current state of the message that it edits."""
+    """
+    Return an edit with its text replaced by the edited message's latest text.
+
+    If that message has been deleted or hidden, the edit's content is removed.
+    """
     if _has_removal(target_amendments):
         return replace(_without_content(edit), redacted=True)
     latest = _latest_edit(edit, in_display_order(target_amendments))
@@ -823,7 +827,7 @@ def _has_removal(amendments: Iterable[ChatMessage]) -> bool:
 def _latest_edit(
     message: ChatMessage, amendments: Sequence[ChatMessage]
 ) -> ChatMessage | None:
-    """Return the last of the amendments that is an edit by the message's sender."""
+    """Return the sender's latest edit of a message, or None if there is no edit."""
     for amendment in reversed(amendments):
         is_same_sender = amendment.sender == message.sender
         is_same_conversation = amendment.conversation == message.conversation
@@ -841,7 +845,7 @@ def _with_text_of(message: ChatMessage, edit: ChatMessage) -> ChatMessage:
 def _group_reactions(
     amendments: Iterable[ChatMessage],
 ) -> tuple[tuple[str, tuple[PersonId, ...]], ...]:
-    """Return each emoji in the amendments with the people who reacted with it."""
+    """Group a message's reactions by emoji, listing the people who used each emoji."""
     people_by_emoji: dict[str, dict[PersonId, None]] = {}
     for amendment in amendments:
         if isinstance(amendment.body, Reaction) and not amendment.redacted:

@@ -158,7 +158,7 @@ def _is_intact(row: _BatchRow, path: Path) -> bool:
     signed = FeedId(row.author, to_unsigned(row.signed_epoch))
     expected = (signed, row.first, row.last, row.tip)
     if (batch.signed, batch.first, batch.last, tip) != expected:
-        raise corruption_error(path, "a batch does not match its row")
+        raise corruption_error(path, "a batch does not match its stored metadata")
     return True
 
 

@@ -139,7 +139,7 @@ class AuthorDay(NamedTuple):
 
 
 class Step(Struct):
-    """The work that retention may still do in one transaction, and what it has done."""
+    """The remaining work budget and the results of one retention transaction."""
 
     remaining_bytes: int
     remaining_deletions: int = MAX_DELETIONS_PER_STEP
@@ -349,9 +349,10 @@ class Retention:
 
     def _rank_authors(self) -> tuple[list[_Usage], int]:
         """
-        Return the authors in the order in which they lose data, and a minimum size.
+        Rank the authors for eviction, starting with the first to lose data.
 
-        No author's data is reduced below that size, which is in bytes.
+        The result also includes a size in bytes below which no author's data is
+        reduced.
         """
         rows = self._database.execute(_SELECT_USAGE).fetchall()
         all_bytes = sum(total for _, total, _ in rows)
@@ -502,7 +503,12 @@ class Retention:
     # --- Deleting the state that outlives batches -------------------------------------
 
     def _delete_state(self, step: Step, author: AuthorKey, excess: int) -> None:
-        """Delete an author's rows that outlive their batches, least valuable first."""
+        """
+        Delete an author's long-lived rows, starting with the least valuable.
+
+        These rows, such as private room records, remain after their batches are
+        deleted.
+        """
         goal = step.deleted_bytes[author] + excess
 
         def is_enough() -> bool:
@@ -534,7 +540,11 @@ class Retention:
             self._delete_record(record_row)
 
     def _delete_rows(self, step: Step, author: AuthorKey, statement: str) -> None:
-        """Run a statement that deletes an author's rows and returns their costs."""
+        """
+        Delete some of an author's rows, and count the freed bytes toward ``step``.
+
+        ``statement`` is an SQL ``DELETE`` that returns the cost of each deleted row.
+        """
         parameters = {
             "author": author,
             "limit": step.remaining_deletions,

@@ -81,7 +81,11 @@ def scrub(
 
 
 def _unused_range(chunk: bytes, start: int, page_size: int) -> range:
-    """Return the space between a leaf's cell pointers and its cells."""
+    """
+    Return the unused byte range in an SQLite B-tree leaf page.
+
+    The range lies between the page's cell pointers and its cells.
+    """
     page_type, cells, cells_offset = _LEAF_HEADER.unpack_from(chunk, start)
     pointers_end = _LEAF_HEADER.size + _CELL_POINTER_BYTES * cells
     if page_type not in _LEAF_TYPES or not pointers_end < cells_offset <= page_size:

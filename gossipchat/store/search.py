@@ -78,7 +78,7 @@ _SHARD = SHARD_OF.format(n="n")
 
 
 class _Backlog(NamedTuple):
-    """A range of arrival numbers that some shards have not indexed yet."""
+    """A range of entries, by arrival number, missing from some search index shards."""
 
     shards: Sequence[int]
     after: int
@@ -207,7 +207,7 @@ def clear_stalest_shard(database: sqlite3.Connection) -> bool:
     Call this inside a transaction.
 
     Returns:
-        False if no shard has any.
+        False if no shard has text from deleted entries.
     """
     shard = fetch_value(
         database, "SELECT id FROM shards WHERE stale_bytes ORDER BY stale_bytes DESC"
@@ -298,7 +298,7 @@ def _backlogs(database: sqlite3.Connection) -> Iterator[_Backlog]:
 
 
 def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
-    """Return as much of the start of a backlog as can be indexed in one step."""
+    """Truncate a range of unindexed entries to the size of one indexing step."""
     step = backlog
     # Measuring text means reading it, so try the small sizes first.
     for size in _STEP_SIZES:

@@ -177,7 +177,11 @@ class SizeLimit:
 
 
 def other_file_bytes(path: Path) -> int:
-    """Return the size of the files next to a database, other than it and its WAL."""
+    """
+    Return the total size of the other files in a database's directory.
+
+    Only the database file and its WAL are excluded.
+    """
     size = 0
     with suppress(OSError), os.scandir(path.parent) as files:
         for file in files:

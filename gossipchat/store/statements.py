@@ -44,7 +44,7 @@ _DELETE_EXCESS_RULES = f"""
 
 
 def protected_bytes(database: sqlite3.Connection) -> int:
-    """Return the total size of all protected statements."""
+    """Return the total size of the statements that are exempt from retention."""
     query = f"SELECT sum(bytes) FROM usage WHERE NOT {EVICTABLE}"
     return fetch_value(database, query) or 0
 

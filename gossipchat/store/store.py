@@ -890,7 +890,7 @@ class Store:
         self._write([_Job(work=finish, done=_ignore)])
 
     def _rewind_index(self) -> None:
-        """Resume indexing from an earlier entry if a shard has been emptied."""
+        """Rewind the search indexer so that it rebuilds any shard that was emptied."""
         if self._indexed_up_to is not None:
             self._indexed_up_to = search.indexed_up_to(self._connection)
 
@@ -995,7 +995,7 @@ class Store:
 
 
 def _has_free_space(path: Path) -> bool:
-    """Return whether this user can write ``MIN_FREE_BYTES``, or True if unknown."""
+    """Return whether the disk has ``MIN_FREE_BYTES`` available, or True if unknown."""
     try:
         return free_bytes(path.parent, include_reserved=True) >= MIN_FREE_BYTES
     except OSError:

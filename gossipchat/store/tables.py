@@ -354,7 +354,9 @@ class LogTables:
         self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
     ) -> None:
         """
-        Update the totals for a new batch, and save the parts that outlive retention.
+        Add a new batch to the usage totals, and save its long-lived records.
+
+        Those records remain after retention deletes the batch.
         """
         batch = stored.batch
         author = batch.feed.author
@@ -586,7 +588,9 @@ class LogTables:
     def _next_reread(
         self, request: events.Reread, step_end: int
     ) -> events.Reread | None:
-        """Return the request for the batches after ``step_end``, if there are any."""
+        """
+        Return the next ``Reread`` request, or None if no batch follows ``step_end``.
+        """
         # A batch can start at MAX_SEQ, and SQLite cannot represent the next number.
         if request.last is None or step_end >= request.last:
             return None
@@ -623,7 +627,10 @@ class LogTables:
 
     def _reread_step_end(self, signed: FeedId, first: int, last: int) -> int:
         """
-        Return the highest sequence number at which a batch in this step can start.
+        Return where to end one size-limited step of decoding stored batches again.
+
+        The step covers the batches that start at or before the returned sequence
+        number.
         """
         step_end = min(first + MAX_ENTRIES_PER_STEP, last)
         size = 0
@@ -636,7 +643,9 @@ class LogTables:
         return step_end
 
     def _charge_again(self, feed_row: int, message: ChatMessage) -> None:
-        """Add a message that was decrypted late to its batch's cost."""
+        """
+        Add the size of a newly decrypted message to its batch's recorded disk usage.
+        """
         self.database.execute(
             "UPDATE runs SET cost = cost + ? WHERE n = (SELECT n FROM runs"
             " WHERE feed = ? AND first <= ? ORDER BY first DESC LIMIT 1)",
@@ -696,7 +705,9 @@ class LogTables:
                     yield feed_row, message
 
     def _stored_kind(self, feed_row: int, message: ChatMessage) -> str | None:
-        """Return the kind in a message's row, or None if it has no row."""
+        """
+        Return a message's kind as stored in ``entries``, or None if it has no row.
+        """
         query = "SELECT kind FROM entries WHERE feed = ? AND seq = ?"
         kind: str | None = fetch_value(self.database, query, feed_row, message.id.seq)
         return kind
@@ -936,7 +947,7 @@ def _future_row(feed_row: int, message: ChatMessage) -> Row:
 
 
 def _search_text(text: str, formatting: Spans | None) -> str | None:
-    """Return a message's text for the search index, or None if it equals ``text``."""
+    """Prepare a message's text for the search index, or return None if unchanged."""
     if not text:
         return None
     plain = text if formatting is None else plain_text(formatting)

@@ -259,7 +259,7 @@ def _mention_filter(person: PersonId, devices: tuple[AuthorKey, ...]) -> ScopeFi
 def _edits_as_targets(
     reader: Reader, part: PartialRoom | None, messages: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
-    """Replace each edit with the message that it edits, which is the one to count."""
+    """Replace each edit with its original message, for counting unread messages."""
     for message in messages:
         if isinstance(message.body, Edit):
             scope = part or message.conversation
@@ -289,7 +289,7 @@ def _select_by_arrival(
 def _still_visible(
     reader: Reader, messages: Iterator[ChatMessage]
 ) -> Iterator[ChatMessage]:
-    """Apply the amendments to messages, and skip those that are deleted or hidden."""
+    """Yield the messages in their current state, skipping deleted and hidden ones."""
     while step := list(islice(messages, MAX_COUNT)):
         for message in reader.apply_amendments(step):
             if not message.redacted:

@@ -129,7 +129,9 @@ def size_of(statement: RosterStatement) -> int:
 
 def _first_excess(roster: TeamRoster, limits: StatementLimits) -> set[StatementId]:
     """
-    Return the statements to drop from the highest-ranked category that is over budget.
+    Return the roster statements to drop to bring one category within its budget.
+
+    If several categories exceed their memory budgets, the highest-ranked is chosen.
     """
     by_class = defaultdict(list)
     for statement in roster.retained.values():

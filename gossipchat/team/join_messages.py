@@ -192,7 +192,7 @@ class JoinExchange:
     def encrypt(self, message: JoinerMessage) -> bytes:
         """Encrypt a message for the inviter, and return the bytes to send."""
         if self._request:
-            raise RuntimeError("an exchange can encrypt only one message")
+            raise RuntimeError("a join exchange can encrypt only one message")
         cipher = _request_cipher(self._code.secret, self._code.inviter, self.header)
         ciphertext = cipher.encrypt(_NONCE, msgpack.encode(message), None)
         self._request = self.header + ciphertext

@@ -122,7 +122,7 @@ class TeamKeys:
         stored: Iterable[ClusterKey],
         random_bytes: Callable[[int], bytes],
     ) -> None:
-        """Start with the best of the stored keys, or with a new one."""
+        """Choose the initial cluster key from ``stored``, or generate one if needed."""
         self._identity = identity
         self._device = public_key_of(identity)
         self._random_bytes = random_bytes
@@ -147,7 +147,9 @@ class TeamKeys:
     @property
     def outdated(self) -> frozenset[bytes]:
         """
-        The cluster keys that a removed device may know, and that now only decrypt.
+        The old cluster keys that a removed device may know.
+
+        The node still decrypts with these keys, but no longer encrypts with them.
         """
         return self._outdated.intersection(self.ring[1:])
 

@@ -217,7 +217,7 @@ class TeamMachine:
         return self._stored_with(self._snapshot)
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the combined usage of the budgets for statements."""
+        """Return the memory that roster statements use, totaled over all budgets."""
         usage = MemoryUsage(
             name="roster",
             used=self._snapshot.size,

@@ -142,9 +142,10 @@ def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:
 
 def _find_ratifiers(roster: TeamRoster) -> dict[StatementId, RosterStatement]:
     """
-    Map each statement that a higher rank has approved to the approving statement.
+    Map each ratified roster statement to the grant that ratifies it.
 
-    Such approval lets a statement stay valid after its signer loses their role.
+    A statement is *ratified* when a higher-ranking signer approves it. It then stays
+    valid after its own signer loses their role.
     """
     owner_grants = {statement.id for statement in _owner_grants(roster)}
     ratifiers: dict[StatementId, RosterStatement] = {}

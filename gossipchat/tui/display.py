@@ -287,7 +287,11 @@ class FullScreenApp:
     # --- Timers -----------------------------------------------------------------------
 
     def _ping(self, *alarm_args: object) -> None:
-        """Detect a stalled node. The redraw also clears expired typing indicators."""
+        """
+        Ping the node, or mark it unresponsive if the last ping is still unanswered.
+
+        This timer also triggers a redraw, which clears expired typing indicators.
+        """
         self._is_unresponsive = self._is_awaiting_pong
         self._is_awaiting_pong = True
         if not self._is_unresponsive:

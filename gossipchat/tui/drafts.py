@@ -75,7 +75,7 @@ class Draft:
 
     @property
     def unsent(self) -> list[str]:
-        """Everything that was written here but not sent, oldest first."""
+        """The unsent texts in the input box and the input history, oldest first."""
         entries = self._entries
         return [
             entry.text for entry in entries if entry.is_unsent and entry.text.strip()
@@ -98,7 +98,7 @@ class Draft:
         return text
 
     def set_aside(self) -> None:
-        """Move the text in the box to the history, where it still counts as unsent."""
+        """Move the input box's text to the input history without marking it as sent."""
         is_unsent = self._shown.is_unsent
         reply_to = self._shown.reply_to
         self.remember(self._take(), is_unsent=is_unsent, reply_to=reply_to)
@@ -106,7 +106,7 @@ class Draft:
     def remember(
         self, text: str, *, is_unsent: bool, reply_to: ReplyTarget | None = None
     ) -> None:
-        """Make text the latest entry in the history, without changing the box."""
+        """Append text to the input history, without changing the input box."""
         if not text.strip():
             return
         *history, new_message = self._entries

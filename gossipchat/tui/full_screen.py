@@ -265,9 +265,7 @@ class FullScreenSession(ChatSession):
         super().handle_input(text, reply_to)
 
     def report_typing(self, now: float) -> None:
-        """
-        Tell the conversation that the user is typing, unless the draft is a command.
-        """
+        """Send a typing indicator if the draft is a message and not a command."""
         text = self.draft.text.strip()
         is_message = bool(text) and not text.startswith(("/", ":"))
         if not is_message or not self._is_connected or self.is_removed:
@@ -458,7 +456,7 @@ class FullScreenSession(ChatSession):
 
     def go_to(self, conversation: schema.ConversationInfo) -> None:
         """
-        Switch to a conversation now, and ask the node to add it to the user's list.
+        Switch to a conversation immediately, and send the node a request to join it.
         """
         self.switch_to(conversation)
         request = schema.JoinRequest(room=conversation.id, accept=False)
@@ -551,7 +549,9 @@ class FullScreenSession(ChatSession):
     def _completion_candidates(
         self, text: str, word: str, *, is_first: bool
     ) -> tuple[list[str], str]:
-        """Return the names that a word could complete to, and the text to append."""
+        """
+        Return a word's completion candidates, and the separator to insert after it.
+        """
         if is_first and word.startswith("/"):
             return list(self._commands), " "
         nicks = self._other_nicks()

@@ -27,13 +27,17 @@ class Outgoing(Struct, eq=False, kw_only=True):
 
     @property
     def may_be_command(self) -> bool:
-        """Whether the text might switch conversations. Only the node can tell."""
+        """
+        Whether the text looks like a slash command, which could switch conversations.
+
+        Only the node can tell for certain, because it parses the input.
+        """
         return strip_invisible(self.text).startswith("/")
 
 
 class InputQueue:
     """
-    A queue of inputs, of which only the first has been passed to the node.
+    A queue that sends the user's messages and commands to the node one at a time.
 
     This keeps messages in order even if one of them is rate limited, and lets the
     session withdraw the inputs that follow a failure.
@@ -89,10 +93,11 @@ class InputQueue:
 
     def doubt_on_next_connection(self, conversation: ConversationId) -> None:
         """
-        Flag a conversation's next input as possibly meant for another conversation.
+        Warn the node that the next input in a conversation may be misdirected.
 
-        An input that was in flight when the connection was lost is submitted again, so
-        that it can carry the flag too.
+        The user may wrongly believe that they have switched to another conversation, so
+        the input is sent with a flag. An input that was in flight when the connection
+        was lost is submitted again, so that it can carry the flag too.
         """
         self.doubted = conversation
         if self._in_flight is not None and self.retry_after is None:

@@ -149,7 +149,7 @@ class PlainApp:
         Raises:
             NodeStoppedError: The connection was lost. Call ``reconnect``, and then call
                 this method again.
-            RefusedError: A script's lines were refused, so it must not continue.
+            RefusedError: The node refused scripted input, so the script must stop.
         """
         while not self._session.quit_requested:
             if self._at_eof and not self._has_unfinished_input:
@@ -477,9 +477,10 @@ class LineEditor:
 
     def _decode_key(self, character: str) -> str | None:
         """
-        Return the key that a character completes, or None within an escape sequence.
+        Decode one input character, and return the key if it is now complete.
 
-        A sequence is ESC and a letter, or ESC, [ or O, parameters and a final byte.
+        Return None in the middle of an escape sequence. A sequence is either ESC and a
+        letter, or ``ESC [`` or ``ESC O`` followed by parameters and a final byte.
         """
         if character == ESCAPE:
             self._escape_sequence = ESCAPE
@@ -512,5 +513,5 @@ def truncate_left(text: str, columns: int) -> str:
 
 
 def _is_text(key: str) -> bool:
-    """Return whether a key inserts itself. Tabs do, for the sake of pasted code."""
+    """Return whether a keystroke is text. Tab counts, so that code can be pasted."""
     return len(key) == 1 and key != DELETE and (key >= " " or key == "\t")

@@ -95,7 +95,9 @@ class PendingRequests:
         return self.call(request, failure_text, on_item, is_subscription=True)
 
     def submit(self, pending: PendingRequest) -> None:
-        """Send a request whose callbacks handle its errors."""
+        """
+        Send a request. Errors go to its callbacks and are not displayed automatically.
+        """
         try:
             request_id = self._send(pending.request)
         except NodeStoppedError:

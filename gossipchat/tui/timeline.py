@@ -403,7 +403,7 @@ def _item_key(item: TimelineItem) -> SortKey:
 
 def _belongs_before(text: str, message: schema.Message | None) -> bool:
     """
-    Return whether a notice is the join notice for the sender of a recent message.
+    Return whether a notice says that the sender of ``message`` has just joined.
 
     Presence travels separately from messages, so a person's first message can arrive
     before the update that says they have joined.

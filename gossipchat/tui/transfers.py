@@ -176,14 +176,14 @@ def _split_path(arguments: str) -> tuple[Path, str]:
     except ValueError:
         raise UsageError("the file's name has an unmatched quote") from None
     if "\0" in first:
-        raise UsageError("the file's name is invalid")
+        raise UsageError("the file name contains a NUL character")
     return Path(os.path.expanduser(first)), unread.read().strip()
 
 
 def _parse_path(text: str) -> Path:
     path, rest = _split_path(text)
     if rest:
-        raise UsageError("put quotes around a path that contains spaces")
+        raise UsageError("unexpected text after the path; quote paths with spaces")
     return path
 
 

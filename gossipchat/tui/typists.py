@@ -50,7 +50,7 @@ class Typists:
 
     def claim_report(self, conversation: ConversationId, now: float) -> bool:
         """
-        Return whether it is time to tell a conversation again that the user is typing.
+        Return whether a typing notification is due for a conversation.
 
         If so, the notification is recorded as sent, and the caller must send it.
         """

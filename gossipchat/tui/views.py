@@ -52,7 +52,7 @@ class PeopleView:
         return sorted(others, key=lambda each: (not each.online, each.nick.casefold()))
 
     def record(self, person: schema.PersonInfo) -> None:
-        """Record the state of a person without announcing it."""
+        """Store a person's latest details without producing a notice."""
         is_departed_guest = person.kind is PersonKind.GUEST and not person.online
         if person.is_removed or is_departed_guest:
             self.by_id.pop(person.id, None)
@@ -66,7 +66,9 @@ class PeopleView:
     def handle_update(
         self, person: schema.PersonInfo, current: schema.ConversationInfo
     ) -> list[str]:
-        """Record a change, and announce it if it affects the current conversation."""
+        """
+        Record a change to a person, and return notices for the current conversation.
+        """
         previous = self.by_id.get(person.id)
         self.record(person)
         if previous is not None and person.is_removed and previous.role is not None:
@@ -80,7 +82,9 @@ class PeopleView:
 
     def rename_requests(self) -> list[str]:
         """
-        Return a one-time notice that asks the user to rename if their nick is taken.
+        Return a notice that asks the user to choose another nick, if theirs is taken.
+
+        The notice is returned only once for each conflict.
         """
         me = self.me
         already_asked = self._contested_nick

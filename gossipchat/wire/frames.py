@@ -460,7 +460,7 @@ class RosterStatements(ArrayMessage, frozen=True, tag=50):
 
 
 class SignedKey(ArrayMessage, frozen=True, tag=51):
-    """The signed cluster key that the sender has chosen to use in its team."""
+    """Tell a team member which signed cluster key the sender has selected."""
 
     encoded: Annotated[
         bytes, Meta(min_length=SIGNED_KEY_BYTES, max_length=SIGNED_KEY_BYTES)

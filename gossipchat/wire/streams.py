@@ -160,7 +160,7 @@ class StreamReader:
             return True
         self._buffer += data
         if len(self._buffer) > _ENCRYPTED_HEADER_BYTES + MAX_STREAM_BYTES:
-            raise DecodeError("stream", "more bytes", f"at most {MAX_STREAM_BYTES}")
+            raise DecodeError("stream", "too many bytes", f"at most {MAX_STREAM_BYTES}")
         length = next(self._scanner, None)
         if length is None:
             return False
@@ -353,7 +353,7 @@ def _scan_values(
     position = start
     while count:
         if position == start + limit:
-            raise DecodeError("stream", "more bytes", f"at most {limit}")
+            raise DecodeError("stream", "too many bytes", f"at most {limit}")
         if position == len(body):
             yield None
         chunk = body[position : min(position + _SCAN_CHUNK_BYTES, start + limit)]

@@ -62,7 +62,7 @@ def build_table() -> dict[str, str]:
 
 
 def render() -> str:
-    """Return the source code of the module."""
+    """Return the source code of the generated table of confusable characters."""
     lines = [HEADER]
     for prototype, characters in sorted(build_table().items()):
         chunks = [

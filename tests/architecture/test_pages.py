@@ -59,7 +59,7 @@ def test_settings_cited_in_the_docs_exist() -> None:
     assert {name for name in cited if f"`{name}`" not in settings_page} == set()
 
 
-def test_docs_name_no_config_field_that_the_settings_file_rejects() -> None:
+def test_docs_do_not_mention_internal_config_fields_that_users_cannot_set() -> None:
     """The node refuses to start if a reader tries to set such a field."""
     internal_fields = {
         field.name

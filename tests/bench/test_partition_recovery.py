@@ -29,7 +29,7 @@ def test_message_recovery_is_not_measured_if_only_membership_is_simulated() -> N
     assert times.false_positives == 0
 
 
-def test_saved_real_results_can_be_loaded_and_reproduce_their_table() -> None:
+def test_saved_results_of_real_clusters_reproduce_the_tables_in_their_reports() -> None:
     """``--redraw`` depends on the JSON files matching the current result format."""
     paths = list(REPOSITORY_ROOT.glob("bench/results/partition_recovery-real-*.json"))
 

@@ -98,7 +98,7 @@ def test_loopback_benchmark_saves_every_metric_except_network_traffic(
 
 @pytest.mark.processes
 @pytest.mark.usefixtures("restore_signal_handlers")
-def test_callback_runs_after_each_batch_of_members_joins_except_the_last() -> None:
+def test_callback_runs_between_batches_of_joining_members() -> None:
     seen: list[tuple[int, int]] = []
 
     def record(members: Sequence[Member]) -> None:

@@ -122,7 +122,7 @@ def _decode_stream(data: bytes, key: bytes) -> object:
 
 
 def _with_contents(message: memberlist.Message) -> list[object]:
-    """Return a memberlist message, followed by the values that are encoded in it."""
+    """Return a list of a memberlist message and the values decoded from its payload."""
     match message:
         case memberlist.UserMessage():
             return [message, serf.decode_serf(message.body)]

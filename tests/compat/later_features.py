@@ -77,7 +77,7 @@ def extend_arrays(encode: Encoder, header_size: int = 0) -> Encoder:
 
 
 def extend_plaintexts(pad: Encoder) -> Encoder:
-    """Add a key to the maps that are encrypted end to end."""
+    """Add a new field to each plaintext map before end-to-end encryption."""
 
     def pad_extended(plaintext: bytes, *args: int) -> bytes:
         return pad(plaintext and _with_new_key(plaintext), *args)

@@ -128,7 +128,9 @@ def _write_archive(lab: Lab, path: Path) -> None:
 
 
 def _sent_messages(lab: Lab, invite_code: str) -> Iterator[Capture]:
-    """Yield everything that the nodes sent, and the signed values inside it."""
+    """
+    Yield a capture of each message that the nodes sent and each signed value in it.
+    """
     team = read_team(lab.home / "anna")
     assert team is not None
     context = {"recovery_public_key": team.recovery_public_key}

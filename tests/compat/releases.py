@@ -32,7 +32,7 @@ class Release:
 
     def contents(self) -> Any:
         """
-        Return when the fixtures were recorded, their secrets and what each node showed.
+        Return the fixtures' recording time, credentials and expected node contents.
         """
         return json.loads(self.contents_path.read_bytes())
 

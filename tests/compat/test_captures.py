@@ -46,7 +46,9 @@ def test_every_type_of_message_and_entry_has_a_capture() -> None:
 
 
 def starts_with(current: object, recorded: object) -> bool:
-    """Return whether two values are equal, except that arrays may have grown."""
+    """
+    Return whether ``current`` equals ``recorded``, ignoring items appended to lists.
+    """
     if isinstance(current, list) and isinstance(recorded, list):
         return len(current) >= len(recorded) and all(
             map(starts_with, current, recorded)

@@ -34,7 +34,7 @@ YEAR = 365 * 24 * HOUR
 
 def set_clocks(lab: Lab, release: Release, age: int, *names: str) -> None:
     """
-    Make nodes believe that a release was recorded ``age`` seconds ago.
+    Set the nodes' clocks to ``age`` seconds after the fixtures were recorded.
 
     Sessions and invites expire, so the tests must not depend on today's date.
     """

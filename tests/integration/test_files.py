@@ -169,7 +169,7 @@ class FileTests(NodeTestCase):
 
         await wait_until(lambda: not any(map(files_on, nodes)))
 
-    async def test_uploading_ten_times_the_quota_does_not_evict_other_members_files(
+    async def test_uploading_ten_times_the_quota_does_not_evict_files_of_other_members(
         self,
     ) -> None:
         slots = 4

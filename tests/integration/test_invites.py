@@ -102,7 +102,7 @@ class InviteTests(NodeTestCase):
         self.assertEqual(sum(is_success for is_success, _ in results), 1)
         self.assertEqual(len(anna.node.team.roster.people), 2)
 
-    async def test_joining_a_team_can_be_repeated_after_both_sides_lost_the_result(
+    async def test_joining_a_team_can_be_retried_after_both_sides_crash_before_saving(
         self,
     ) -> None:
         """
@@ -128,7 +128,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(set(anna.node.team.roster.devices), admitted)
 
-    async def test_joining_a_team_keeps_the_owners_name_and_sessions_but_no_messages(
+    async def test_node_joining_a_team_keeps_its_owner_and_sessions_but_no_messages(
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
@@ -172,7 +172,7 @@ class InviteTests(NodeTestCase):
         await self.restart(anna)
         self.assertEqual(await joining, "Joined Lab as bert.")
 
-    async def test_join_request_is_forwarded_to_the_inviters_relay_if_no_link_exists(
+    async def test_member_not_linked_to_the_inviter_forwards_a_join_request_to_a_relay(
         self,
     ) -> None:
         """
@@ -246,7 +246,7 @@ class InviteTests(NodeTestCase):
         with self.assertRaises(RefusedError):
             node.enrollment.create_team("")
 
-    async def test_current_or_removed_member_of_another_team_must_leave_it_to_join(
+    async def test_member_of_another_team_must_run_leave_team_to_join_even_if_removed(
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(seed=1), "anna")

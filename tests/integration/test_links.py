@@ -80,7 +80,7 @@ def fake_tcp_info(
 def fake_monitor(
     *, retransmits: int, unacked: int, ms_since_sent: int
 ) -> delivery.KernelMonitor:
-    """Return the monitor of a socket whose round trip takes 100 ms."""
+    """Return a ``KernelMonitor`` for a fake socket with a round-trip time of 100 ms."""
     if sys.platform != "linux":
         raise SkipTest("only Linux has TCP_INFO")
     info = delivery.TCP_INFO_LAYOUT.pack(retransmits, unacked, ms_since_sent, 100_000)
@@ -560,7 +560,7 @@ class AckTests(LinkTestCase):
         self.assertFalse(alice.has_emitted(LinkSilent, LinkEnded))
         self.assertFalse(alice.links.open[link].monitor.is_stalled)
 
-    def test_link_is_not_reported_as_silent_while_other_input_may_delay_its_acks(
+    def test_link_with_overdue_acks_is_not_reported_as_silent_while_data_arrives(
         self,
     ) -> None:
         alice, link, other_end = self.link_pair()

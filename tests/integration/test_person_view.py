@@ -54,7 +54,7 @@ async def state_of(view: PersonView, conversation: Conversation) -> Conversation
 
 
 class Sidebar:
-    """A client's list of conversations, which changes only when the node says so."""
+    """A client's list of conversations, updated only by the node's notifications."""
 
     def __init__(self, view: PersonView) -> None:
         self.states: dict[Conversation, ConversationState] = {}
@@ -91,7 +91,7 @@ class ViewTestCase(NodeTestCase):
 
 
 class CountTests(ViewTestCase):
-    async def test_mention_is_cleared_by_a_deletion_an_edit_or_a_moderator(
+    async def test_mention_is_cleared_when_it_is_edited_out_or_its_message_is_deleted(
         self,
     ) -> None:
         annas_node, berts_node = await self.start_pair()
@@ -217,7 +217,7 @@ class CountTests(ViewTestCase):
 
 
 class IdentityTests(ViewTestCase):
-    async def test_conversations_mutes_and_authorship_survive_a_rename_and_a_restart(
+    async def test_rename_and_restart_preserve_conversations_and_mutes_and_authorship(
         self,
     ) -> None:
         data_dir = self.make_directory()
@@ -272,7 +272,7 @@ class IdentityTests(ViewTestCase):
         texts = [message.text for message in await anna.history(LOBBY)]
         self.assertEqual(texts, ["hers", "his"])
 
-    async def test_removing_a_repeated_reaction_leaves_other_peoples_reactions(
+    async def test_removing_a_repeated_reaction_preserves_reactions_by_other_people(
         self,
     ) -> None:
         node = await self.start_node()
@@ -405,7 +405,7 @@ async def calls_that_succeed(calls: dict[str, Call]) -> list[str]:
 
 
 class Eavesdropper:
-    """Collect everything that a person is told about, or can list."""
+    """Collect all events and query results that are visible to one person."""
 
     def __init__(self, view: PersonView) -> None:
         self.view = view

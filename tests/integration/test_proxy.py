@@ -67,7 +67,7 @@ class ProxyTests(TransportTestCase):
         self.assertIsNone(server.transport)
         self.assertFalse(proxy.is_needed)
 
-    def test_proxy_failure_is_explained_without_quoting_the_proxys_response(
+    def test_proxy_failure_is_explained_without_quoting_the_proxy_response(
         self,
     ) -> None:
         explanations = {

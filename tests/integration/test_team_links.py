@@ -34,7 +34,7 @@ class TeamLinkTests(TransportTestCase):
         client = LinkClient(server, cluster_key=team_key(TEAM, b"link"))
         return client, server.wait_for(LinkOpened, count + 1)[-1].link
 
-    def test_seed_is_reached_without_knowing_its_identity_or_its_cluster_key(
+    def test_seed_can_be_dialed_without_knowing_its_identity_or_its_cluster_key(
         self,
     ) -> None:
         anna = self.start_in(TEAM, KEY)

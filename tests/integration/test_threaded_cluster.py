@@ -202,7 +202,7 @@ class ThreadedTestCase(IntegrationTestCase):
         self, calls: Sequence[Callable[[], object]]
     ) -> Queue[object]:
         """
-        Make calls when a member that starts after this method first logs something.
+        Run ``calls`` from a log observer, on the thread of the next member to start.
 
         Returns:
             A queue that receives each call's result or exception.
@@ -284,7 +284,9 @@ class BlockingTests(ThreadedTestCase):
         alice.query("count", timeout=0.5)
         self.assertEqual(queries.get(timeout=WAIT_TIMEOUT), 2)
 
-    def test_waiting_to_join_succeeds_if_the_members_only_seed_is_itself(self) -> None:
+    def test_waiting_to_join_succeeds_if_a_member_has_only_itself_as_a_seed(
+        self,
+    ) -> None:
         for listen, seed in [
             ("127.0.0.1", "127.0.0.1"),
             ("127.0.0.1", "localhost"),
@@ -299,7 +301,7 @@ class BlockingTests(ThreadedTestCase):
             ) as cluster:
                 cluster.joined()
 
-    def test_waiting_to_join_times_out_if_only_the_members_own_address_responds(
+    def test_waiting_to_join_times_out_if_no_seed_but_the_member_itself_responds(
         self,
     ) -> None:
         own = unused_port()
@@ -399,7 +401,7 @@ class BlockingTests(ThreadedTestCase):
         self.assertGreater(int(result.stdout), 20)
 
     @skipUnless(hasattr(os, "fork"), "this platform cannot fork")
-    def test_forked_child_cannot_use_or_stop_the_parents_member_or_hold_its_port(
+    def test_forked_child_cannot_use_or_stop_the_inherited_member_or_hold_its_port(
         self,
     ) -> None:
         """

@@ -83,7 +83,7 @@ class TwistdPluginTests(NodeTestCase):
     async def test_twistd_runs_a_node_that_joins_its_seed(self) -> None:
         await self.assert_command_runs_a_node(*TWISTD, "--nodaemon", "gossipchat")
 
-    async def test_gossipchat_node_behaves_like_twistd(self) -> None:
+    async def test_gossipchat_node_command_runs_a_node_as_twistd_does(self) -> None:
         await self.assert_command_runs_a_node("-m", "gossipchat.cli", "node")
 
     async def test_twistd_help_groups_the_options_by_task(self) -> None:

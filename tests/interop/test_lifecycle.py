@@ -26,7 +26,7 @@ NODE_COMMANDS = pytest.mark.parametrize(
 
 
 def recorder(label: str = "") -> str:
-    """Return a handler that appends each event's name to a file for its member."""
+    """Return a handler that appends each user event's name to ``<member name>.ran``."""
     return f"user=echo {label}$SERF_USER_EVENT >> $SERF_SELF_NAME.ran"
 
 
@@ -245,7 +245,7 @@ def test_signal_during_startup_kills_an_agent_but_reloads_or_cleanly_stops_a_nod
 
 
 @pytest.mark.parametrize(("name", "node_status"), [("SIGHUP", 0), ("SIGTERM", 143)])
-def test_signal_aborts_a_graceful_leave_except_that_a_node_ignores_sighup(
+def test_second_signal_aborts_a_graceful_leave_unless_it_is_a_sighup_to_a_node(
     lab: Lab, name: str, node_status: int
 ) -> None:
     agent = SerfAgent(lab, "agent")

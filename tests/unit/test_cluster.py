@@ -70,7 +70,9 @@ def test_consistent_hashing_assigns_keys_to_the_same_members_in_every_version() 
     assert owners == ["web-3", "web-2", "web-2", "web-2", "web-1", "web-2"]
 
 
-def test_consistent_hashing_is_even_and_moves_only_a_removed_members_keys() -> None:
+def test_consistent_hashing_is_balanced_and_moves_only_keys_of_a_removed_member() -> (
+    None
+):
     keys = [f"job-{number}" for number in range(2000)]
     before = {key: owner_of(key, WORKERS) for key in keys}
     after = {key: owner_of(key, reversed(WORKERS[1:])) for key in keys}

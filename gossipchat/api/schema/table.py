@@ -29,7 +29,7 @@ class Access(IntEnum):
 
 
 class RequestSpec(Struct, frozen=True, kw_only=True):
-    """A row of the request table."""
+    """The definition of an API request: its name, types and required access level."""
 
     name: str
     request_type: type[Request]

@@ -217,7 +217,11 @@ class RemoveRequest(
 
 
 class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):
-    """Make a person an admin or a member. See ``RemoveRequest`` for ``keep``."""
+    """
+    Make a person an admin or a member.
+
+    The ``keep`` field works as in ``RemoveRequest``.
+    """
 
     user: PersonRef
     role: Role
@@ -230,7 +234,7 @@ class PrimaryDeviceRequest(
     """
     Choose which of a person's devices signs their changes to the team's roster.
 
-    See ``RemoveRequest`` for ``keep``.
+    The ``keep`` field works as in ``RemoveRequest``.
     """
 
     device: DeviceRef
@@ -245,7 +249,7 @@ class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="
     """
     Make a person the team's owner, using the team's recovery key.
 
-    See ``RemoveRequest`` for ``keep``.
+    The ``keep`` field works as in ``RemoveRequest``.
     """
 
     user: PersonRef

@@ -106,7 +106,7 @@ async def private(call: CommandCall) -> InputResult:
 
 
 async def recreate(call: CommandCall) -> InputResult:
-    """Replace the current private room with a new one, and switch to that."""
+    """Replace the current private room, and switch to the new room."""
     members = tuple(call.arguments.split())
     request = schema.RecreateRoomRequest(room=call.room, members=members)
     created = await conversations.recreate_room(call.caller, request)

@@ -26,7 +26,7 @@ def _always(arguments: str) -> bool:
 
 
 class SlashCommand(Struct, frozen=True, kw_only=True):
-    """A row of the table of commands."""
+    """The definition of a slash command: its name, help text and handler."""
 
     name: str
     usage: str = ""
@@ -53,7 +53,7 @@ class SlashCommand(Struct, frozen=True, kw_only=True):
         return bool(self.usage) and not self.usage.startswith("[")
 
     def describe(self) -> schema.CommandInfo:
-        """Return what a client needs for help and completion."""
+        """Describe this slash command for a client's help and tab completion."""
         return schema.CommandInfo(
             name=self.name,
             usage=self.usage,
@@ -71,7 +71,7 @@ def _client_command(
     usage: str = "",
     aliases: tuple[str, ...] = (),
 ) -> SlashCommand:
-    """Define a command that the node passes back to the client."""
+    """Define a slash command that is carried out by the client instead of the node."""
 
     async def run(call: CommandCall) -> schema.InputResult:
         return schema.InputResult(action=action, argument=call.arguments)

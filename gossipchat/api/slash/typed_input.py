@@ -174,7 +174,11 @@ def _check_arguments(caller: Caller, command: SlashCommand, arguments: str) -> N
 
 
 def _doubt_conversation(caller: Caller, room: str) -> None:
-    """Require confirmation of the next message, which may be meant for another room."""
+    """
+    Make the user confirm their next message in ``room``.
+
+    After a failed command such as ``/join``, they may think that they are elsewhere.
+    """
     with suppress(UsageError):  # Nothing can be sent to an unknown conversation.
         caller.doubted_conversation = caller.conversation(room)
 
@@ -190,8 +194,8 @@ def _confirm_conversation(caller: Caller, room: str) -> None:
     caller.doubted_conversation = None
     if doubted is not None and doubted == caller.conversation(room):
         raise RefusedError(
-            f"a command failed, and you are still in {caller.view.name_of(doubted)};"
-            " send the message again to post it here"
+            "an earlier command failed, so you are still in"
+            f" {caller.view.name_of(doubted)}; send the message again to post it here"
         )
 
 

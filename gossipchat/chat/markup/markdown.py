@@ -286,7 +286,11 @@ def _convert_block(opening: Token, tokens: Iterator[Token]) -> Span:
 
 
 def _convert_code_block(fence: Token) -> CodeBlock:
-    """Convert a fence. As in Slack, code can share a line with either delimiter."""
+    """
+    Convert a fenced Markdown code block to a ``CodeBlock`` span.
+
+    As in Slack, code can be on the same line as the opening or closing fence.
+    """
     code = fence.content.removesuffix("\n").removesuffix(fence.markup)
     info = fence.info.strip()
     if _LANGUAGE.fullmatch(info) and code:
@@ -314,7 +318,11 @@ def _convert_inline(tokens: Iterator[Token], level: int) -> Spans:
 
 
 def _is_literal(opening: Token, before: list[Span]) -> bool:
-    """Return whether a marker is probably code, as in ``__init__`` or ``2*3*4``."""
+    """
+    Return whether an emphasis marker is probably meant as literal text.
+
+    Examples are the underscores in ``__init__`` and the asterisks in ``2*3*4``.
+    """
     previous = before[-1] if before else None
     last_character = previous.text[-1:] if isinstance(previous, Text) else ""
     is_inside_word = last_character.isascii() and last_character.isalnum()

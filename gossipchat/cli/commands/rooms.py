@@ -218,7 +218,7 @@ def _recreate(client: Client, room: str, nicks: tuple[str, ...]) -> schema.RoomD
         raise click.UsageError(f"{room} is not a private room")
     names = " ".join(shlex.quote(member.nick) for member in private.members)
     raise click.UsageError(
-        f"--recreate requires the members of the new room; choose from: {names}"
+        f"--recreate requires the nicks to invite to the new room; choose from: {names}"
     )
 
 

@@ -177,7 +177,7 @@ class IrcClient:
 
         Args:
             reply: The line.
-            sender: Whoever caused the line, which is normally the key of a node.
+            sender: The line's origin, normally identified by a node's key.
             batch_type: ``netsplit`` or ``netjoin``. Consecutive lines of the same type
                 share a batch, which stays open until the next reactor turn.
         """

@@ -85,7 +85,7 @@ class DeliveryPositions:
             self.positions.put(_reader_key(client), _scope_key(scope), position)
 
     def forget(self, client: IrcClient) -> None:
-        """Drop the positions of a guest, who can never return as the same person."""
+        """Drop a guest's delivery positions, since a guest's ID is never reused."""
         self.positions.remove(_reader_key(client))
 
     def missed(self, client: IrcClient, scope: Scope) -> MissedRange:

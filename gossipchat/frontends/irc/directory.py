@@ -84,13 +84,13 @@ class UserDirectory:
     # --- Users ------------------------------------------------------------------------
 
     def find_user(self, nick: str) -> User | None:
-        """Return the online user who has a nick, ignoring case."""
+        """Look up an online user by nick, ignoring case."""
         person = self.people.find(nick)
         return None if person is None else self.users.get(person.id)
 
     def user(self, id: PersonId) -> User:
         """
-        Return an online person's stored snapshot, or a new one if they are offline.
+        Return a person's stored ``User``, or build a ``User`` if they are offline.
         """
         return self.users.get(id) or self.describe(id, None)
 
@@ -204,7 +204,7 @@ class UserDirectory:
     # --- Local clients and their subscriptions ----------------------------------------
 
     def register(self, client: IrcClient, user: LocalUser) -> None:
-        """Attach a client that has completed registration to its user."""
+        """Add a newly registered client to its user's list of clients."""
         self.local_users[user.id] = user
         user.clients.append(client)
         client.user = user
@@ -278,7 +278,7 @@ class UserDirectory:
             self._monitors.pop(key, None)
 
     def monitors(self, nick: str) -> list[IrcClient]:
-        """Return the clients that have a nick on their MONITOR list."""
+        """Return the clients whose MONITOR list contains the given nick."""
         return list(self._monitors.get(casefold_handle(nick), ()))
 
     def observers(self, user: User, *, include_monitors: bool) -> list[IrcClient]:

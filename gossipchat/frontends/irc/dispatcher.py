@@ -152,7 +152,9 @@ class Dispatcher:
             client.mark_closed("Connection closed")
 
     def _has_line(self) -> bool:
-        """Return whether there is a complete line, or too much of an incomplete one."""
+        """
+        Return whether the input has a complete line or exceeds the line length limit.
+        """
         is_too_long = len(self._input) > MAX_TAG_BYTES + MAX_LINE_BYTES
         return is_too_long or b"\n" in self._input
 

@@ -11,9 +11,9 @@ ENTRY_BYTES = 200
 
 class PositionTable:
     """
-    A size-limited table of how far each reader has got in each conversation.
+    A size-limited table of each reader's position in each conversation.
 
-    If the budget is exceeded, the reader with the most positions loses one.
+    If the budget is exceeded, a position is evicted from the reader that has the most.
 
     Args:
         budget: Limits the size of the table.
@@ -36,11 +36,11 @@ class PositionTable:
                 self.put(reader, conversation, position)
 
     def get(self, reader: str, conversation: str) -> int | None:
-        """Return a position, or None if it is not known."""
+        """Return a reader's position in a conversation, or None if it is unknown."""
         return self.rows.get(reader, {}).get(conversation)
 
     def put(self, reader: str, conversation: str, position: int) -> None:
-        """Set a position, and make its reader the most recently active."""
+        """Set a reader's position, and mark that reader as the most recently active."""
         row = self.rows.pop(reader, {})
         self.rows[reader] = row
         is_new = conversation not in row

@@ -206,7 +206,9 @@ class PrivateRoomRelay:
     def _report_void_changes(
         self, user: LocalUser, old: PrivateRoomView | None, new: PrivateRoomView
     ) -> None:
-        """Report invites and removals whose author turned out to lack permission."""
+        """
+        Notify a user of invites and removals that were voided for lack of permission.
+        """
         reported = (*old.not_invited, *old.not_removed) if old else ()
         reported_people = {member.person for member in reported}
         for member in (*new.not_invited, *new.not_removed):
@@ -247,7 +249,11 @@ class PrivateRoomRelay:
         person: PersonId,
         kick: ChatMessage | None,
     ) -> Reply:
-        """Build a KICK if the kick message names the person, and otherwise a PART."""
+        """
+        Build the line that announces a person's departure from a private room.
+
+        The line is a KICK if ``kick`` removed that person, and a PART otherwise.
+        """
         source = user.member_sources.get(person) or self._directory.user(person).source
         if kick and isinstance(kick.body, Kick) and kick.body.person == person:
             kicker, tags = source_and_tags(self._directory, kick)

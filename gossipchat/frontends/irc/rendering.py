@@ -259,7 +259,7 @@ def parse_time(text: str) -> int | None:
 
 
 class _Envelope(NamedTuple):
-    """The source, target and tags of the lines that a message is rendered to."""
+    """The source, target and tags to use when rendering a message as IRC lines."""
 
     source: str
     target: str
@@ -441,7 +441,7 @@ def _render_lines(
 
 
 def _repeated_tags(tags: dict[str, str]) -> dict[str, str]:
-    """Return the tags for the lines of a message after the first."""
+    """Return the tags for a message's second and later lines."""
     omitted = {"msgid"}
     client_tags = client_only_tags(tags)
     if len(format_tags(client_tags).encode()) > MAX_REPEATED_TAG_BYTES:

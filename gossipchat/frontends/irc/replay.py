@@ -102,7 +102,11 @@ async def _read_missed_direct(call: Call, missed: MissedRange) -> MessageQueue:
 
 
 async def _latest_messages(call: Call, conversation: Conversation) -> list[ChatMessage]:
-    """Read the latest messages, with one extra to detect a truncated replay."""
+    """
+    Read a conversation's newest ``MAX_REPLAYED + 1`` messages.
+
+    The extra message lets the caller detect that there are too many to replay.
+    """
     return await call.view.span(
         conversation,
         after=None,
@@ -116,7 +120,11 @@ async def _latest_messages(call: Call, conversation: Conversation) -> list[ChatM
 def _latest_missed(
     call: Call, candidates: list[ChatMessage], missed: MissedRange
 ) -> list[ChatMessage]:
-    """Select the latest missed messages, with one extra to detect truncation."""
+    """
+    Select the newest ``MAX_REPLAYED + 1`` messages that a client missed.
+
+    The extra message lets the caller detect that there are too many to replay.
+    """
     until = max(missed.until, call.network.delivery.arrival_at_start)
     by_position = {
         (message.hlc, message.id): message

@@ -61,7 +61,7 @@ class OutputTotals:
     """The number of times that a client has skipped a message or another event."""
 
     def usage(self) -> MemoryUsage:
-        """Return a snapshot for the status and the metrics."""
+        """Return the send queues' memory usage, for the node's status and metrics."""
         return MemoryUsage(
             name="irc_output",
             used=self.queued_bytes,
@@ -112,9 +112,7 @@ class SendQueue:
 
     @property
     def has_room(self) -> bool:
-        """
-        Whether the queue is short enough for the client's commands to add replies.
-        """
+        """Whether the queue can accept more replies to the client's commands."""
         return self._bytes_by_sender[None] < WINDOW_BYTES
 
     @property

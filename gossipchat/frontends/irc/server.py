@@ -250,7 +250,7 @@ class _PendingConnection(Protocol):
         self._protocol: Protocol | None = None
 
     def start(self, protocol: Protocol) -> None:
-        """Connect the protocol that serves the client, unless the client has left."""
+        """Hand the connection to ``protocol``, unless the client has disconnected."""
         if self.slot.is_released:
             return
         self._protocol = protocol

@@ -56,7 +56,9 @@ class User(Struct, frozen=True, kw_only=True):
 
     @property
     def source(self) -> str:
-        """The ``nick!user@host`` of the person's lines."""
+        """
+        The person's ``nick!user@host``, which prefixes the IRC lines that they send.
+        """
         return f"{self.person.nick}!{self.username}@{self.host}"
 
     @property

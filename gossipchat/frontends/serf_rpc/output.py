@@ -63,7 +63,7 @@ class RpcOutput:
         self._resumed = self._resumed or Deferred()
 
     def resumeProducing(self) -> None:
-        """Continue writing."""
+        """Resume writing, because the transport's buffer has drained."""
         resumed = self._resumed
         self._resumed = None
         if resumed is not None:

@@ -402,7 +402,7 @@ class BrowserConnection(Protocol):
         self._dispatcher: _Dispatcher | None = None
 
     def start(self, site: WebSite) -> None:
-        """Start reading."""
+        """Start reading from the browser, now that the site has been loaded."""
         self._site = site
         self.transport.resumeProducing()
 
@@ -419,13 +419,15 @@ class BrowserConnection(Protocol):
         self._factory.add(self)
 
     def dataReceived(self, data: bytes) -> None:
-        """Forward data, through TLS if the first byte starts a handshake."""
+        """Pass data to the wrapped protocol, detecting TLS from the first byte."""
         if self._protocol is None:
             self._connect_protocol(wants_tls=data.startswith(TLS_HANDSHAKE))
         self._protocol.dataReceived(data)
 
     def connectionLost(self, reason: Failure = connectionDone) -> None:
-        """Forward the event, and stop counting the connection toward the limit."""
+        """
+        Notify the wrapped protocol of the disconnect, and free the connection's slot.
+        """
         if self._protocol is not None:
             self._protocol.connectionLost(reason)
         self._release()
@@ -503,7 +505,9 @@ def _load_certificate(path: Path) -> CertificateOptions:
 
 
 def _address_for_others(listen_host: str) -> str:
-    """Return the address at which other devices most likely reach a listening port."""
+    """
+    Guess the address at which other devices can reach a server on ``listen_host``.
+    """
     if listen_host not in WILDCARD_ADDRESSES:
         return listen_host
     default_route = source_address_for(DOCUMENTATION_ADDRESSES[4])

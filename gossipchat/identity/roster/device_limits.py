@@ -46,7 +46,7 @@ class DeviceLimits:
 
     def changed_since(self, previous: "DeviceLimits") -> list[AuthorKey]:
         """
-        Return the devices whose logs are now limited differently, sorted by key.
+        Return the devices whose set of valid log entries has changed, sorted by key.
 
         ``previous`` holds the limits from an earlier version of the roster.
         """

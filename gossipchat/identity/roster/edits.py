@@ -169,11 +169,11 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
     def _is_stepping_down(self, statement: RosterStatement) -> bool:
         """
-        Return whether the current owner signed a statement to demote themselves.
+        Return whether a statement is the current owner's demotion of themselves.
 
-        A genuine one is published together with the transfer of ownership. Any other
-        was signed by a thief and must be discarded, or the stolen device would stay in
-        the team after the recovery key names a new owner.
+        A genuine demotion is published together with the transfer of ownership. A
+        demotion without a transfer was signed by a thief and must be discarded, or the
+        stolen device would stay in the team after the recovery key names a new owner.
         """
         body = statement.body
         is_by_owner = isinstance(body, RosterGrant) and body.rank is TeamRank.OWNER
@@ -323,9 +323,10 @@ def _unmet_changes(
     roster: TeamRoster, body: RosterGrant | DeviceList, current_role: TeamRank
 ) -> RosterEdit | None:
     """
-    Return an edit with the parts of a statement that have not taken effect, or None.
+    Return a ``RosterEdit`` that retries a statement's unapplied changes.
 
-    Only the changes to the person's devices and role are considered.
+    Only changes to the person's devices and role are considered. The result is None if
+    all of those changes have taken effect.
     """
     returned = frozenset(
         former.proof.device
@@ -352,7 +353,7 @@ def _restorable(
     roster: TeamRoster, reviewed: Collection[RosterStatement]
 ) -> list[RosterStatement]:
     """
-    Return the inactive statements that could take effect if the user rejects others.
+    Return the inactive roster statements that a user's review could reactivate.
 
     ``reviewed`` holds the statements that the user is asked to approve or reject. For
     example, a thief can approve a statement in one grant, and then overrule that grant

@@ -142,7 +142,9 @@ def select_within_limits(
     statements: Iterable[RosterStatement],
 ) -> list[RosterStatement]:
     """
-    Apply the limits on the number of statements that one grant's holder can sign.
+    Select the roster statements that fit within one signer's quota.
+
+    The quota applies to the statements that were signed under a single grant.
 
     Small and large statements have separate limits. In each group, the statements with
     the lowest hashes are returned.
@@ -268,10 +270,10 @@ class _Evaluation:
 
     def _is_applicable(self, grant: RosterGrant) -> bool:
         """
-        Return whether a grant's signer may change the person that it is about.
+        Return whether a grant's signer has authority over the affected person.
 
-        The signer must outrank the person. If a higher rank has already decided about
-        the person, the grant must also list that decision in ``replaces``.
+        The signer must outrank the person. If a higher-ranking signer's statement about
+        the person is in force, the grant must also list that statement in ``replaces``.
         """
         if not self._outranks(grant.rank, grant.person):
             return False
@@ -289,7 +291,11 @@ class _Evaluation:
         return rank > TeamRank.ADMIN or not self._was_removed_above_admins(person)
 
     def _was_removed_above_admins(self, person: PersonId) -> bool:
-        """Return whether the owner or the root removed a person who now has no role."""
+        """
+        Return whether a person was removed by a signer who outranks admins.
+
+        Call this only for a person who currently has no role.
+        """
         decisions = _grants_among(self.in_force.get(person, ()))
         return bool(decisions) and decisions[-1].body.rank > TeamRank.ADMIN
 
@@ -354,9 +360,7 @@ class _Evaluation:
         return not self._is_removed(grant.body.devices[0].device, grant.body.person)
 
     def _signed_under(self, grant: _Grant) -> list[RosterStatement]:
-        """
-        Return the statements that a person has signed on the authority of a grant.
-        """
+        """Return the roster statements signed under the role that ``grant`` assigns."""
         if grant.id not in self.by_authority:
             return []
         # Filter by signer first. Otherwise, anyone could use up the holder's limits by

@@ -201,7 +201,11 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
-    """A primary device's update to the list of its person's other devices."""
+    """
+    A roster statement that updates a person's list of linked devices.
+
+    The person's primary device signs it.
+    """
 
     leaving: Annotated[tuple[CutoffTip, ...], Meta(max_length=MAX_DEVICES)] | None = (
         None

@@ -390,7 +390,7 @@ def _merge_clocks(
 
 
 def _implied_intents(remote: wire.SerfState) -> Iterator[wire.Intent]:
-    """Reconstruct the intents that led to another node's state."""
+    """Yield the join and leave intents that another node's push/pull state implies."""
     left = dict.fromkeys(remote.left_members)
     for name in left:
         # As in Serf, assume that the member left just after its last recorded intent.

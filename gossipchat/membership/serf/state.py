@@ -113,7 +113,9 @@ class LamportRing(Generic[Item]):
 
     def sync(self, cutoff: int) -> list[Effect]:
         """
-        Start accepting items newer than ``cutoff``. Only the first call has effect.
+        Start accepting user events or queries with a Lamport time after ``cutoff``.
+
+        Only the first call has any effect.
         """
         if self.is_synced:
             return []

@@ -91,7 +91,7 @@ class Clients:
         assert not any(text in line for line in self.irc.received)
 
 
-def test_operator_status_mutes_and_unread_counts_survive_renames_and_faults(
+def test_operator_status_and_mute_list_and_unread_counts_survive_renames_and_faults(
     wired: NamespaceLab,
 ) -> None:
     """

@@ -10,7 +10,7 @@ from tests.teams import TeamBuilder
 pytestmark = pytest.mark.processes
 
 
-def test_newcomer_sees_a_removed_persons_messages_only_up_to_the_removal(
+def test_newcomer_sees_only_the_messages_that_a_person_sent_before_being_removed(
     lab: Lab,
 ) -> None:
     """

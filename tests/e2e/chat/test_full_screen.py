@@ -68,7 +68,7 @@ def test_status_bar_reports_a_stalled_node_until_it_resumes(lab: Lab) -> None:
         screen.wait_for("2 online")
 
 
-def test_terminal_shows_a_removal_to_both_people_and_exits_on_leaving_the_team(
+def test_terminal_reports_a_removal_and_exits_when_the_removed_node_leaves_the_team(
     lab: Lab,
 ) -> None:
     """

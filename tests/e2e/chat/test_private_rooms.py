@@ -260,7 +260,7 @@ def test_chat_commands_work_in_a_private_room(lab: Lab) -> None:
     assert new_room["room"] in repr(bert.run_in_process("say", ROOM, "by habit"))
 
 
-def test_private_room_access_follows_devices_joining_and_leaving_the_team(
+def test_private_room_access_is_updated_when_devices_join_or_leave_the_team(
     lab: Lab,
 ) -> None:
     """Bert links a phone after the room was created, and Cleo is then removed."""
@@ -465,7 +465,7 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
 
 
 @pytest.mark.soak
-def test_every_frontend_hides_a_kicked_members_late_actions_and_offers_a_redo(
+def test_every_frontend_hides_what_a_member_did_after_a_kick_and_offers_to_redo_it(
     lab: Lab,
 ) -> None:
     """

@@ -53,7 +53,7 @@ def write_history(data_dir: Path, count: int, rooms: Sequence[str] = ROOMS) -> N
 
 
 def persist_requests(count: int, rooms: Sequence[str] = ROOMS) -> Iterator[Persist]:
-    """Yield the requests that a node would send to its store to persist the history."""
+    """Yield the ``Persist`` requests that store ``count`` generated messages."""
     authors = [make_author(number) for number in range(AUTHORS)]
     start_ms = int(time.time() * 1000) - count * SECOND_MS
     batches: list[StoredBatch] = []

@@ -38,7 +38,7 @@ class UnconfiguredNode(NodeProcess):
             self.request("create_team", name=name)
 
     def accept(self, code: str, **fields: object) -> None:
-        """Join a team, and wait until the node is back."""
+        """Join a team with an invite code, and wait until the node has restarted."""
         with self.restarting():
             progress = self.stream("accept", code=code, **fields)
             assert progress[-1]["stage"] == "joined"

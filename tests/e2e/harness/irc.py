@@ -23,7 +23,7 @@ def irc_port(node: NodeProcess) -> int:
 
 
 class Irc:
-    """A minimal IRC client that sends any extra commands during registration."""
+    """A minimal IRC client. It sends ``extra_commands`` while registering."""
 
     def __init__(self, node: NodeProcess, nick: str, *extra_commands: str) -> None:
         self._lab = node.lab

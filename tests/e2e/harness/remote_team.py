@@ -84,13 +84,15 @@ class RemoteTeam:
         return [self.hub, self.anna, self.ben, self.cleo]
 
     def add_second_relay(self) -> NodeProcess:
-        """Start another public node, and wait until the homes use it as a relay."""
+        """
+        Start another public node, and wait until the NATed nodes use it as a relay.
+        """
         relay = self.lab.start("relay", seeds=[self.hub])
         self.wait_for_relays("hub", "relay")
         return relay
 
     def wait_for_relays(self, *names: str) -> None:
-        """Wait until every node in a home uses exactly these relays."""
+        """Wait until every node behind NAT uses exactly these relays."""
         self.lab.wait_for_each(
             [self.anna, self.ben, self.cleo],
             lambda node: set(node.status()["relays"]) == set(names),

@@ -7,7 +7,11 @@ from tests.teams import TeamBuilder
 
 
 def remove(remover: NodeProcess, team: TeamBuilder, name: str) -> None:
-    """Remove the named device's owner from the team. They must have invited nobody."""
+    """
+    Remove the person who uses the named device from the team.
+
+    That person must not have invited anyone.
+    """
     assert remover.request("remove", user=team.person(name))["is_done"]
 
 

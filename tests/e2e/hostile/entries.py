@@ -124,7 +124,7 @@ class PrivateRoom(NamedTuple):
 
 
 class Attacker:
-    """One identity of the hostile member, with the state that its entries refer to."""
+    """One of the hostile member's identities, which generates malicious log entries."""
 
     def __init__(self, number: int, target: Target, rng: Random) -> None:
         self.name = NodeName(f"attacker-{number}")
@@ -164,7 +164,8 @@ class Attacker:
         """
         Generate about ``volume`` bytes of batches that hold one kind of entry.
 
-        Small entries and batches are counted as a minimum size.
+        However small a batch is, it counts as at least ``BATCH_COST`` bytes, and as at
+        least ``SMALL_ENTRY_COST`` bytes per entry.
         """
         while volume > 0:
             if kind == EntryKind.PRESENCE:
@@ -464,16 +465,16 @@ class Attacker:
 
     def _reference(self) -> Reference:
         """
-        Return a reference to an honest user's, the attacker's or a nonexistent message.
+        Return a reference to a random message.
+
+        It may be an honest user's message, one of the attacker's, or nonexistent.
         """
         honest = self.rng.choice(self.target.messages)
         own = Reference(self._own_id())
         return self.rng.choice([honest, own, Reference(self._invented_id())])
 
     def _account(self) -> AccountId:
-        """
-        Return either the attacker's most recently named account or a new account ID.
-        """
+        """Return the ID of the attacker's latest account or of a new one, at random."""
         return self.rng.choice([self._accounts[-1], AccountId(self._word())])
 
     def _create_private_room(self, topics: int) -> PrivateRoom:

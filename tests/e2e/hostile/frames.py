@@ -60,7 +60,9 @@ def encoded_datagram(attacker: Attacker, cls: Any, address: Address) -> bytes:
 
 
 def encoded_serf_messages(attacker: Attacker, address: Address) -> Iterator[bytes]:
-    """Generate a user event, a query that never times out, and an intent."""
+    """
+    Generate Serf messages: a user event, a query that never expires, and an intent.
+    """
     rng = attacker.rng
     ltime = next(_lamport_times)
     event = serf.UserEventMessage(
@@ -118,7 +120,7 @@ def _message(attacker: Attacker, cls: Any, address: Address) -> Any:
 
 
 def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
-    """Return a full packet that is either for the target or for it to forward."""
+    """Return a routed packet of Serf messages for the target to handle or forward."""
     rng = attacker.rng
     return replace(
         extreme_message(rng, frames.Routed),
@@ -129,7 +131,7 @@ def _routed_packet(attacker: Attacker, address: Address) -> frames.Routed:
 
 
 def _inventory(attacker: Attacker) -> tuple[FeedRanges, ...]:
-    """List the honest feeds, then fill the frame with fake feeds that have gaps."""
+    """Build a full inventory of the honest users' feeds and fake feeds with gaps."""
     honest_feeds = sorted({message.id.feed for message in attacker.target.messages})
     listed = [FeedRanges.of(feed, ((1, 2**63 - 1),)) for feed in honest_feeds]
     with_gaps = tuple((10 * low, 10 * low + 2) for low in range(1, frames.MAX_RANGES))

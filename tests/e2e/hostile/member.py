@@ -70,9 +70,10 @@ class HostileMember(FakeMember):
 
     def send_batches(self, attacker: Attacker, batches: Iterable[bytes]) -> None:
         """
-        Send batches by any author over an attacker's link, and wait for their handling.
+        Send batches over an attacker's link, and wait until the node has handled them.
 
-        If the node closes the link, all of the batches are sent again on a new one.
+        The batches can be by any author. If the node closes the link, they are all sent
+        again on a new link.
         """
         encoded = b"".join(
             frames.encode_frame(frames.Batches((batch,))) for batch in batches

@@ -34,7 +34,9 @@ class HostileSigner:
 
     def invent_former_device(self, tips: Iterable[tuple[int, int]]) -> FormerDevice:
         """
-        Invent a removed device whose last valid entries have the given (epoch, seq).
+        Build the record of a fake device that has been removed.
+
+        ``tips`` holds the epoch and last valid sequence number of each of its feeds.
         """
         team = self._team.team
         key = Ed25519PrivateKey.generate()

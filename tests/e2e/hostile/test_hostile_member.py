@@ -98,7 +98,9 @@ def test_node_withstands_50_identities_that_all_flood_it_with_one_kind_of_entry(
 
 def every_kind(volume_per_kind: int) -> Flood:
     """
-    Return a flood in which each attacker sends every kind of entry, arranged randomly.
+    Return a flood in which each attacker sends every kind of entry.
+
+    The order of the kinds is random, and so is the ``Shape`` of each kind's entries.
     """
 
     def flood(attacker: Attacker) -> Iterator[Batch]:

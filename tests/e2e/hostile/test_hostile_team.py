@@ -35,7 +35,9 @@ def nicks_on(node: NodeProcess) -> set[str]:
     return {row["nick"] for row in node.stream("people")}
 
 
-def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> None:
+def test_member_can_be_removed_while_flooding_every_node_with_team_frames(
+    lab: Lab,
+) -> None:
     """
     The attacker's fake history makes the removal too large to be flooded.
 
@@ -82,7 +84,7 @@ def test_member_who_floods_every_node_with_team_frames_is_removed(lab: Lab) -> N
     assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
 
 
-def test_fake_requests_to_leave_do_not_exhaust_the_owners_roster_memory_budget(
+def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budget(
     lab: Lab,
 ) -> None:
     """

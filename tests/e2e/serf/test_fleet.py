@@ -149,7 +149,9 @@ def test_event_handler_gets_the_same_input_from_a_node_as_from_an_agent(
 
     def wait_for_event(pattern: str) -> set[str]:
         """
-        Wait until both handlers record the event, and return the distinct records.
+        Wait for the agent's and the node's handlers to record a matching event.
+
+        Return their two records as a set, which has one item if they are identical.
         """
         names = ("agent", "node")
         lab.wait_for_each(

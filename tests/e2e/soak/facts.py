@@ -102,14 +102,14 @@ class Facts:
 
     def is_guaranteed(self, write: Write, at: float) -> bool:
         """
-        Return whether a user's send must have taken effect by the given checkpoint.
+        Return whether a write was acknowledged before ``at`` and is sure to be valid.
         """
         is_acknowledged = write.outcome is Outcome.ACKNOWLEDGED and write.at < at
         return is_acknowledged and not self.may_be_void(write, at)
 
     def may_be_void(self, write: Write, at: float) -> bool:
         """
-        Return whether its sender's removal or kick may have invalidated a message.
+        Return whether a write may be invalid because its sender was removed or kicked.
         """
         for expulsion in self._expulsions_of_sender(write, at):
             received_at = self.first_shown.get((expulsion.by, write.id), at)
@@ -127,8 +127,8 @@ class Facts:
         """
         Return whether all replicas of a file may have been removed in a single round.
 
-        Only the rounds since the uploader's removal count, including that round itself.
-        Before then, the uploader replaces the replicas.
+        Only the round of the uploader's removal and later rounds count. While the
+        uploader is in the team, it replaces any replica that is lost.
         """
         if not self.is_removed(file.device, at):
             return False

@@ -37,9 +37,10 @@ class _ActiveFault:
 
 class FaultSchedule:
     """
-    Start and repair faults.
+    A schedule that injects faults into the soak test and later repairs them.
 
-    The kinds are dealt like a shuffled deck of cards, so even a short run has them all.
+    The kinds of fault are drawn like cards from a shuffled deck, so even a short run
+    includes every kind.
     """
 
     def __init__(self, team: SoakTeam, rng: Random) -> None:

@@ -174,9 +174,7 @@ class Downloaded(Event, frozen=True, kw_only=True):
 
 
 class ReceiptChecked(Event, frozen=True, kw_only=True):
-    """
-    A record of a message's delivery receipt, checked against each member that it lists.
-    """
+    """A record of whether the members listed in a delivery receipt had the message."""
 
     device: str
     marker: str

@@ -148,8 +148,10 @@ def replies_follow_their_parents(facts: Facts) -> Violations:
 
 def private_text_stays_private(facts: Facts) -> Violations:
     """
-    Private text reaches only the devices of its readers, and no log. A removed device
-    receives nothing new (guarantee 9). This covers the raw bytes on each disk.
+    Check that private text reaches only its intended readers' devices.
+
+    It must not appear in any log file, or in the raw bytes on any other device's disk.
+    A removed device must receive nothing new (guarantee 9).
     """
     seen = {
         (device, facts.write_of(row)) for device, row, _ in _all_rows(facts) if row.text
@@ -246,7 +248,7 @@ def members_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 def no_message_is_lost(facts: Facts, checkpoint: Checkpoint) -> Violations:
     """
-    Check that each acknowledged message reaches every device of its readers.
+    Check that each acknowledged message reaches every device that should read it.
 
     This includes devices that join or are linked later. An unacknowledged message must
     also reach them all if any device shows it (guarantees 3 and 5).
@@ -340,7 +342,11 @@ def removals_take_effect(facts: Facts, checkpoint: Checkpoint) -> Violations:
 
 
 def private_rooms_agree(facts: Facts, checkpoint: Checkpoint) -> Violations:
-    """Every device of a room's members has the room, and lists the right members."""
+    """
+    Check that devices list the right members for each private room.
+
+    A device whose user is not in the room must list no members for it.
+    """
     snapshots = facts.current(checkpoint)
     people = {facts.person_of[snapshot.device] for snapshot in snapshots}
     members: dict[str, set[str]] = defaultdict(set)
@@ -453,7 +459,7 @@ def _current_rows(
     facts: Facts, checkpoint: Checkpoint
 ) -> Iterator[tuple[str, Row, Write]]:
     """
-    Yield each message on a device that is still in the team, with its recorded send.
+    Yield ``(device, row, write)`` for the messages on each device still in the team.
     """
     for snapshot in facts.current(checkpoint):
         for row in snapshot.rows:
@@ -479,7 +485,9 @@ def _falsification(facts: Facts, row: Row, write: Write, at: float) -> str:
 
 
 def _was_interrupted(facts: Facts, listing: MembersListed, since: float) -> bool:
-    """Return whether a device was down shortly before it listed the members."""
+    """
+    Return whether ``listing.device`` was down between ``since`` and ``listing.at``.
+    """
     return any(
         fault.device == listing.device
         and fault.started < listing.at

@@ -307,7 +307,7 @@ def test_checker_reports_nodes_that_list_messages_in_different_orders(
     assert story.violated_rules() == {"order_is_the_same_everywhere"}
 
 
-def test_checker_reports_nodes_that_disagree_on_a_messages_sort_key(
+def test_checker_reports_nodes_that_disagree_on_the_sort_key_of_a_message(
     story: Story,
 ) -> None:
     story.alter_row(story.file, "carl", sort_key="z")
@@ -323,7 +323,7 @@ def test_checker_reports_a_reply_that_sorts_before_its_parent(story: Story) -> N
 
 
 @pytest.mark.parametrize("is_flagged", [False, True])
-def test_reply_may_be_streamed_before_its_parent_only_if_flagged_with_a_gap(
+def test_reply_may_be_streamed_before_its_parent_only_if_marked_as_lacking_context(
     story: Story, is_flagged: bool
 ) -> None:
     story.events = [
@@ -447,7 +447,7 @@ def test_checker_reports_private_text_on_an_outsiders_disk_or_in_any_log(
 
 
 @pytest.mark.parametrize("with_history", [False, True])
-def test_new_member_reads_earlier_messages_exactly_if_invited_with_history(
+def test_new_member_can_read_earlier_messages_if_and_only_if_invited_with_history(
     story: Story, with_history: bool
 ) -> None:
     story.checkpoint()
@@ -512,7 +512,7 @@ def test_removal_may_hide_only_messages_that_the_remover_had_not_received(
     assert story.violated_rules() == {"no_message_is_lost"}
 
 
-def test_message_from_after_its_senders_removal_must_be_hidden(story: Story) -> None:
+def test_message_sent_after_its_sender_was_removed_must_be_hidden(story: Story) -> None:
     story.remove_carl()
     story.send("carl", "#lobby", to=EVERYONE)
 
@@ -587,7 +587,7 @@ def test_file_must_outlive_its_uploader_only_if_it_was_reported_as_replicated(
     ("is_same_round", "has_copy", "is_due"),
     [(True, False, False), (True, True, True), (False, False, True)],
 )
-def test_safe_file_may_be_lost_only_if_both_replicas_may_have_been_removed_at_once(
+def test_replicated_file_may_be_lost_only_if_both_replicas_are_removed_in_one_round(
     story: Story, is_same_round: bool, has_copy: bool, is_due: bool
 ) -> None:
     def remove(device: str) -> None:

@@ -68,7 +68,7 @@ def disk(lab: Lab) -> Iterator[Path]:
 
 def wait_for_recovery(lab: Lab, sick: NodeProcess, others: list[NodeProcess]) -> None:
     """
-    Wait until the sick node can write again and has caught up with the others.
+    Wait until the node whose disk failed can write again and has caught up.
 
     A node retries a failing disk every 5 s and requests missed messages within 30 s.
     """

@@ -93,7 +93,7 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     assert "Undone" not in succeed(bert, "team")
 
 
-def test_removing_a_person_from_a_terminal_requires_confirmation(lab: Lab) -> None:
+def test_removing_a_person_interactively_requires_confirmation(lab: Lab) -> None:
     (anna,) = lab.start_team(TeamBuilder.of("anna", "bert"), "anna")
 
     def remove_bert(answer: str) -> int:
@@ -109,7 +109,7 @@ def test_removing_a_person_from_a_terminal_requires_confirmation(lab: Lab) -> No
     assert set(roster_on(anna)) == {"anna"}
 
 
-def test_removing_an_account_from_a_terminal_requires_confirmation(lab: Lab) -> None:
+def test_removing_an_account_interactively_requires_confirmation(lab: Lab) -> None:
     (anna,) = lab.start_team(TeamBuilder.of("anna"))
     anna.request("add_account", account="pia")
 
@@ -125,7 +125,9 @@ def test_removing_an_account_from_a_terminal_requires_confirmation(lab: Lab) -> 
     assert remove_pia("y") == []
 
 
-def test_remove_accepts_a_device_name_prefix_and_explains_accounts(lab: Lab) -> None:
+def test_remove_accepts_a_unique_device_prefix_and_explains_how_to_remove_accounts(
+    lab: Lab,
+) -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("laptop-old", to="bert")
     team.link("laptop-new", to="bert")

@@ -33,7 +33,9 @@ def is_store_failing(node: NodeProcess) -> bool:
 
 
 def start_new_member(lab: Lab, team: TeamBuilder, seed: NodeProcess) -> NodeProcess:
-    """Start Bert, whose admission the seed learns of only when he connects to it."""
+    """
+    Invite and start Bert. The seed learns of the invitation only when he connects.
+    """
     team.invite("bert")
     team.install("bert", lab.home / "bert")
     return lab.start("bert", seeds=[seed])

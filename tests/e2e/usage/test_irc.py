@@ -183,7 +183,7 @@ def test_500_users_on_one_node_are_visible_on_another(
     lab.wait_for(lambda: nodes[1].run_json("users") == [], "all users are offline")
 
 
-def test_flood_of_line_breaks_disconnects_neither_present_nor_joining_clients(
+def test_flood_of_line_breaks_does_not_disconnect_clients_in_or_joining_the_room(
     lab: Lab,
 ) -> None:
     """Each message would be 4,000 lines of IRC if its expansion were not limited."""

@@ -116,7 +116,9 @@ def test_library_program_and_regular_node_see_each_other(lab: Lab) -> None:
     lab.wait_for(lambda: anna.status_of("watcher") == "left", "the watcher has left")
 
 
-def test_each_job_returns_to_a_single_owner_after_a_worker_is_killed(lab: Lab) -> None:
+def test_each_job_ends_up_with_exactly_one_owner_after_a_worker_is_killed(
+    lab: Lab,
+) -> None:
     """Two workers may own the same job only for as long as failure detection takes."""
     workers: dict[str, subprocess.Popen[bytes]] = {}
     seed = f"{lab.host}:7951"

@@ -95,7 +95,7 @@ class Site:
 
     def wait_for_agreement(self, count: int, without: str = "") -> dict[str, int]:
         """
-        Wait until every worker assigns the jobs to the same ``count`` workers.
+        Wait until all workers agree on how the jobs are split among ``count`` workers.
 
         Returns:
             The process ID of each worker, by member name.

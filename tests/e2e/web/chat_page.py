@@ -40,7 +40,9 @@ _FOCUSED_LABEL = """
 
 
 def activate(ui: Browser, label: str, scope: str = "body") -> None:
-    """Wait for a button with this label or first line of text, and click it."""
+    """
+    Wait for a button whose label or first line of text is ``label``, and click it.
+    """
     ui.wait_for(
         lambda: ui.driver.execute_script(_CLICK, scope, label), f"the button {label!r}"
     )
@@ -82,7 +84,7 @@ def fill(ui: Browser, text: str) -> None:
 
 
 def keys(ui: Browser, *text: str, holding: str | None = None) -> None:
-    """Press keys like a user, who cannot choose the element that receives them."""
+    """Send key presses to whichever element has the focus, as a real keyboard does."""
     actions = ActionChains(ui.driver, duration=0)
     if holding:
         actions.key_down(holding)

@@ -169,7 +169,7 @@ def reply_with_pasted_photo(ui: Browser, ben: NodeProcess) -> None:
 
 
 def view_and_delete_photo(ui: Browser, ben: NodeProcess) -> None:
-    """Send an unmodified photo, view and download both photos, and test deletion."""
+    """Send a second photo unmodified, view and download both, and test deletion."""
     choose(ui, "original.jpg", photo(orientation=1))
     tab_to(ui, "Send original of original.jpg", backward=True)
     keys(ui, Keys.SPACE)

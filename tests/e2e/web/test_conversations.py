@@ -299,7 +299,7 @@ def test_long_history_scrolls_without_gaps_and_search_jumps_into_it(
     ui.wait_for(lambda: ui.messages[-1] == "message 599", "the latest message again")
 
 
-def test_muting_hides_a_flood_and_renaming_updates_loaded_messages(
+def test_displayed_messages_are_updated_when_a_flooder_is_muted_or_renamed(
     scene: Scene,
 ) -> None:
     """The flood is longer than the part of the history that the page holds."""

@@ -72,7 +72,11 @@ def create_team(ui: Browser) -> None:
 
 
 def join_team(ui: Browser, inviter: Browser) -> None:
-    """Try a canceled code and a mistyped one, and then wait for a paused inviter."""
+    """
+    Join a team through the web UI, testing the error cases on the way.
+
+    The cases are a canceled invite code, a mistyped code and a paused inviter.
+    """
     click(inviter, "Invite someone")
     canceled_code = text_of(inviter, ".invite-code")
     click(inviter, "Cancel invite", "Create invite code")

@@ -173,7 +173,7 @@ def confirm_any_review(ui: Browser, label: str) -> None:
     ui.wait_for(is_done, "the change is done")
 
 
-def test_undone_removals_and_requests_to_leave_are_reported(
+def test_web_ui_reports_overruled_removals_and_people_who_ask_to_leave(
     lab: Lab, ui: Browser
 ) -> None:
     """
@@ -371,7 +371,7 @@ def test_hostile_names_and_messages_stay_text_and_cannot_pose_as_a_colleague(
     assert_harmless(ui)
 
 
-def test_shared_key_cluster_has_no_welcome_page_or_invites_and_shows_100_members(
+def test_web_ui_of_a_shared_key_cluster_hides_team_features_and_shows_100_members(
     lab: Lab, ui: Browser
 ) -> None:
     anna = lab.start("anna", "--open", *WEB_UI_OPTIONS)

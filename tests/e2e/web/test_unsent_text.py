@@ -199,7 +199,7 @@ def test_drafts_and_unfinished_edits_survive_navigation_reloads_and_other_tabs(
     assert draft(ui) == "half a thought"
 
 
-def test_deleting_a_message_elsewhere_erases_its_unfinished_edit(
+def test_unfinished_edit_is_erased_when_another_client_deletes_the_message(
     ui: Browser, room: str
 ) -> None:
     message = ui.node.say("hunter2", room)

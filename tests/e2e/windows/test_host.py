@@ -58,7 +58,7 @@ for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):
 """
 
 
-def test_lan_discovery_library_and_data_directory_permissions_work_on_windows(
+def test_lan_discovery_and_library_api_and_directory_permissions_work_on_windows(
     wired: NamespaceLab, windows: WindowsHost
 ) -> None:
     windows.gossipchat("keygen", "--write")

@@ -146,7 +146,9 @@ class Cost(NamedTuple):
 
 
 def cost_of_80_updates(*, as_messages: bool) -> Cost:
-    """Measure 80 presence updates, or 80 chat messages of about the same size."""
+    """
+    Measure the cost of 80 presence updates, or of 80 similarly sized chat messages.
+    """
     cluster = start_cluster(1, CLUSTER_SIZE)
     names = list(cluster.nodes)
 

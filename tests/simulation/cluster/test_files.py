@@ -200,7 +200,9 @@ def test_sender_is_notified_when_too_few_members_can_store_a_replica(
     assert changes()[-1] == (2, False)
 
 
-def test_replica_that_is_dead_for_a_day_is_replaced_even_without_the_sender() -> None:
+def test_replica_holder_dead_for_a_day_is_replaced_even_if_the_uploader_is_down() -> (
+    None
+):
     """The remaining hosts sleep through most of the day, which is cheap to simulate."""
     cluster = start_cluster(seed=0, size=5)
     file = upload_safely(cluster.nodes["n0"])
@@ -278,7 +280,7 @@ def test_corrupt_file_block_is_not_served_and_is_repaired_from_another_member(
     assert sender.files.plaintext(file) == contents()
 
 
-def test_full_disk_fails_a_download_with_its_reason_and_a_retry_works() -> None:
+def test_download_to_a_full_disk_reports_the_error_and_can_be_retried() -> None:
     cluster = start_cluster(seed=0, size=4)
     file = upload_safely(cluster.nodes["n0"])
     reader = bystander(cluster, file)
@@ -530,9 +532,7 @@ def test_downloader_that_never_acks_ties_up_little_memory_and_delays_nobody() ->
     assert cluster.run_until(lambda: peer.is_closed, timeout=20)
 
 
-def test_downloader_that_fakes_a_long_round_trip_cannot_fill_the_senders_uplink() -> (
-    None
-):
+def test_downloader_cannot_congest_the_sender_by_faking_a_long_round_trip() -> None:
     """Delayed acks would make two seconds of queueing look like path latency."""
     cluster = start_cluster(seed=0, size=3, conditions=INTERNET)
     victim, attacker, other = cluster.running_nodes

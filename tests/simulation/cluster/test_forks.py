@@ -134,7 +134,7 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
 
 
 @seeds(2)
-def test_messages_that_are_signed_in_different_batches_are_delivered_once(
+def test_message_that_appears_in_several_overlapping_batches_is_delivered_once(
     seed: int,
 ) -> None:
     """
@@ -174,7 +174,7 @@ def test_messages_that_are_signed_in_different_batches_are_delivered_once(
 
 
 def react_to_latest_message(node: SimulatedNode) -> None:
-    """Add a reaction that names the reacting node and the message's text."""
+    """React to the latest message, using the node's name and the text as the emoji."""
     latest = [message for message in node.delivered if isinstance(message.body, Say)][
         -1
     ]

@@ -57,7 +57,11 @@ OTHER_KINDS = [
 
 
 class FrameDropper:
-    """Drop the first frame of one kind between each pair of hosts, until reset."""
+    """
+    Drop the first frame of a given type that each host sends to each other host.
+
+    After ``reset``, the next such frame is dropped again.
+    """
 
     def __init__(self, kind: type) -> None:
         self._kind = kind

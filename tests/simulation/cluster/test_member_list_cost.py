@@ -71,7 +71,9 @@ def count_lines(action: Callable[[], object]) -> int:
 
 def measure_life_cycle(size: int) -> dict[str, int]:
     """
-    Count the lines of code that a node executes for each event about the ``SUBJECTS``.
+    Count the lines of code that a node executes for each kind of membership event.
+
+    The members in ``SUBJECTS`` join, are suspected, refute, leave and so on.
     """
     cluster = SimulatedCluster(seed=1)
     node = cluster.start("local")
@@ -116,7 +118,7 @@ def measure_event(node: SimulatedNode, event: events.Event) -> int:
     return count_lines(lambda: node.running_peer.handle(event, node.moment))
 
 
-def test_work_for_an_event_about_one_member_does_not_grow_with_the_cluster() -> None:
+def test_cost_of_one_membership_event_does_not_grow_with_cluster_size() -> None:
     small = measure_life_cycle(SMALL_SIZE)
     large = measure_life_cycle(LARGE_SIZE)
 

@@ -199,7 +199,7 @@ def test_new_node_takes_over_the_name_of_a_crashed_node(seed: int) -> None:
 
 @seeds(3)
 @pytest.mark.parametrize(("size", "name"), [(5, "n2"), (1, "n0"), (2, "n0"), (5, "n0")])
-def test_joining_node_uses_a_fallback_name_until_the_original_owner_dies(
+def test_node_that_joins_with_a_taken_name_uses_a_fallback_until_the_holder_dies(
     seed: int, size: int, name: str
 ) -> None:
     """The existing member keeps the name, even if it has only just started itself."""

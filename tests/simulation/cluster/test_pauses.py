@@ -84,7 +84,7 @@ def test_crash_of_a_paused_member_is_detected_without_waiting(seed: int) -> None
 
 
 @seeds(1)
-def test_paused_member_is_not_declared_dead_when_peers_outnumber_its_accept_queue(
+def test_pause_causes_no_false_positive_in_a_cluster_larger_than_the_accept_queue(
     seed: int,
 ) -> None:
     """The pause outlasts memberlist's suspicion timeout, which is 6.7 seconds."""

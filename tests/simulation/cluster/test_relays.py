@@ -30,7 +30,11 @@ RELAYED = ["ann", "amy", "bob"]
 def start_team(
     seed: int, relay_count: int = 2, **router_settings: object
 ) -> SimulatedCluster:
-    """Start the public nodes ``relay0`` and so on, and the members in ``RELAYED``."""
+    """
+    Start a cluster of public relays and the ``RELAYED`` members behind NAT.
+
+    The relays are named ``relay0``, ``relay1`` and so on.
+    """
     cluster = SimulatedCluster(seed, INTERNET)
     for number in range(relay_count):
         cluster.start(f"relay{number}", ["relay0"] if number else [])
@@ -108,7 +112,7 @@ def test_members_reconnect_quickly_when_their_only_relay_leaves_and_returns(
 
 @seeds(2)
 @pytest.mark.parametrize("is_behind_nat", [True, False])
-def test_lone_laptop_that_moves_finds_a_member_that_left_and_has_restarted(
+def test_laptop_at_a_new_address_reconnects_when_its_last_peer_comes_back(
     seed: int, is_behind_nat: bool
 ) -> None:
     """The server knows only the laptop's old address, and the seed is gone for good."""
@@ -152,7 +156,7 @@ def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> Non
 @seeds(1)
 @pytest.mark.parametrize("relay", ["relay0", "relay1"])
 @pytest.mark.parametrize("fault", ["crash", "lose_power", "pause"])
-def test_relay_failure_causes_no_false_positive_and_under_a_second_of_delay(
+def test_relay_failure_delays_messages_under_a_second_and_causes_no_false_positive(
     seed: int, relay: str, fault: str
 ) -> None:
     cluster = start_team(seed)
@@ -168,7 +172,7 @@ def test_relay_failure_causes_no_false_positive_and_under_a_second_of_delay(
 
 
 @seeds(1)
-def test_partition_between_the_relays_gets_no_relayed_member_declared_dead(
+def test_relayed_members_are_not_declared_dead_during_a_partition_between_relays(
     seed: int,
 ) -> None:
     cluster = start_team(seed)
@@ -203,7 +207,7 @@ def test_failed_relayed_member_is_declared_dead(
 
 @seeds(1)
 @pytest.mark.parametrize("paused", ["bob", "relay0"])
-def test_8_second_pause_of_a_relayed_member_or_only_relay_causes_no_false_positive(
+def test_no_false_positive_when_a_relayed_member_or_the_sole_relay_pauses_8_seconds(
     seed: int, paused: str
 ) -> None:
     cluster = start_team(seed, relay_count=1)
@@ -217,7 +221,7 @@ def test_8_second_pause_of_a_relayed_member_or_only_relay_causes_no_false_positi
 
 
 @seeds(3)
-def test_offline_lan_keeps_chatting_across_a_restart_and_converges_in_3_seconds(
+def test_lan_chat_works_during_an_uplink_outage_and_syncs_within_3_seconds_afterward(
     seed: int,
 ) -> None:
     cluster = start_team(seed)
@@ -279,7 +283,7 @@ def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
 
 
 @seeds(1)
-def test_sole_relay_stays_reachable_when_a_relayed_laptop_moves_to_its_subnet(
+def test_sole_relay_stays_reachable_when_a_relayed_laptop_moves_into_the_same_subnet(
     seed: int,
 ) -> None:
     """The relay must not conclude that it shares a NAT router with the laptop."""
@@ -335,7 +339,9 @@ def test_relayed_member_whose_host_vanishes_is_not_mistaken_for_a_paused_one(
 
 
 @seeds(2)
-def test_members_move_to_a_third_relay_when_both_of_theirs_vanish(seed: int) -> None:
+def test_member_switches_to_another_relay_when_both_of_its_relays_vanish(
+    seed: int,
+) -> None:
     cluster = start_team(seed, relay_count=4)
 
     for relay in cluster.nodes["bob"].running_peer.routing.relay_names():
@@ -346,7 +352,7 @@ def test_members_move_to_a_third_relay_when_both_of_theirs_vanish(seed: int) -> 
 
 
 @seeds(2)
-def test_nodes_behind_nat_that_reach_different_relays_chat_and_stay_alive(
+def test_nodes_behind_nat_stay_alive_and_can_chat_without_a_relay_in_common(
     seed: int,
 ) -> None:
     cluster = start_team(seed)

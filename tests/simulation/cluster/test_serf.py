@@ -113,7 +113,7 @@ def send_event(cluster: SimulatedCluster, sender: str, name: str) -> None:
 @seeds(3)
 @pytest.mark.parametrize("size", [2, 5])
 @pytest.mark.parametrize("path", ["seed", "remembered", "contacted"])
-def test_restarted_node_gets_no_event_or_query_that_it_missed_or_had_handled(
+def test_past_events_and_queries_are_not_replayed_to_a_restarted_node(
     seed: int, size: int, path: str
 ) -> None:
     """
@@ -141,7 +141,7 @@ def test_restarted_node_gets_no_event_or_query_that_it_missed_or_had_handled(
 
 
 @seeds(3)
-def test_nodes_that_join_each_other_before_the_cluster_get_no_past_events(
+def test_past_events_are_not_replayed_to_nodes_that_join_the_cluster_as_a_group(
     seed: int,
 ) -> None:
     cluster = start_cluster(seed, size=4)

@@ -125,7 +125,7 @@ def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:
     assert svg.count("<text") >= 6
 
 
-def test_chaos_script_runs_and_counts_only_the_chosen_kinds() -> None:
+def test_chaos_script_runs_only_the_selected_kinds_of_scenario() -> None:
     command = [*CHAOS, "--seeds=1", "--kinds=flat,team"]
 
     summary = subprocess.check_output(command, text=True).splitlines()[-3:]

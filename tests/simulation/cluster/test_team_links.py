@@ -17,7 +17,9 @@ def settled_team(size: int, seed: int = 1) -> SimulatedTeam:
 
 def accusations(team: SimulatedTeam) -> list[MemberChanged]:
     """
-    Return the notifications in which a device on the roster saw a member as not alive.
+    Return the team's notifications that a member is suspect, dead or has left.
+
+    Notifications from devices that are not on the roster are ignored.
     """
     names = {node.name for node in team.members}
     return [
@@ -28,7 +30,11 @@ def accusations(team: SimulatedTeam) -> list[MemberChanged]:
 
 
 def start_heal(team: SimulatedTeam) -> None:
-    """Crash and restart n2 to start a heal, in which new links carry member lists."""
+    """
+    Trigger the heal protocol by crashing and restarting n2.
+
+    During a heal, nodes exchange their member lists over new links.
+    """
     cluster = team.cluster
     cluster.crash("n2")
     assert cluster.run_until(lambda: cluster.all_consider(Status.DEAD, "n2"), timeout=5)

@@ -50,7 +50,7 @@ def linked_to(team: SimulatedTeam, name: str) -> list[str]:
 
 
 def give_each_peer_a_key(attacker: SimulatedNode, keys: list[ClusterKey]) -> None:
-    """Send a different key over each of the attacker's links, popping from ``keys``."""
+    """Pop a cluster key from ``keys`` for each of the attacker's links, and send it."""
     for link in attacker.running_peer.replication.state.links:
         frame = SignedKey(encoded=keys.pop().encoded)
         attacker.perform([SendFrames(link=link, frames=(frame,))])
@@ -58,9 +58,9 @@ def give_each_peer_a_key(attacker: SimulatedNode, keys: list[ClusterKey]) -> Non
 
 def grind_keys(attacker: SimulatedNode, count: int) -> list[ClusterKey]:
     """
-    Return cluster keys that would replace the current one, having lower hashes.
+    Generate cluster keys whose hashes are lower than the current key's hash.
 
-    The key with the lowest hash comes first.
+    Nodes prefer such keys to the current key. The result is sorted by ascending hash.
     """
     rng = Random(0)
     roster = attacker.team.roster
@@ -214,7 +214,7 @@ def test_member_who_gives_each_node_a_different_key_does_not_split_the_team(
 
 
 @seeds(1)
-def test_attacker_who_keeps_replacing_the_cluster_key_gets_no_member_declared_dead(
+def test_attacker_cannot_cause_false_positives_by_repeatedly_changing_the_cluster_key(
     seed: int,
 ) -> None:
     """

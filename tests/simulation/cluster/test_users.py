@@ -122,7 +122,7 @@ def test_presence_is_replicated_while_all_disks_are_full() -> None:
     assert cluster.run_until(lambda: online_count(remote) == 0, timeout=2)
 
 
-def test_rename_on_a_full_disk_is_published_once_there_is_room() -> None:
+def test_nick_change_on_a_full_disk_is_published_once_space_is_freed() -> None:
     """
     The rename cannot be written, and a later message reuses its entry ID. The node must
     still notice that the rename is missing from its log.
@@ -167,7 +167,7 @@ def test_nick_taken_on_both_sides_of_a_partition_gets_consistent_suffixes() -> N
         assert people(node).resolve("zoey").id == claimants[1].owner
 
 
-def test_nicks_are_not_lost_to_retention_and_reach_a_new_node() -> None:
+def test_new_node_learns_nicks_even_after_retention_has_trimmed_the_log() -> None:
     cluster, local, remote = start_two_nodes()
     rename(local, "zoe")
     cluster.run(5)
@@ -185,7 +185,7 @@ def test_nicks_are_not_lost_to_retention_and_reach_a_new_node() -> None:
     assert cluster.run_until(lambda: bool(people(newcomer).find("zoe")), timeout=10)
 
 
-def test_idle_node_does_not_republish_its_owners_name_even_after_a_restart() -> None:
+def test_idle_node_does_not_republish_the_name_of_its_owner_after_a_restart() -> None:
     cluster, local, _ = start_two_nodes()
     cluster.run(5)
     entries = local.disk.entries()

@@ -130,7 +130,7 @@ def connect(dialer: Device, listener: Device, start: Event | None = None) -> Non
 
 
 def invited_by_different_admins() -> tuple[Device, Device]:
-    """Return two devices, each of which knows neither the other nor its inviter."""
+    """Return two devices that know nothing of each other or of each other's inviter."""
     devices = []
     team = TeamBuilder.of("anna")
     founding = list(team.statements)

@@ -47,7 +47,7 @@ def test_account_cannot_manage_anyone_elses_credentials(
     assert "only the owner" in cara.error(do, account=victim, **fields)
 
 
-def test_account_cannot_use_another_nick_or_accept_a_users_key() -> None:
+def test_account_cannot_act_under_another_nick_or_approve_a_key_change() -> None:
     _, (cara,) = node_with_accounts("cara")
 
     assert "only the" in cara.error("say", room="lobby", text="hi", nick="alice")

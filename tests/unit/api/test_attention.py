@@ -85,7 +85,9 @@ def test_typing_indicator_in_a_private_conversation_is_shown_only_to_its_members
     assert seen_by_bob("&club") == []
 
 
-def test_mentions_request_lists_read_and_unread_mentions_and_replies_in_rooms() -> None:
+def test_mention_list_includes_mentions_and_replies_in_rooms_whether_read_or_not() -> (
+    None
+):
     node = FakeNode()
     bob = InMemoryClient(node.remote("bob").node)
     alice = InMemoryClient(node)

@@ -64,7 +64,7 @@ def test_download_ends_when_the_client_closes_its_side() -> None:
     assert client.transport.disconnecting
 
 
-def test_upload_is_usable_only_on_its_connection_and_ends_when_that_closes() -> None:
+def test_upload_is_private_to_its_connection_and_is_discarded_on_disconnect() -> None:
     """
     A person can have only eight uploads at a time, so the test would hit that limit if
     closed connections leaked their uploads.
@@ -122,7 +122,7 @@ def test_file_in_a_direct_message_is_hidden_from_other_people_on_the_node() -> N
         ("é" * 200 + ".txt", "é" * 98 + ".txt"),
     ],
 )
-def test_file_name_cannot_choose_a_directory_or_hide_the_file(
+def test_sanitized_file_name_has_no_directory_part_and_is_not_a_hidden_file(
     name: str, expected: str
 ) -> None:
     assert safe_file_name(name) == expected

@@ -155,7 +155,7 @@ def test_first_message_after_a_failed_conversation_switch_is_refused(
     assert typist.texts() == ["sent again"]
 
 
-def test_message_is_sent_after_a_successful_room_switch_or_a_refused_msg_command(
+def test_only_a_failed_conversation_switch_blocks_the_next_message(
     typist: Typist,
 ) -> None:
     """
@@ -327,7 +327,7 @@ def test_who_command_lists_people_on_an_unreachable_node_as_offline(
     assert typist.shown("/who") == "Online in #lobby: alice\nOffline: bob"
 
 
-def test_notify_command_shows_and_sets_the_conversations_notification_level(
+def test_notify_command_shows_and_sets_the_notification_level_of_a_conversation(
     typist: Typist,
 ) -> None:
     assert "mentions and replies" in typist.shown("/notify")
@@ -336,7 +336,7 @@ def test_notify_command_shows_and_sets_the_conversations_notification_level(
     assert typist.refused("/notify loud").startswith("usage: /notify [all|")
 
 
-def test_join_command_accepts_a_second_word_only_as_the_rooms_password(
+def test_join_command_accepts_a_second_argument_only_if_it_is_the_room_password(
     typist: Typist,
 ) -> None:
     typist.refused("/join team chat")

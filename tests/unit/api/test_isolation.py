@@ -196,9 +196,7 @@ AIMING_FIELDS = {"room", "target", "before", "after", "editing", "reply_to"}
 
 @dataclass(frozen=True)
 class Aim:
-    """
-    A target for the privacy tests: something private, and a nonexistent counterpart.
-    """
+    """A private name or ID to probe for, paired with a decoy that does not exist."""
 
     placeholder: str
     real: str
@@ -227,7 +225,7 @@ class Scene:
         self.share_secrets()
 
     def share_secrets(self) -> None:
-        """Let Vera and Bob write, edit, react, read and mute in private."""
+        """Fill Vera's private conversations with messages and other activity."""
         incoming = self.node.receive_message(
             "@vera", "bob", f"{SECRET_WORD} @ivan @alice"
         )

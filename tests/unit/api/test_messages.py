@@ -36,7 +36,9 @@ def test_client_timeline_built_from_the_tail_stream_always_equals_the_history() 
     timeline: dict[str, JsonObject] = {}
 
     def change(client: InMemoryClient, do: str, **fields: object) -> JsonObject:
-        """Send a request, compare the timelines, and return Bob's message."""
+        """
+        Send a request, check that the tail matches history, and return Bob's message.
+        """
         client.call(do, **fields)
         apply(timeline, items(follower.receive()))
         (message,) = alice.items_of("history", room="lobby")

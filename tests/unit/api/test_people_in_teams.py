@@ -17,7 +17,7 @@ def team() -> InlineTeam:
     return InlineTeam(builder)
 
 
-def test_people_have_roles_and_named_devices_even_if_those_were_never_online(
+def test_people_list_shows_roles_and_device_names_even_for_devices_never_seen_online(
     team: InlineTeam,
 ) -> None:
     team["phone"].say("from my phone")
@@ -96,7 +96,7 @@ def test_member_cannot_make_themselves_operator_while_the_operator_is_offline(
     assert "bert" in bert.call("mode", room="#den", text="+o bert")["operators"]
 
 
-def test_operator_can_redact_older_messages_only_if_appointed_by_an_admin(
+def test_only_an_admin_appointed_operator_can_redact_messages_that_predate_their_role(
     team: InlineTeam,
 ) -> None:
     """
@@ -120,7 +120,7 @@ def test_operator_can_redact_older_messages_only_if_appointed_by_an_admin(
     team["bert"].api.call("redact", target=earlier)
 
 
-def test_private_room_names_the_person_who_hosts_a_members_account(
+def test_private_room_member_list_shows_who_hosts_an_account(
     team: InlineTeam,
 ) -> None:
     team.connect("anna", "bert")

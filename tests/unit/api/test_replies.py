@@ -27,7 +27,7 @@ def mention_count(client: InMemoryClient) -> int:
 
 
 @pytest.mark.parametrize("room", ["#lobby", "@bob", "&family"])
-def test_replys_quote_reflects_changes_to_the_original_in_history_and_in_tail(
+def test_quote_in_a_reply_reflects_changes_to_the_original_in_history_and_in_tail(
     room: str,
 ) -> None:
     node = FakeNode()
@@ -98,7 +98,7 @@ def test_reply_alerts_only_the_sender_of_its_parent() -> None:
     assert "reply_to" not in alice.items_of("history", room="lobby")[-1]
 
 
-def test_replys_quote_hides_the_text_of_a_muted_person() -> None:
+def test_quote_in_a_reply_hides_the_text_of_a_muted_person() -> None:
     node = FakeNode()
     spam = node.receive_message("lobby", "bob", "spam")
     alice = InMemoryClient(node)
@@ -132,7 +132,9 @@ def test_forged_reply_to_another_conversation_shows_its_parent_as_missing() -> N
     assert mention_count(alice) == 0
 
 
-def test_delayed_message_carries_a_quote_for_replies_that_arrived_before_it() -> None:
+def test_delayed_message_includes_its_own_quote_so_earlier_replies_can_be_updated() -> (
+    None
+):
     """
     The message counts as delayed because its timestamp is from before the client
     connected. The quote is in the ``as_quote`` field.

@@ -65,7 +65,9 @@ def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
     assert (logged_out["online"], logged_out["reason"]) == (False, "good night")
 
 
-def test_people_stream_lists_offline_people_and_follows_renames_and_mutes() -> None:
+def test_people_stream_includes_offline_people_and_reports_renaming_and_muting() -> (
+    None
+):
     node = FakeNode()
     bob = node.remote("bob")
     follower = InMemoryClient(node)

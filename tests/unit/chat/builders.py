@@ -62,7 +62,7 @@ def of_type(kind: type[Kind], effects: Iterable[object]) -> list[Kind]:
 def say(
     content: str | SendableBody, conversation: Conversation = LOBBY_ROOM, **fields: Any
 ) -> SendRequest:
-    """Build a request from Ann. A plain text is also used as the request's ID."""
+    """Build a send request from Ann. String ``content`` doubles as the request ID."""
     defaults: dict[str, Any] = {
         "request_id": content if isinstance(content, str) else "request",
         "sender": owner_of(ANN),

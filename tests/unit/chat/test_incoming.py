@@ -98,7 +98,10 @@ def test_out_of_order_message_is_marked_as_late_only_if_it_is_old(
 def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
     meanwhile: tuple[str, ...], expected: str
 ) -> None:
-    """Only the deleted message records that Carl had already seen the question."""
+    """
+    Carl's deleted message is his only one that depends on the question, so his next
+    message would not be flagged on its own.
+    """
     key = bytes(16)
     carl = Author(CARL, 3)
     answer = replace(
@@ -122,7 +125,7 @@ def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
 def test_gap_flag_moves_to_the_next_message_if_the_dependency_is_still_held_back() -> (
     None
 ):
-    """Carl's "more" has arrived, but cannot be shown until his "answer" does."""
+    """Carl's "more" has arrived, but cannot be shown until his "answer" arrives."""
     bob = Author(BOB, 3)
     after = (BATCHES["more"].feed.entry(BATCHES["more"].last),)
     unseen = replace(raw_entry(EntryKind.MESSAGE, b""), after=after)
@@ -148,8 +151,8 @@ def test_next_message_gets_the_gap_flag_if_an_undisplayed_entry_lacks_a_dependen
     kind: str,
 ) -> None:
     """
-    The dependency of a second undisplayed entry does arrive. That must not clear the
-    gap that the first entry left.
+    Two undisplayed entries each lack a dependency. The second entry's dependency then
+    arrives, but the first is still missing one, so the next message must be flagged.
     """
     carl = Author(CARL, 3)
     ann = FakeChatNode()
@@ -165,7 +168,7 @@ def test_next_message_gets_the_gap_flag_if_an_undisplayed_entry_lacks_a_dependen
     assert shown_texts(ann).endswith(" next* last")
 
 
-def test_undisplayed_entry_that_lacks_a_dependency_flags_no_earlier_message() -> None:
+def test_gap_flag_of_an_undisplayed_entry_does_not_move_to_an_earlier_message() -> None:
     """Backfill delivers a feed newest first."""
     carl = Author(CARL, 3)
     earlier = next_batch(carl, "earlier")

@@ -167,7 +167,9 @@ def test_address_that_starts_with_www_is_a_link() -> None:
         "setup.py and README.md",
     ],
 )
-def test_code_file_names_and_unsafe_urls_are_not_links(text: str) -> None:
+def test_unsafe_urls_filenames_and_inline_code_are_not_parsed_as_links(
+    text: str,
+) -> None:
     assert urls_in(text) == []
 
 
@@ -199,11 +201,13 @@ def test_known_nick_is_parsed_as_a_mention(text: str) -> None:
     ],
     ids=lambda text: text[-20:],
 )
-def test_nick_inside_a_word_code_url_or_paste_is_not_a_mention(text: str) -> None:
+def test_nick_is_not_a_mention_inside_code_urls_long_pastes_or_other_words(
+    text: str,
+) -> None:
     assert mentioned_people(parse(text)) == set()
 
 
-def test_at_here_and_nicks_with_a_suffix_are_parsed_as_mentions() -> None:
+def test_here_keyword_and_suffixed_nicks_are_parsed_as_mentions() -> None:
     mention = Mention(person=OTHER_BERT, text="@bert~1a2b")
 
     assert parse("@here, @bert~1a2b") == (Here("@here"), Text(", "), mention)

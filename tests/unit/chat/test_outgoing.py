@@ -214,7 +214,7 @@ def test_any_accepted_message_decodes_identically_on_another_node(
     ]
 
 
-def test_mentions_are_resolved_by_the_senders_node_and_not_supplied_by_the_client() -> (
+def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client() -> (
     None
 ):
     """Carl has never heard of Bob, but still learns whom the message mentions."""

@@ -351,7 +351,7 @@ def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
     assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 
 
-def test_guests_handle_becomes_free_when_they_go_offline(ann: Node) -> None:
+def test_handle_becomes_free_when_the_guest_using_it_goes_offline(ann: Node) -> None:
     guest = ann.add("zoe", PersonKind.GUEST)
     ann.set_sessions(guest, IN_LOBBY)
     assert ann.state.people.find_local("zoe")

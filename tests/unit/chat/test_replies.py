@@ -38,8 +38,8 @@ def reply_to(parent: ChatMessage) -> Say:
 
 def test_reply_waits_for_its_parent_even_if_newer_messages_are_concurrent() -> None:
     """
-    A message references only a few of the newest messages. Here, the parent is not one
-    of those, and none of those depends on it.
+    A message lists only a few of the newest messages as dependencies. Here, the reply's
+    parent is too old to be among them, and no newer message depends on the parent.
     """
     question = next_batch(Author(BOB, 1), "question")
     others = [

@@ -72,7 +72,9 @@ def test_only_a_persons_own_devices_can_read_or_write_their_shared_keys(
 def test_keys_from_a_removed_device_are_accepted_but_preferences_are_not(
     team: TeamBuilder,
 ) -> None:
-    """The keys and preferences are those that one person's devices share."""
+    """
+    Anna's phone shares keys and a mute with her other devices, and is then unlinked.
+    """
     body = write_handover(*device(team, "phone"), [MUTE, *KEYS]).body
     team.unlink("phone", by="anna")
 

@@ -37,7 +37,7 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
     assert (await run_on(served, "status")).lines[0].startswith("alice has been up")
 
 
-async def test_members_prints_a_table_without_the_identity_tag(
+async def test_members_command_prints_a_table_without_the_identity_tag(
     served: ServedNode,
 ) -> None:
     served.node.update_member(FakeNode.member("bartholomew", role="web", gc="secret"))
@@ -76,7 +76,7 @@ async def test_member_filters_match_entire_values_as_in_serf(
     assert "--name (" in invalid.error_line
 
 
-async def test_members_with_follow_prints_the_list_and_then_each_change(
+async def test_members_command_with_follow_prints_the_list_and_then_each_change(
     served: ServedNode,
 ) -> None:
     follower = start_on(served, "members", "--follow", "--json")
@@ -93,7 +93,7 @@ async def test_members_with_follow_prints_the_list_and_then_each_change(
     assert follower.errors == b""
 
 
-async def test_reachability_fails_if_a_member_does_not_respond(
+async def test_reachability_command_fails_if_a_member_does_not_respond(
     served: ServedNode,
 ) -> None:
     assert (await run_on(served, "reachability")).lines == ["alice responded"]
@@ -106,7 +106,7 @@ async def test_reachability_fails_if_a_member_does_not_respond(
     assert "1 of 2 live members did not respond: bob" in command.error_line
 
 
-async def test_rtt_takes_two_members_or_defaults_to_the_local_node(
+async def test_rtt_command_uses_the_local_node_if_the_second_member_is_omitted(
     served: ServedNode,
 ) -> None:
     served.node.update_member(FakeNode.member("bob"))

@@ -14,7 +14,7 @@ from tests.unit.frontends.conftest import ServedNode
 # --- Exit statuses --------------------------------------------------------------------
 
 
-async def test_refused_request_exits_with_status_1_and_the_nodes_message(
+async def test_refused_request_prints_the_reason_and_exits_with_status_1(
     served: ServedNode,
 ) -> None:
     served.node.next_error = RefusedError("you are banned")

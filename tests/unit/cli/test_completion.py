@@ -67,7 +67,7 @@ async def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_each_example_appears_in_its_commands_help_and_is_a_valid_command_line(
+def test_each_command_has_a_valid_example_in_its_help_text(
     name: str,
 ) -> None:
     command = gossipchat.commands[name]

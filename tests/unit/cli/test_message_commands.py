@@ -301,7 +301,7 @@ async def test_empty_list_prints_nothing_with_the_json_option(
     assert (await run_on(served, "users", "--json")).output == b""
 
 
-async def test_people_lists_offline_people_with_the_documented_fields(
+async def test_people_command_includes_offline_people_and_the_documented_fields(
     served: ServedNode,
 ) -> None:
     served.node.remote("bob")
@@ -320,7 +320,7 @@ async def test_people_lists_offline_people_with_the_documented_fields(
     assert table.lines[2].split()[:2] == ["bob", "offline"]
 
 
-async def test_archived_room_is_listed_only_on_request_until_it_is_restored(
+async def test_room_is_hidden_from_the_default_room_list_while_it_is_archived(
     served: ServedNode,
 ) -> None:
     await run_on(served, "say", "lobbby", "hello")

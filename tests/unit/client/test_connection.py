@@ -112,7 +112,7 @@ def test_response_from_another_api_version_raises_a_clear_error(
             client.request(schema.VersionRequest())
 
 
-async def test_store_failure_raises_store_error_with_the_nodes_message(
+async def test_store_failure_raises_store_error_with_the_original_message(
     served: ServedNode,
 ) -> None:
     served.node.next_error = StoreError("the disk is full")
@@ -190,7 +190,7 @@ async def test_idle_stream_raises_broken_pipe_when_the_output_is_closed(
         with connect(served.data_dir) as client:
             client.output_fd = write_fd
             for _ in client.stream(schema.TailRequest(follow=True)):
-                raise AssertionError("no message was sent")
+                raise AssertionError("received a message although none was sent")
 
     following = deferToThread(follow)
     os.close(read_fd)

@@ -83,7 +83,7 @@ def test_corruption_invalidates_only_the_affected_chunk_or_index_page_of_a_file(
     assert numbers == [7, CHUNKS_PER_PAGE, CHUNKS_PER_PAGE + 1]
 
 
-def test_same_digest_with_another_uploader_or_size_gives_another_file_id() -> None:
+def test_file_id_depends_on_the_uploader_and_size_as_well_as_the_digest() -> None:
     file, _ = encrypt(b"contents")
 
     copies = [file._replace(uploader=AuthorKey(b"m" * 32)), file._replace(size=9)]

@@ -88,7 +88,7 @@ class Port:
         ("127.0.0.2", "127.9.9.9", True),
     ],
 )
-def test_addresses_that_one_host_can_choose_freely_share_one_connection_limit(
+def test_addresses_that_may_belong_to_the_same_host_share_one_connection_limit(
     first: str, second: str, is_same: bool
 ) -> None:
     sources = {source_of(transport_from(host)) for host in (first, second)}
@@ -96,7 +96,9 @@ def test_addresses_that_one_host_can_choose_freely_share_one_connection_limit(
     assert (len(sources) == 1) is is_same
 
 
-def test_connection_flood_evicts_only_its_own_anonymous_connections() -> None:
+def test_connection_flood_evicts_only_anonymous_connections_from_the_same_address() -> (
+    None
+):
     port = Port(anonymous=4)
     signed_in = port.connect(ATTACKER)
     assert signed_in.authenticate()
@@ -184,7 +186,7 @@ def test_queued_password_guesses_barely_delay_a_login_from_the_same_address() ->
     assert port.is_served_within(1.2, port.connect(ATTACKER), "carl")
 
 
-def test_address_that_has_logged_in_before_is_served_ahead_of_a_flood_of_new_ones() -> (
+def test_login_from_a_known_address_has_priority_over_a_flood_from_new_addresses() -> (
     None
 ):
     port = Port()
@@ -199,7 +201,9 @@ def test_address_that_has_logged_in_before_is_served_ahead_of_a_flood_of_new_one
     assert honest.called
 
 
-def test_anonymous_guesses_do_not_delay_a_signed_in_users_password_check() -> None:
+def test_anonymous_guesses_do_not_delay_the_password_check_of_a_signed_in_user() -> (
+    None
+):
     port = Port()
     user = port.connect(ATTACKER)
     user.authenticate()

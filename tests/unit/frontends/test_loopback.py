@@ -112,7 +112,7 @@ async def test_half_closed_client_receives_all_responses(
     assert end == {"id": 1, "end": True}
 
 
-async def test_client_that_echoes_the_nodes_handshake_proof_is_disconnected(
+async def test_client_that_echoes_the_handshake_proof_back_to_the_node_is_disconnected(
     api_file: Path,
 ) -> None:
     def reflect() -> bytes:
@@ -141,7 +141,7 @@ async def test_idle_connections_are_evicted_and_do_not_lock_the_owner_out(
     await deferToThread(connect_during_flood)
 
 
-def test_api_clients_leave_sockets_for_the_cluster_if_select_is_nearly_full(
+def test_api_connections_are_limited_to_reserve_sockets_for_the_cluster(
     tmp_path: Path, node: FakeNode
 ) -> None:
     busy_reactor: Any = MemoryReactorClock()

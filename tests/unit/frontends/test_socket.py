@@ -41,7 +41,7 @@ def permissions(path: Path) -> int:
 
 
 async def round_trip(served: ServedNode) -> None:
-    """Make a request on a new connection, so that the node handles earlier input."""
+    """Give the node time to handle earlier input, by waiting for a dummy request."""
 
     def request_version() -> None:
         with connect(served.data_dir) as client:

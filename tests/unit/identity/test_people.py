@@ -223,7 +223,7 @@ def test_typo_does_not_select_a_person_with_a_similar_handle(node: Node) -> None
 
 
 @pytest.mark.parametrize("handle", ["boss", "b0ss"])
-def test_id_that_is_brute_forced_to_match_a_suffix_gets_a_longer_suffix(
+def test_nick_suffixes_get_longer_if_an_impostor_brute_forces_a_matching_id(
     node: Node, handle: str
 ) -> None:
     """The victim's previous nick, with the short suffix, must match neither person."""
@@ -253,7 +253,7 @@ def test_bots_on_different_nodes_share_a_handle_without_a_warning(node: Node) ->
         node.create(BOT, "cron")
 
 
-def test_guest_reserves_a_handle_only_against_other_guests_and_only_while_online(
+def test_handle_of_a_guest_is_unavailable_only_to_other_guests_and_only_while_in_use(
     node: Node,
 ) -> None:
     guest = node.hear(1, "zoe", GUEST)
@@ -366,7 +366,7 @@ def test_person_who_takes_someones_former_handle_gets_a_changed_key_warning(
     assert node.is_flagged(node.hear(2, "cara"))
 
 
-def test_renaming_away_and_back_causes_a_key_warning_only_for_an_impostor(
+def test_returning_to_a_former_handle_causes_a_key_warning_only_for_an_impostor(
     node: Node,
 ) -> None:
     bert = node.hear(1, "bert")
@@ -389,7 +389,7 @@ def test_bot_that_shares_a_handle_gets_a_key_warning_when_it_becomes_an_account(
     assert node.is_flagged(impostor)
 
 
-def test_accepted_key_gets_the_handle_and_a_later_new_key_gets_a_warning(
+def test_accepting_a_new_key_transfers_the_handle_but_does_not_trust_later_keys(
     node: Node,
 ) -> None:
     old = node.hear(1, "bert")

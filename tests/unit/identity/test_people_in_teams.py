@@ -272,7 +272,9 @@ def test_member_who_takes_a_removed_persons_handle_gets_a_changed_key_warning(
         anna.people.require_trusted(team.person("carl"))
 
 
-def test_bot_is_removed_with_its_device_and_returns_with_it(team: TeamBuilder) -> None:
+def test_bot_is_removed_with_its_device_and_restored_if_the_removal_is_undone(
+    team: TeamBuilder,
+) -> None:
     anna = Device(team, "anna")
     statement = NameStatement(
         account=ACCOUNT_ID, number=1, handle="cron", kind=PersonKind.BOT

@@ -364,7 +364,7 @@ def test_ring_predecessor_that_stops_probing_us_is_probed_with_backoff() -> None
         assert pinged_within(node, 0.001) == [PREDECESSOR]
 
 
-def test_local_stall_restarts_the_wait_for_the_ring_predecessors_probe() -> None:
+def test_local_stall_restarts_the_wait_for_a_probe_from_the_ring_predecessor() -> None:
     node = node_just_probed_by_predecessor()
     node.advance(1)
 

@@ -80,7 +80,9 @@ def test_members_whose_key_is_not_on_the_roster_are_ignored() -> None:
     assert effects.counters() == ["dropped.not_on_roster"]
 
 
-def test_removed_device_is_forgotten_not_declared_dead_and_cannot_return() -> None:
+def test_removed_device_is_permanently_forgotten_instead_of_being_declared_dead() -> (
+    None
+):
     node = team_node("bert", "carl")
 
     effects = change_roster(node, roster_of("bert"))

@@ -164,7 +164,10 @@ def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
 
 
 def test_member_that_delays_its_acks_stretches_only_its_own_timeouts() -> None:
-    """Bob raises his delay gradually. Joe, a Serf agent, has never been measured."""
+    """
+    Bob delays his acks more and more. Joe is a Serf agent whose round-trip time has
+    never been measured.
+    """
     node = NodeWithPaths(bob=FAST, eve=FAST, ann=FAST)
     for delay in (0.4, 1.0, 2.0, 2.9):
         node.set_rtt(BOB, delay)

@@ -341,7 +341,7 @@ def my_alive(incarnation: int, meta: bytes = MY_META, vsn: str = "152255") -> Al
 
 
 def repeatedly_listed_as(state: State, times: int, interval: float) -> Harness:
-    """Start a node, and send it push/pulls that list it in the given state."""
+    """Start a node, and send it push/pulls claiming that its own state is ``state``."""
     node = Harness(auto_ack=True).start(BOB)
     for _ in range(times):
         node.advance(interval)
@@ -381,7 +381,10 @@ def test_false_report_about_this_node_is_refuted_unless_outdated_or_implausible(
 
 
 def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> None:
-    """This happens only after the gossip has finished, and at most twice per second."""
+    """
+    The node resends the refutation only after it has finished gossiping it, and at most
+    twice per second.
+    """
     node = Harness(b.quiet_config(), auto_ack=True).start(EVE, "gone")
     assert not node.receive(suspect(ME), suspect(ME), dead("gone")).sent(Alive)
     outdated_claims = [dead(ME, by=name) for name in (EVE, EVE, ME, "gone", "unknown")]

@@ -134,9 +134,7 @@ class Device(FakeNode):
         self.settle()
 
     def see(self, other: Device, *, is_reachable: bool = True) -> None:
-        """
-        Tell this node that another node is alive, and pass on its latest presence.
-        """
+        """Report ``other`` as alive, and deliver its latest presence to this node."""
         other.settle()
         member = MemberIdentified(
             name=other.name,

@@ -56,7 +56,9 @@ class SharedNode:
         self.wait(self.alice.send(self.room, ModeChanges(changes=(change,))))
 
     def texts_for(self, view: PersonView) -> set[str]:
-        """Return the texts that a person gets from any of the ways to read."""
+        """
+        Return every text that a person can read by history, search or other queries.
+        """
         room: PrivateRoom = self.room
         pages: list[Deferred[list[ChatMessage]]] = [
             view.history(room),
@@ -184,7 +186,7 @@ def test_account_cannot_flood_the_log_with_renames() -> None:
     assert people.rename(shared.eve.id, handle="eva").nick == "eva"
 
 
-def test_guest_who_becomes_operator_cannot_hide_the_rooms_earlier_messages() -> None:
+def test_guest_cannot_hide_messages_sent_before_they_became_an_operator() -> None:
     shared = SharedNode()
     node = shared.node
     guest = node.view(node.people.create(PersonKind.GUEST, "stranger").id)

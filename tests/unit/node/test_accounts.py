@@ -119,7 +119,10 @@ async def test_secrets_are_stored_only_as_hashes_in_a_private_file(host: Host) -
 async def test_session_token_works_only_for_the_kind_of_client_it_was_issued_to(
     host: Host,
 ) -> None:
-    """An IRC password is stored in plain configuration files, and has fewer rights."""
+    """
+    An IRC password is stored in plain configuration files, so it has fewer rights than
+    a browser token.
+    """
     browser_token, _ = await host.sign_in_browser(host.owner)
     irc_password = await host.accounts.create_irc_password(host.owner, "irssi")
 

@@ -142,7 +142,7 @@ def test_hanging_lookup_does_not_block_startup_or_other_seeds(tmp_path: Path) ->
         (("chat.example.com", 0), "chat.example.com"),
     ],
 )
-def test_dropping_the_advertise_option_warns_at_every_start_until_its_file_is_deleted(
+def test_warning_about_omitted_advertise_option_lasts_until_saved_value_is_deleted(
     tmp_path: Path, advertise: tuple[str, int], option: str
 ) -> None:
     plain = NodeSettings(tmp_path)

@@ -156,7 +156,7 @@ def test_history_page_without_gaps_takes_one_query_and_no_backfill(
         pytest.param((Gap(FEED, 201, 202), Gap(OTHER_FEED, 1, 3)), id="newer-gaps"),
     ],
 )
-def test_history_request_waits_to_backfill_existing_gaps_but_not_ones_found_later(
+def test_history_request_waits_only_for_gaps_that_existed_when_it_was_made(
     node: MockedNode,
     newer_gaps: tuple[Gap, ...],
 ) -> None:
@@ -214,7 +214,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     assert results[0].backfill == (7, len(feeds))
 
 
-def test_status_lists_dead_members_and_authors_that_are_no_longer_forwarded(
+def test_status_reports_dead_members_and_warns_about_blocked_authors(
     node: MockedNode,
 ) -> None:
     counts = dict.fromkeys(Status, 0) | {Status.DEAD: 2}

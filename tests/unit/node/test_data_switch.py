@@ -53,7 +53,7 @@ def test_committed_team_join_or_leave_is_completed_after_a_crash_at_any_step(
     assert not is_switch_pending(tmp_path)
 
 
-def test_failure_before_a_change_of_team_is_committed_changes_nothing(
+def test_team_switch_that_fails_before_the_commit_leaves_the_files_unchanged(
     tmp_path: Path,
 ) -> None:
     write(tmp_path, OLD)
@@ -69,7 +69,7 @@ def test_failure_before_a_change_of_team_is_committed_changes_nothing(
     assert contents(tmp_path) == OLD
 
 
-def test_files_staged_for_a_change_of_team_before_a_crash_are_never_used(
+def test_files_left_by_a_crash_while_staging_a_team_switch_are_never_used(
     tmp_path: Path,
 ) -> None:
     write(tmp_path, {"identity.json": "old key", "switch.new/identity.json": "partial"})

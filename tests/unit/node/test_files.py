@@ -279,7 +279,7 @@ def test_retention_removes_a_file_together_with_its_message(devices: Devices) ->
     assert count_files(bert) == 0
 
 
-def test_files_survive_database_loss_and_are_served_once_their_messages_return(
+def test_files_survive_database_loss_and_are_served_once_messages_are_backfilled(
     devices: Devices,
 ) -> None:
     bert = devices.bert

@@ -192,7 +192,7 @@ def test_second_linked_device_passes_message_keys_on_to_a_third(team: Devices) -
     assert tablet.entry(first).is_erased
 
 
-def test_linked_device_gets_no_keys_for_a_hosted_accounts_messages(
+def test_keys_of_a_hosted_account_are_not_shared_with_a_linked_device(
     team: Devices,
 ) -> None:
     """
@@ -282,7 +282,7 @@ def test_linked_device_cannot_delete_a_message_until_it_has_the_deletion_secret(
     assert phone.entry(message).is_erased
 
 
-def test_removed_device_cannot_erase_later_messages_or_erase_any_through_an_accomplice(
+def test_removed_device_cannot_erase_messages_even_through_an_accomplice(
     team: Devices,
 ) -> None:
     laptop, bert = team.laptop, team.bert
@@ -418,7 +418,7 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     assert state.read_until_ms == phone.state(LOBBY).read_until_ms
 
 
-def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
+def test_new_device_inherits_read_markers_and_conversation_preferences(
     team: Devices,
 ) -> None:
     laptop, bert = team.laptop, team.bert
@@ -446,7 +446,7 @@ def test_new_device_gets_read_markers_mutes_and_open_and_closed_conversations(
     assert (phone.state(direct).unread, phone.state(direct).is_joined) == (1, True)
 
 
-def test_new_device_inherits_a_private_rooms_mute_and_can_edit_and_delete(
+def test_new_device_keeps_a_private_room_muted_and_can_edit_and_delete_messages(
     team: Devices,
 ) -> None:
     """The new device receives the mute setting before it knows the room's name."""
@@ -528,7 +528,7 @@ def test_person_with_one_device_writes_no_entries_to_sync_devices(
     assert laptop.handovers_written() == 0
 
 
-def test_removed_device_cannot_keep_future_messages_marked_as_read(
+def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
     team: Devices,
 ) -> None:
     laptop = team.laptop

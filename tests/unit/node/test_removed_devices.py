@@ -72,7 +72,7 @@ def nicks(node: TeamNode) -> list[str]:
 # --- Replication ----------------------------------------------------------------------
 
 
-def test_newcomer_gets_only_the_messages_from_before_a_devices_removal(
+def test_newcomer_gets_only_the_messages_that_a_device_sent_before_its_removal(
     team: InlineTeam,
 ) -> None:
     """

@@ -40,7 +40,9 @@ def test_leave_request_description_reveals_a_device_planted_in_the_request() -> 
     assert "planted" in text_on_owners_node(team).statement(request)
 
 
-def test_report_warns_that_an_undone_change_may_be_signed_by_a_removed_device() -> None:
+def test_report_warns_that_a_device_may_have_signed_a_change_after_its_removal() -> (
+    None
+):
     team = TeamBuilder.of("anna", "bert", "carl", admins=["bert"])
     before = team.roster
     team.remove("bert")

@@ -111,7 +111,7 @@ class Target:
         self.handle(LinkOpened(LINK, AuthorKey(b"n" * 32), dialed=False))
 
     def handle(self, first: Any) -> None:
-        """Handle an event, and answer the requests to the store that follow from it."""
+        """Handle an event, and fake the store's response to each resulting request."""
         waiting = deque([first])
         while waiting:
             for effect in self.peer.handle(waiting.popleft(), Moment(1.0, WALL_MS)):
@@ -285,7 +285,7 @@ def private_rooms(*, invites_us: bool) -> Flood:
 
 
 def members_with_users(target: Target, step: int) -> Iterator[object]:
-    """Invent members that each announce users who are in many rooms."""
+    """Announce a fake member that hosts several users, each of them in many rooms."""
     key = Ed25519PrivateKey.generate()
     name = NodeName(wide(step, 200))
     meta = encode_tags({IDENTITY_TAG: identity_tag(key, name, b"")})

@@ -77,7 +77,7 @@ def hashes_of(batch: Batch) -> list[bytes]:
 
 class EntryTree:
     """
-    The entries of ``FEED`` in all of its branches, to be signed again in any batches.
+    The entries of every branch of ``FEED``, from which tests can sign new batches.
 
     Attributes:
         contents: The encoded entries, by hash.
@@ -106,9 +106,7 @@ class EntryTree:
         return self._chains[tip][seq]
 
     def sign(self, tip: bytes, first: int, last: int) -> Batch:
-        """
-        Sign a batch from part of the hash chain that ends at the entry hash ``tip``.
-        """
+        """Sign entries ``first`` to ``last`` of the branch ending at hash ``tip``."""
         chain = self._chains[tip]
         contents = [self.contents[entry] for entry in chain[first : last + 1]]
         return sign_batch(_private_key(1), FEED, first, chain[first - 1], contents)

@@ -262,7 +262,7 @@ class Fuzzer:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_nodes_store_each_entry_once_and_under_the_same_id(seed: int) -> None:
+def test_all_nodes_store_each_entry_once_and_agree_on_its_id(seed: int) -> None:
     fuzzer = Fuzzer(seed, has_retention=False)
 
     fuzzer.run()
@@ -277,7 +277,7 @@ def test_nodes_store_each_entry_once_and_under_the_same_id(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [*SEEDS, *RETENTION_REGRESSION_SEEDS])
-def test_retention_neither_repeats_entries_nor_loses_any_that_it_has_not_deleted(
+def test_nodes_with_retention_replicate_all_unexpired_entries_without_duplicates(
     seed: int,
 ) -> None:
     fuzzer = Fuzzer(seed, has_retention=True)

@@ -144,9 +144,7 @@ def test_lost_batches_are_discovered_by_the_next_digest_exchange() -> None:
     assert frames == []
 
 
-def test_persistent_digest_mismatch_makes_a_node_also_list_its_unchanged_feeds() -> (
-    None
-):
+def test_node_advertises_even_unchanged_feeds_if_digests_keep_differing() -> None:
     """
     Two nodes' digests keep differing. The node advertises even its unchanged feeds
     periodically, and once more when its other feeds stop changing.

@@ -77,7 +77,7 @@ def deliver(node: ReplicationHarness, *batches: Batch) -> list[bytes]:
 
 
 def read(node: ReplicationHarness, load: Load) -> Loaded:
-    """Complete a disk read of an entry of ``LEFT`` or ``RIGHT``."""
+    """Respond to a ``Load`` with one entry of the branch ``LEFT`` or ``RIGHT``."""
     segment = node.core.state.inventory[load.feed].segment_at(load.first)
     assert segment is not None
     batch = TREE.sign(segment.tip, load.first, load.first).with_feed(load.feed)
@@ -149,7 +149,7 @@ def test_fork_inside_a_batch_that_is_being_written_waits_for_the_write() -> None
     assert layout(node).keys() == {FEED, LEFT_ID, RIGHT_ID}
 
 
-def test_local_entries_are_kept_if_a_clones_copy_of_them_cannot_be_written() -> None:
+def test_local_entries_are_kept_if_duplicates_from_a_clone_cannot_be_written() -> None:
     """Our batch reached the disk first, so the store refuses the clone's batch."""
     node = ReplicationHarness(1)
     node.receive_batches(1, left(1, 2))
@@ -254,7 +254,9 @@ def test_entries_that_one_neighbor_lacks_are_requested_from_another_at_once() ->
 # --- Retention ------------------------------------------------------------------------
 
 
-def test_branch_that_forks_in_expired_history_has_its_newer_entries_accepted() -> None:
+def test_newer_entries_of_a_branch_are_accepted_after_its_fork_point_has_expired() -> (
+    None
+):
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
     node.handle(FloorRaised(FEED, floor=5, tip=LEFT.hash_at(5)))
@@ -327,7 +329,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
 
-def test_rejected_excess_fork_branch_is_not_fetched_again_until_there_is_room() -> None:
+def test_branch_over_the_fork_limit_is_not_fetched_again_until_a_slot_is_free() -> None:
     chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
     tree = EntryTree(chains)
     *stored, refused = [tree.sign(chain.tip, 3, 3) for chain in chains]

@@ -55,7 +55,7 @@ def node_with_members(*members: int) -> ReplicationHarness:
 
 
 def dials(effects: list[Effect]) -> list[int]:
-    """Return the key number of each member that is dialed in ``effects``."""
+    """Return the members dialed in ``effects``, as the numbers passed to ``key``."""
     return [effect.peer[0] for effect in effects if isinstance(effect, Dial)]
 
 
@@ -200,7 +200,7 @@ def test_links_from_relayed_members_have_a_limit_of_their_own() -> None:
     assert node.effects_of(EndLink) == [EndLink(140, "full")]
 
 
-def test_link_that_routing_needs_is_closed_only_when_routing_requests_it() -> None:
+def test_link_needed_by_routing_stays_open_until_routing_asks_to_close_it() -> None:
     node = node_with_members(110, *range(10, 40))
     for number in (110, *range(10, 20)):
         node.open_link(number, dialed=number in (110, 10, 11))

@@ -45,7 +45,9 @@ def test_backfill_progress_advances_as_entries_arrive() -> None:
     assert progress_of(node) == (1000, 0)
 
 
-def test_backfill_progress_ignores_entries_from_a_neighbor_that_delivers_none() -> None:
+def test_backfill_progress_ignores_entries_offered_by_a_peer_that_delivers_none() -> (
+    None
+):
     node = node_with_newest_entries()
 
     node.receive(LIAR, have(1, INVENTED_LENGTH))

@@ -23,7 +23,7 @@ DEPARTED = reachable("server", Status.LEFT)
         pytest.param([serf_agent("agent")], set(), id="live-agent"),
     ],
 )
-def test_node_that_has_moved_joins_through_a_departed_member_only_if_it_is_alone(
+def test_node_with_a_new_address_joins_through_a_departed_member_only_when_alone(
     live_members: list[Member], expected: set[Address]
 ) -> None:
     node = RoutingHarness(Reachable.YES)

@@ -281,7 +281,7 @@ def test_relayed_address_belongs_only_to_the_key_that_it_is_derived_from(
         pytest.param(routed("anna", "far"), [], id="to-a-client-of-another-relay"),
     ],
 )
-def test_relay_forwards_only_packets_that_come_from_their_origin_to_a_member(
+def test_relay_forwards_only_first_hop_packets_addressed_to_a_member(
     packet: Routed, expected: list[object]
 ) -> None:
     node = relay()

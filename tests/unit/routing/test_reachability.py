@@ -48,7 +48,7 @@ def request_join(node: RoutingHarness, seed: Address = SEED.address) -> OpenStre
 
 
 def node_in_office() -> RoutingHarness:
-    """Return a node that has joined through a colleague on its own LAN."""
+    """Return a node that has joined through ``COLLEAGUE``, a member on the same LAN."""
     node = RoutingHarness()
     request = request_join(node, COLLEAGUE.address)
     node.answer_test(request, "colleague", connects=True, sees=LAN_ADDRESS.host)
@@ -199,8 +199,9 @@ def test_node_joining_through_a_relayed_lan_member_also_becomes_relayed(
     has_relay: bool,
 ) -> None:
     """
-    This applies only if that member is in contact with a relay. Otherwise nobody could
-    correct a wrong guess, and the newcomer might never become a relay itself.
+    The newcomer becomes relayed only if the LAN member is in contact with a relay.
+    Otherwise nobody could correct the newcomer if it is in fact reachable, and it might
+    never become a relay itself.
     """
     node = RoutingHarness()
     request = request_join(node, COLLEAGUE.address)

@@ -126,7 +126,7 @@ def test_reachable_node_also_closes_its_links_when_its_address_changes() -> None
     assert output.of(CloseLink) == [CloseLink(key_of("r1"), "silent")]
 
 
-def test_node_links_to_a_limited_number_of_other_members_relays() -> None:
+def test_node_dials_only_a_limited_number_of_relays_used_by_other_members() -> None:
     node = RoutingHarness.behind_nat("r1", "r2")
     node.learn(reachable("unneeded"), relayed("shares", "r2", "unneeded"))
     for number in range(40):
@@ -138,7 +138,9 @@ def test_node_links_to_a_limited_number_of_other_members_relays() -> None:
     assert key_of("x0") in output.of(KeepLinks)[-1].peers
 
 
-def test_node_dials_a_few_members_behind_its_own_router_only() -> None:
+def test_node_dials_a_few_members_behind_the_same_nat_and_none_behind_other_nats() -> (
+    None
+):
     node = RoutingHarness.behind_nat("r1")
     node.learn(relayed("elsewhere", "r1", lan=NEIGHBOR_ADDRESS))
     for number in range(20, 30):

@@ -182,7 +182,7 @@ def test_body_that_arrives_after_its_deletion_is_never_written(
     assert "kept" in store.texts()
 
 
-def test_deletion_still_applies_after_its_entry_expires_and_a_database_rebuild(
+def test_deletion_is_remembered_after_it_expires_and_the_database_is_rebuilt(
     store: BlockingStore,
 ) -> None:
     message = Sender().send(SENSITIVE)

@@ -108,7 +108,9 @@ def test_reply_waits_for_a_parent_that_is_stored_but_not_yet_visible(
     assert shown(store) == "0 1"
 
 
-def test_parent_in_another_conversation_counts_as_missing(store: BlockingStore) -> None:
+def test_reply_treats_a_parent_in_another_conversation_as_missing(
+    store: BlockingStore,
+) -> None:
     """Otherwise the flag would reveal that an unreadable message exists."""
     question = store.write("question")
     store.put(reply_to(question, "answer", make_author(BOB), room="#other"))

@@ -440,7 +440,7 @@ def test_member_cannot_keep_writing_after_leaving() -> None:
     assert ann.texts() == []
 
 
-def test_departure_received_out_of_order_leaves_the_members_earlier_actions_valid() -> (
+def test_actions_before_leaving_a_room_stay_valid_even_if_the_leave_arrives_first() -> (
     None
 ):
     ann, bob, *_ = family(
@@ -527,7 +527,7 @@ def test_room_accepts_at_most_100_members() -> None:
 # --- People ---------------------------------------------------------------------------
 
 
-def test_membership_rank_and_ban_survive_renames_and_restarts() -> None:
+def test_renames_and_restarts_do_not_affect_bans_ranks_or_room_membership() -> None:
     """Dan takes over Bob's old handle, and must not inherit anything."""
     nodes = family("ann mode +o bob; ann mode +b cat; sync")
     ann, bob, *_ = nodes
@@ -594,7 +594,7 @@ def test_removed_account_immediately_loses_its_rights(action: str, text: str) ->
     assert ann.access.view(ROOM, carl) is None
 
 
-def test_node_stops_receiving_keys_once_its_only_member_is_removed() -> None:
+def test_node_stops_receiving_room_keys_once_it_hosts_no_member_of_the_room() -> None:
     ann, _, _, dan, _ = family()
     carl = dan.add_account("carl")
     play("sync; ann invite carl; sync; carl say hello; sync", ann, dan)
@@ -607,7 +607,9 @@ def test_node_stops_receiving_keys_once_its_only_member_is_removed() -> None:
     assert dan.texts() == ["hello"]
 
 
-def test_new_account_does_not_inherit_the_rooms_of_a_removed_namesake() -> None:
+def test_new_account_inherits_no_rooms_from_a_removed_one_with_the_same_handle() -> (
+    None
+):
     ann, *_ = family()
     first = ann.add_account("carl")
     ann.perform("invite", "carl")
@@ -620,7 +622,7 @@ def test_new_account_does_not_inherit_the_rooms_of_a_removed_namesake() -> None:
         ann.perform("invite", first)
 
 
-def test_owner_cannot_read_the_private_room_of_an_account() -> None:
+def test_node_owner_cannot_read_the_private_room_of_a_hosted_account() -> None:
     ann = Node("ann")
     carl = ann.add_account("carl")
     play("carl found; carl say private", ann)
@@ -629,7 +631,7 @@ def test_owner_cannot_read_the_private_room_of_an_account() -> None:
     assert ann.access.readable_rooms(ann.owner) == []
 
 
-def test_kicked_node_owner_cannot_read_later_messages_decrypted_for_an_account() -> (
+def test_kicked_node_owner_cannot_read_a_room_that_a_hosted_account_is_still_in() -> (
     None
 ):
     ann, bob, *_ = family()
@@ -679,7 +681,7 @@ def latest_statement(node: Node) -> RoomStatement:
 
 
 @pytest.mark.parametrize("script", ["cat join", "ann mode +o bob; sync; ann kick bob"])
-def test_second_invitation_cannot_change_the_room_rules_on_a_members_node(
+def test_reinviting_an_existing_member_cannot_change_their_copy_of_the_room_rules(
     script: str,
 ) -> None:
     """
@@ -757,7 +759,7 @@ def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     assert cat.texts() == ["secret", "secret"]
 
 
-def test_operator_cannot_forge_a_members_leave_by_citing_their_invitation() -> None:
+def test_operator_cannot_forge_a_leave_with_the_invitation_of_another_member() -> None:
     ann, bob, _, _, puppet = family("ann mode +o bob; sync")
     anns = ann.access.known(ROOM).roster.members[ann.owner].invitation
     grant = bob.statement(puppet, MEMBER, invitation=anns)
@@ -937,7 +939,9 @@ def test_large_batch_of_membership_changes_is_verified_incrementally() -> None:
     assert len(known.statements) == before + 200
 
 
-def test_large_room_is_evaluated_over_several_turns_but_before_any_message() -> None:
+def test_large_room_roster_is_updated_incrementally_but_completed_before_sending() -> (
+    None
+):
     ann, bob, cat, *_ = family("bob say hello; sync")
     strangers = [AuthorKey(os.urandom(32)) for _ in range(400)]
     removals = [
@@ -991,9 +995,7 @@ def grant_of(node: Node, room: PrivateRoom = ROOM) -> RoomStatement:
     return node.access.known(room).roster.members[node.owner]
 
 
-def test_records_of_strangers_rooms_are_not_loaded_into_memory_even_at_startup() -> (
-    None
-):
+def test_room_without_local_members_is_not_loaded_into_memory_even_at_startup() -> None:
     ann, *_, eve = family()
     before = bytes_in_memory(ann)
     creation = create_room(eve.signing_key, b"nonce")
@@ -1087,7 +1089,7 @@ def test_joined_rooms_together_can_use_more_memory_than_the_limit_for_one_room()
 
 
 def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
-    """Fill the memory budget for room keys with the author's keys for another room."""
+    """Flood the readers with ``WORK`` room keys, as if the author kept restarting."""
     author.perform("found", room=WORK)
     for reader in readers:
         author.perform("invite", reader.handle, room=WORK)

@@ -118,7 +118,9 @@ def test_queries_for_one_person_exclude_other_peoples_conversations(
         store.reader.history(LOBBY, None, everything[-1].id, 5, False, None)
 
 
-def test_history_is_bounded_by_message_ids_or_times(store: BlockingStore) -> None:
+def test_history_can_be_queried_between_two_message_ids_or_timestamps(
+    store: BlockingStore,
+) -> None:
     """Both bounds are exclusive, and the limit applies from either end."""
     times = [WALL + 10 * number for number in range(6)]
     store.put(

@@ -106,7 +106,8 @@ def test_retention_deletes_just_enough_data_from_the_authors_that_store_the_most
     sizes: list[int], excess: int
 ) -> None:
     """
-    Rounding may remove more than the excess, but by less than one byte per author.
+    Because of rounding, retention may delete more than necessary, but by less than one
+    byte per author.
     """
     share = fair_share(sizes, excess)
 
@@ -191,7 +192,7 @@ def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     assert store.trim(max_age=DAY) == [FloorRaised(feed=old.feed, floor=1, tip=old.tip)]
 
 
-def test_daily_byte_totals_are_updated_on_commit_and_kept_for_limited_authors(
+def test_daily_byte_totals_are_updated_on_commit_and_limited_in_number(
     store: BlockingStore,
 ) -> None:
     retention = Retention(store.reader.database)

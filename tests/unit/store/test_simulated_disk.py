@@ -75,7 +75,9 @@ def apply_step(disk: SimulatedDisk, step: Step) -> object:
 
 
 def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
-    """Compare the messages, and the state that a node loads at startup."""
+    """
+    Return whether the disk and the store have the same messages and startup state.
+    """
     state = store.state
     disk_segments = {feed.id: feed.segments for feed in disk.feeds().values()}
     store_segments = {feed.id: feed.segments for feed in state.feeds.values()}

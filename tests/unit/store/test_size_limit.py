@@ -214,7 +214,7 @@ def invent_people(store: BlockingStore) -> None:
 
 
 def shorten_names(store: BlockingStore) -> None:
-    """Shrink most of the fake people's records, which leaves their pages in use."""
+    """Shrink most of the fake people's records without freeing their database pages."""
     records = [
         PersonRecord(
             device=AuthorKey(number.to_bytes(32)),
@@ -376,8 +376,8 @@ def test_flooders_still_lose_data_first_after_a_restart(
     store: BlockingStore, tmp_path_factory: pytest.TempPathFactory, crashes: bool
 ) -> None:
     """
-    After the flood, Ann stores more than most flooders. The database then fills up
-    again with so little from each author that none of them appears to be flooding.
+    After the flood, Ann stores more than most flooders. Many new authors then fill the
+    database again, each writing too little to look like a flooder.
     """
     store.write(*(make_entry("x" * 1000) for _ in range(60)))
     store.enforce(max_bytes=LIMIT)
@@ -492,10 +492,13 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
     assert store.texts() == ["honest"]
 
 
-def test_names_of_people_do_not_displace_messages_even_if_they_exceed_their_disk_quota(
+def test_flood_of_people_does_not_evict_messages_even_if_it_exceeds_its_disk_quota(
     store: BlockingStore,
 ) -> None:
-    """The names cannot be deleted, and they would fill the database on their own."""
+    """
+    Retention cannot delete people's names, and the fake names alone would fill the
+    database.
+    """
     for _ in range(20):
         store.write("x" * 10_000)
     floors = store.enforce(max_bytes=LIMIT)
@@ -523,14 +526,14 @@ def test_names_of_people_do_not_displace_messages_even_if_they_exceed_their_disk
         ),
     ],
 )
-def test_busy_author_stays_protected_when_a_flood_shrinks_the_space_for_messages(
+def test_busy_author_loses_no_messages_when_a_flood_shrinks_the_space_for_them(
     store: BlockingStore,
     preparations: list[Callable[[BlockingStore], None]],
     batches: int,
 ) -> None:
     """
     The attacker first creates data that retention cannot delete. Ann then has a large
-    share of the data that it can delete, and has sent more than any of the flooders.
+    share of the deletable data, and has sent more than any of the flooders.
     """
     for _ in range(batches):
         store.write(*(make_entry("x" * 1000) for _ in range(27)))
@@ -588,7 +591,7 @@ def test_remote_writes_are_refused_while_a_reader_keeps_the_wal_from_shrinking(
     assert store.texts() == ["local", "remote"]
 
 
-def test_other_files_count_toward_max_bytes_but_cannot_displace_all_messages(
+def test_non_database_files_count_toward_max_bytes_but_cannot_evict_all_messages(
     store: BlockingStore,
 ) -> None:
     backup = store.path.with_name("backup")

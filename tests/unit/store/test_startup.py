@@ -151,7 +151,7 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
     assert store.restart().last_n == 1501
 
 
-def test_listed_and_loaded_rooms_are_limited_in_number(
+def test_number_of_rooms_is_limited_in_the_room_list_and_at_startup(
     store: BlockingStore,
 ) -> None:
     """

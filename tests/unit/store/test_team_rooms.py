@@ -122,7 +122,7 @@ def test_linked_device_can_read_exactly_the_messages_that_its_person_can_read(
     assert phone.texts() == (["before", "after"] if shares_history else ["after"])
 
 
-def test_linked_device_gets_a_senders_room_key_from_its_persons_other_device() -> None:
+def test_new_device_gets_a_missing_room_key_from_a_device_of_the_same_person() -> None:
     """Bob has not learned of Ann's new phone, so he does not encrypt his key for it."""
     office = Office()
     unaware = office.nodes.pop("bob")
@@ -355,7 +355,7 @@ def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> 
         assert not office[name].access.known(ROOM).roster.lapsed_endings
 
 
-def test_member_cannot_rejoin_a_room_by_unlinking_the_device_they_left_it_with() -> (
+def test_leaving_a_room_cannot_be_undone_by_unlinking_the_device_used_to_leave() -> (
     None
 ):
     office = Office()

@@ -55,7 +55,7 @@ def count(
     return store.read(run)
 
 
-def test_only_unread_messages_from_other_unmuted_people_count(
+def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted(
     store: BlockingStore,
 ) -> None:
     store.write(

@@ -93,7 +93,7 @@ def test_recovery_key_is_read_with_or_without_comments_and_has_a_checksum() -> N
         parse_recovery_key(last_line[:-1])
 
 
-def test_joining_devices_key_is_deterministic_but_differs_by_invite_and_by_node() -> (
+def test_derived_device_key_is_deterministic_but_differs_by_invite_and_by_node() -> (
     None
 ):
     identity = new_key()

@@ -356,7 +356,7 @@ def test_flood_from_unadmitted_peers_is_limited_and_does_not_block_a_removal() -
     assert bert.has(removal)
 
 
-def test_each_verification_task_takes_a_limited_part_of_a_statement_flood() -> None:
+def test_verification_tasks_stay_small_during_a_flood_of_statements() -> None:
     team = TeamBuilder.of("anna", "bert")
     network, anna, bert = linked_pair(team)
 
@@ -477,7 +477,7 @@ def test_local_statement_that_exceeds_the_memory_budget_is_rejected() -> None:
     assert "no room" in str(anna.outcomes[request])
 
 
-def test_roster_change_is_rejected_if_it_would_evict_its_signers_earlier_changes() -> (
+def test_roster_change_is_rejected_if_it_would_evict_changes_by_the_same_signer() -> (
     None
 ):
     """
@@ -496,7 +496,7 @@ def test_roster_change_is_rejected_if_it_would_evict_its_signers_earlier_changes
     assert len(anna.machine.roster.people) == 4
 
 
-def test_local_removal_is_stored_by_evicting_another_admins_statement_flood() -> None:
+def test_statement_flood_by_another_admin_is_evicted_to_store_a_local_removal() -> None:
     team = TeamBuilder.of("anna", "bert", "carl", "evil", admins=["bert", "evil"])
     flood = flood_invitations(team, "evil", 30)
     network = TeamNetwork(team, limits=SMALL_LIMITS)

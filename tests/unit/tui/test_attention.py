@@ -72,7 +72,7 @@ def test_row_above_the_status_bar_suggests_completions_and_shows_usage() -> None
         assert ui.rows[-3] == hint
 
 
-def test_alt_enter_types_a_code_block_as_one_message() -> None:
+def test_alt_enter_inserts_a_line_break_without_sending_the_message() -> None:
     ui = ScreenDriver()
 
     ui.press(*"```", "meta enter", *"  x = 1", "meta enter", *"```", "enter")
@@ -98,7 +98,7 @@ def test_mentions_panel_opens_a_mention_in_its_room() -> None:
     ("level", "expected"),
     [("all", ["hello", "alice: hello"]), ("mentions", ["alice: hello"]), ("none", [])],
 )
-def test_notification_level_selects_the_messages_that_alert(
+def test_notification_level_determines_which_messages_trigger_an_alert(
     level: str, expected: list[str]
 ) -> None:
     ui = ScreenDriver()

@@ -34,7 +34,9 @@ def message_number(row: str) -> int:
 
 
 def open_room(node: FakeNode, room: str, read: int = 0) -> None:
-    """Join a room in another of Alice's clients, and read up to a message there."""
+    """
+    Act as another of Alice's clients: join a room and mark it read up to ``read``.
+    """
     node.owner.open(parse_room(room))
     if read:
         node.owner.mark_read(parse_room(room), read)
@@ -286,7 +288,7 @@ def test_alt_number_switches_rooms_and_each_room_keeps_its_draft() -> None:
     assert ui.input_box == "#lobby> half a"
 
 
-def test_read_marks_are_shared_with_the_users_other_clients() -> None:
+def test_read_position_is_shared_between_clients_of_the_same_user() -> None:
     node = node_with_history("one", "two", room="ops")
     open_room(node, "ops", read=node.stored_messages[0].n)
     ui = ScreenDriver(node)

@@ -49,12 +49,14 @@ recipients = st.sampled_from(["bob", "carol"])
 
 
 def identity(conversation: str) -> str:
-    """Return a conversation's name without the digits that Bob's renames append."""
+    """
+    Strip trailing digits from a conversation's name, to ignore Bob's nick changes.
+    """
     return conversation.rstrip("0123456789")
 
 
 class InputMachine(RuleBasedStateMachine):
-    """The rules and invariants that apply to both modes."""
+    """Hypothesis rules and invariants shared by the plain and full-screen modes."""
 
     session: FullScreenSession | PlainSession
 
@@ -73,7 +75,7 @@ class InputMachine(RuleBasedStateMachine):
         self.deleted: set[str] = set()
 
     def press(self, *keys: str) -> None:
-        """Press keys. If they enter a command, let it finish or time out."""
+        """Press keys, and wait for any submitted command to finish or time out."""
         self.entered_count += keys.count("enter") + keys.count("ctrl c")
         self.press_ahead(*keys)
         while self.session.awaited is not None:
@@ -110,7 +112,7 @@ class InputMachine(RuleBasedStateMachine):
         return identity(re.split("[ >]", self.session.prompt)[0])
 
     def new_word(self, preceding_text: str = "") -> str:
-        """Create a word, and record who the user believes will receive it."""
+        """Return a unique word to type, and record its intended recipient."""
         line = self.box + preceding_text
         nicks = DIRECT_MESSAGE.findall(line)
         word = f"w{len(self.written_for)}x"

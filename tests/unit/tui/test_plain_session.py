@@ -147,7 +147,7 @@ def test_refused_text_is_reported_and_can_be_restored_from_the_input_history(
 
 
 @pytest.mark.parametrize("command", ["/query bob", "/private club", "/query nobody"])
-def test_text_typed_after_a_conversation_switch_times_out_is_not_sent(
+def test_timed_out_conversation_switch_prevents_later_text_from_being_sent(
     chat: SessionDriver, command: str
 ) -> None:
     chat.session.handle_input(command)
@@ -177,7 +177,7 @@ def test_message_after_a_canceled_conversation_switch_is_not_sent(
     assert "still in #lobby" in chat.type("psst")[0]
 
 
-def test_message_after_a_failed_conversation_switch_is_refused_after_a_reconnect(
+def test_failed_conversation_switch_blocks_the_next_message_even_across_a_reconnect(
     chat: SessionDriver,
 ) -> None:
     chat.type("/query nobody")
@@ -264,7 +264,7 @@ def test_only_the_start_and_end_of_a_partition_are_announced(
         assert chat.refresh() == expected
 
 
-def test_people_and_mentions_are_printed_on_request(chat: SessionDriver) -> None:
+def test_people_and_mentions_commands_print_their_results(chat: SessionDriver) -> None:
     chat.receive("ops", "not for her")
     chat.receive("ops", "alice: look")
 
@@ -276,7 +276,7 @@ def test_people_and_mentions_are_printed_on_request(chat: SessionDriver) -> None
     assert mention.endswith("<bob> alice: look")
 
 
-def test_presence_and_nick_changes_are_announced_only_in_the_persons_rooms(
+def test_presence_and_nick_changes_are_announced_only_in_rooms_that_the_person_is_in(
     chat: SessionDriver,
 ) -> None:
     bob = chat.node.remote("bob")

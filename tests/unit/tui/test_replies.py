@@ -36,7 +36,7 @@ def test_reply_quotes_the_chosen_message_and_reflects_later_changes_to_it() -> N
     assert "hunter" not in "".join(ui.rows)
 
 
-def test_message_selected_for_a_reply_stays_with_its_conversation_until_canceled() -> (
+def test_each_conversation_keeps_its_own_reply_target_until_the_reply_is_canceled() -> (
     None
 ):
     ui = ScreenDriver()

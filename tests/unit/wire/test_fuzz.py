@@ -113,7 +113,7 @@ def mutate(rng: Random, data: bytes) -> bytes:
 
 
 def split_into_chunks(data: bytes) -> list[bytes]:
-    """Split data into equal chunks whose size is derived from the data."""
+    """Split data into chunks, using the sum of its bytes to pick the chunk size."""
     size = (1, 7, 100, 10_000)[sum(data) % 4]
     if len(data) > 400:
         size = max(size, 100)

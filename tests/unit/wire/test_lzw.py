@@ -22,9 +22,7 @@ def test_compressed_data_round_trips_and_trailing_bytes_are_ignored(
         assert lzw_decompress(lzw_compress(plain) + b"trailing", limit=size) == plain
 
 
-def test_lzw_data_decodes_whether_and_whenever_the_compressor_clears_its_table() -> (
-    None
-):
+def test_lzw_data_decodes_if_the_compressor_clears_its_table_early_or_never() -> None:
     cleared_early = pack_lzw_codes([A, 258, CLEAR, CLEAR, B, END])
     never_cleared = pack_lzw_codes([CLEAR, *[A] * 4200, 4095, END])
 

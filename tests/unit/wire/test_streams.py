@@ -233,7 +233,7 @@ def test_endless_stream_is_rejected_at_the_size_limit(start: bytes) -> None:
     reader = StreamReader()
     reader.feed(start + b"\xff" * 4)
 
-    with pytest.raises(DecodeError, match="more bytes"):
+    with pytest.raises(DecodeError, match="too many bytes"):
         for _ in range(MAX_STREAM_BYTES // 65_536 + 1):
             assert not reader.feed(b"\x90" * 65_536)
 

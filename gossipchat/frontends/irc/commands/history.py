@@ -201,7 +201,7 @@ class _HistoryQuery:
         )
 
     async def _hlc_of(self, bound: Bound) -> int:
-        """Convert a bound to a hybrid logical clock value, for comparison."""
+        """Convert a timestamp or message ID to a hybrid logical clock value."""
         if not isinstance(bound, EntryId):
             # The low 16 bits of a clock value are a counter.
             return (bound or 0) << 16

@@ -150,7 +150,11 @@ async def complete_registration(call: Call) -> None:
 
 
 def _attach(call: Call) -> bool:
-    """Attach an admitted client to its person. If that fails, tell the client why."""
+    """
+    Attach an admitted client to its account, or to a new guest.
+
+    If that fails, send the client the reason and return False.
+    """
     client = call.client
     try:
         if client.login is not None:

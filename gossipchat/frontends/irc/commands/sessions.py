@@ -79,7 +79,7 @@ def attach_guest(call: Call) -> None:
 
 def switch_hint(call: Call, login: Login) -> str:
     """
-    Return a hint for a guest who must take the account's nick to finish signing in.
+    Return a hint that tells a guest to finish signing in with ``/nick``.
 
     The result is empty if no hint is needed.
     """
@@ -93,7 +93,7 @@ def switch_hint(call: Call, login: Login) -> str:
 
 async def sign_in_again(call: Call, login: Login) -> None:
     """
-    Apply a login to a client that has already registered.
+    Sign in a client that has already completed IRC registration.
 
     As on other networks, signing in does not change a guest's nick. The client remains
     a guest until it takes the account's nick.
@@ -144,7 +144,7 @@ async def switch_person(call: Call, login: Login) -> None:
 
 
 async def catch_up(call: Call) -> None:
-    """Send a new client its person's rooms, missed messages and pending invites."""
+    """Send rooms, missed messages and pending invites to a newly signed-in client."""
     network = call.network
     client = call.client
     user = call.user

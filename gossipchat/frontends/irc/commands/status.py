@@ -62,7 +62,7 @@ async def _set_muted(call: Call, nick: str, *, is_muted: bool) -> str:
 
 
 def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[str]:
-    """Describe up to ``MAX_RESPONSE_LINES`` items, and count the others."""
+    """Describe up to ``MAX_RESPONSE_LINES`` items, and say how many were omitted."""
     lines = sorted(map(describe, islice(items, MAX_RESPONSE_LINES)), key=str.casefold)
     if len(items) > len(lines):
         lines.append(f"... and {len(items) - len(lines)} more")

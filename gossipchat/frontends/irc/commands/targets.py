@@ -87,7 +87,7 @@ def require_joined_room(call: Call, channel: str) -> Room | None:
 
 def resolve_person(call: Call, nick: str) -> Person:
     """
-    Return the person who has a nick, whether or not they are online.
+    Look up a person by nick, whether or not they are online.
 
     Raises:
         UnknownPersonError: Nobody has the nick any longer, or nobody ever had it.
@@ -101,7 +101,7 @@ def resolve_person(call: Call, nick: str) -> Person:
 
 
 def require_person(call: Call, nick: str) -> Person | None:
-    """Return the person who has a nick, or send an error and return None."""
+    """Look up a person by nick, or send an error and return None."""
     try:
         return resolve_person(call, nick)
     except UsageError as exc:
@@ -110,7 +110,7 @@ def require_person(call: Call, nick: str) -> Person | None:
 
 
 def reject_nick(call: Call, nick: str, error: BaseException) -> None:
-    """Report that a command cannot be applied to the person with a nick."""
+    """Send an error numeric that explains why a command cannot target ``nick``."""
     if isinstance(error, UnknownPersonError):
         call.reply("401", nick[:MAX_ECHOED_CHARACTERS], "No such nick")
     else:
@@ -119,7 +119,7 @@ def reject_nick(call: Call, nick: str, error: BaseException) -> None:
 
 
 def require_member(call: Call, room: Room, nick: str) -> PersonId | None:
-    """Return the room's member who has a nick, or send an error and return None."""
+    """Look up a room member by nick, or send an error and return None."""
     # A removed account can still be listed in a private room, and can be kicked.
     person = call.people.find(nick) if isinstance(room, PrivateRoom) else None
     person = person or require_person(call, nick)

@@ -11,7 +11,7 @@ def lobby_state(view: PersonView) -> ConversationState:
     return next(state for state in states if state.conversation == LOBBY)
 
 
-def test_join_and_part_change_the_persons_list_of_conversations(server: Server) -> None:
+def test_join_and_part_update_the_conversation_list(server: Server) -> None:
     anna = server.sign_in("anna")
     view = server.account("anna")
 
@@ -22,7 +22,7 @@ def test_join_and_part_change_the_persons_list_of_conversations(server: Server) 
     assert not lobby_state(view).is_joined
 
 
-def test_client_is_put_into_the_rooms_that_its_person_has_joined(
+def test_client_automatically_joins_the_rooms_that_its_user_is_already_in(
     server: Server,
 ) -> None:
     server.sign_in("anna").send("JOIN #lobby,#left,&family", "PART #left", "QUIT")
@@ -59,7 +59,9 @@ def test_kicked_person_does_not_rejoin_by_reconnecting(server: Server) -> None:
     assert "JOIN" not in commands(server.sign_in("bert").welcome)
 
 
-def test_archived_room_is_left_and_no_longer_listed(server: Server) -> None:
+def test_archiving_a_room_sends_part_and_removes_the_room_from_the_channel_list(
+    server: Server,
+) -> None:
     anna = server.sign_in("anna")
     anna.send("JOIN #lobby")
 

@@ -259,7 +259,7 @@ def test_long_response_is_produced_only_as_the_client_reads(
         assert closing == f":irc.test BATCH -{opening.split()[3][1:]}"
 
 
-def test_names_reply_omits_a_user_who_left_while_the_client_was_not_reading(
+def test_irc_names_list_omits_a_user_who_left_while_the_client_was_not_reading(
     server: Server,
 ) -> None:
     users = [
@@ -276,7 +276,7 @@ def test_names_reply_omits_a_user_who_left_while_the_client_was_not_reading(
     assert f"u{1999:020}" not in names
 
 
-def test_stalled_client_does_not_block_a_join_by_its_users_other_client(
+def test_stalled_client_does_not_block_a_join_by_another_client_of_the_same_user(
     server: Server,
 ) -> None:
     phone = server.sign_in("anna", device="phone")
@@ -366,7 +366,7 @@ def test_full_replay_position_table_evicts_from_the_user_with_the_most_entries()
 
 
 @pytest.mark.parametrize("next_line", ["BATCH +b draft/multiline #lobby", "BATCH -b"])
-def test_abandoned_multiline_batch_gets_a_fail_reply_with_the_batchs_label(
+def test_abandoned_multiline_batch_gets_a_labeled_fail_reply(
     server: Server, next_line: str
 ) -> None:
     anna = in_lobby(server, "anna", "batch", "labeled-response", "draft/multiline")

@@ -84,7 +84,9 @@ def test_join_is_sent_first_if_a_message_arrives_before_the_presence_update(
     assert commands(anna.receive()) == ["JOIN", "PRIVMSG", "PRIVMSG"]
 
 
-def test_rename_on_another_node_is_one_nick_line(server: Server) -> None:
+def test_rename_on_another_node_sends_the_client_a_single_nick_message(
+    server: Server,
+) -> None:
     anna = server.register("anna")
     bert = server.node.add_user("bert", "north", "lobby", "other")
     anna.send("JOIN #lobby", "JOIN #other")
@@ -96,7 +98,7 @@ def test_rename_on_another_node_is_one_nick_line(server: Server) -> None:
     assert line.endswith(" NICK :robert")
 
 
-def test_monitoring_client_gets_name_changes_only_after_the_nick_has_come_online(
+def test_monitoring_client_gets_setname_only_after_the_nick_is_reported_online(
     server: Server,
 ) -> None:
     anna = server.register("anna", "extended-monitor", "setname")

@@ -47,7 +47,11 @@ class Secrets:
         self.ids = self.write()
 
     def write(self) -> list[EntryId]:
-        """Exchange, edit and react to messages everywhere, and return some IDs."""
+        """
+        Send, edit and react to messages in each private conversation.
+
+        Return the IDs of Anna's messages.
+        """
         ids = []
         conversations: list[Conversation] = [self.direct, *self.rooms]
         for conversation in conversations:
@@ -60,7 +64,7 @@ class Secrets:
 
 
 def probes(command: str, secrets: Secrets) -> list[str]:
-    """Return IRC lines that try a command with secret targets in each parameter."""
+    """Return variants of an IRC command that try to reach private conversations."""
     targets = ["&board", "anna", "bert", "eve", "#lobby", "*", secrets.direct.id]
     ids = [str(id) for id in secrets.ids[:2]]
     bounds = [LONG_AGO, FAR_AHEAD, "*", *(f"msgid={id}" for id in ids)]
@@ -138,7 +142,7 @@ def test_privacy_test_requests_return_the_secrets_when_a_participant_sends_them(
 
 
 def read_everything(client: FakeClient) -> list[str]:
-    """Return what a client was sent, and its history with Anna and Bert."""
+    """Return a client's welcome lines and its direct messages with Anna and Bert."""
     requests = [
         f"CHATHISTORY LATEST {nick} * 50" for nick in ("anna", "bert", "robert")
     ]
@@ -167,7 +171,7 @@ def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
 
 
 @pytest.mark.parametrize("kind", ["guest", "account"])
-def test_person_who_reuses_a_removed_persons_nick_gets_no_messages_or_rooms(
+def test_reusing_the_nick_of_a_removed_person_gives_no_access_to_messages_or_rooms(
     server: Server, kind: str
 ) -> None:
     connect = server.register if kind == "guest" else server.sign_in

@@ -98,7 +98,7 @@ def test_another_persons_nick_is_refused_even_while_they_are_offline(
     assert commands(guest.send(f"NICK {nick}")) == ["433"]
 
 
-def test_account_can_take_a_guests_nick_but_nobody_elses(
+def test_account_can_take_a_nick_that_is_in_use_only_from_a_guest(
     server: Server,
 ) -> None:
     guest = server.register("eve")
@@ -154,7 +154,7 @@ def test_guest_cannot_register_the_name_of_anyone_else(name: str) -> None:
     assert server.node.accounts.all() == []
 
 
-def test_guest_who_registers_becomes_the_account_and_stays_in_their_rooms() -> None:
+def test_guest_who_registers_an_account_is_signed_in_and_stays_in_their_rooms() -> None:
     server = Server(registration="open")
     eve = server.register("eve")
     eve.send("JOIN #lobby")
@@ -169,7 +169,7 @@ def test_guest_who_registers_becomes_the_account_and_stays_in_their_rooms() -> N
     assert eve.is_closed
 
 
-def test_guest_who_signs_in_switches_to_the_account_after_taking_its_nick(
+def test_guest_who_signs_in_switches_to_the_account_with_the_nick_command(
     server: Server,
 ) -> None:
     carl = server.account("carl")
@@ -206,7 +206,7 @@ def test_client_that_signs_in_to_another_account_loses_access_to_the_first(
 
 
 @pytest.mark.parametrize("cause", ["timeout", "revocation"])
-def test_client_is_disconnected_if_its_sasl_login_ends_before_it_registers(
+def test_client_is_disconnected_if_its_login_expires_or_is_revoked_before_registering(
     server: Server, cause: str
 ) -> None:
     """The login ends either by timing out or because its session is revoked."""

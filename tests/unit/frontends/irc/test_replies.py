@@ -66,7 +66,7 @@ def test_multiline_batch_can_be_a_reply(server: Server) -> None:
     assert texts(basic.receive())[1:] == ["[re clara: lunch?] yes", "at noon"]
 
 
-def test_history_and_replay_show_the_current_state_of_the_parent(
+def test_replies_in_history_and_replay_reflect_edits_and_deletions_of_the_parent(
     server: Server,
 ) -> None:
     clara = server.account("clara")

@@ -299,7 +299,7 @@ async def test_network_access_to_the_web_ui_persists_across_restarts_until_disab
     assert web.node.web_url == web.node.frontends["web"]
 
 
-async def test_web_port_opened_by_a_node_option_cannot_be_closed_from_the_web_ui(
+async def test_web_ui_cannot_disable_network_access_that_the_web_option_enabled(
     web: WebServer, lan_address: str
 ) -> None:
     assert web.node.web_access is not None
@@ -560,7 +560,7 @@ async def test_tab_beyond_the_connection_limit_is_told_to_close_another_tab(
     assert refusal == {"refused": "too_many_tabs"}
 
 
-async def test_request_for_the_irc_path_goes_to_the_irc_server_with_the_bytes_read(
+async def test_irc_path_request_is_handed_to_the_irc_server_with_the_bytes_already_read(
     web: WebServer,
 ) -> None:
     handed_off: list[bytes] = []

@@ -71,7 +71,7 @@ class Oracle:
 
     def role(self, person: PersonId, above: int = 0) -> int:
         """
-        Return the role that signers who outrank ``above`` gave a person, or 0 if none.
+        Return a person's role (0 if none), counting only signers above rank ``above``.
         """
         grant = self.grant_above(person, above)
         if grant is None:
@@ -82,7 +82,7 @@ class Oracle:
 
     def ratified(self, rank: int) -> set[StatementId]:
         """
-        Return the grants signed at ``rank`` that a higher rank lists as still valid.
+        Return the grants signed at ``rank`` that a higher-ranked signer has approved.
         """
         ratifiers = [self._best(self.counting(ROOT))]
         if rank == ADMIN:

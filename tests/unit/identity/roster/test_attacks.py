@@ -63,7 +63,7 @@ def forged_record(proof: DeviceProof) -> FormerDevice:
 def smuggle_record(
     team: FakeTeam, signer: DeviceProof, proof: DeviceProof
 ) -> RosterStatement:
-    """Publish an ordinary invitation that also removes a device."""
+    """Publish a normal-looking invitation with a device removal hidden in it."""
     team.invite(signer, MEMBER)
     body = replace(team.statements.pop().body, former=(forged_record(proof),))
     return team.forge(signer.device, body)
@@ -117,7 +117,10 @@ def test_member_cannot_take_over_the_history_of_a_removed_phone(team: FakeTeam) 
 def test_admin_cannot_bring_back_someone_whom_a_higher_rank_removed(
     team: FakeTeam, role: TeamRank
 ) -> None:
-    """The removed device endorses a new key, which no removal has barred."""
+    """
+    The admin tries to readmit the person with a new device key, which the removed
+    device has endorsed and which is not listed in any removal.
+    """
     admin = team.invite(team.owner, ADMIN)
     if role is OWNER:
         victim = team.owner
@@ -157,7 +160,7 @@ def test_admin_cannot_bring_back_a_removed_member_with_a_new_device(
         team.forge(first.device, replace(body, admission=1))
 
 
-def test_operator_cannot_cancel_a_room_members_removal_in_advance(
+def test_operator_cannot_preemptively_cancel_the_removal_of_a_room_member(
     team: FakeTeam,
 ) -> None:
     """
@@ -193,7 +196,7 @@ def test_operator_cannot_cancel_a_room_members_removal_in_advance(
     assert member.person not in team.roster().people
 
 
-def test_recovery_key_restores_an_admins_changes_that_a_thief_invalidated(
+def test_recovery_key_restores_changes_made_by_an_admin_and_undone_by_a_thief(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)
@@ -246,7 +249,7 @@ def test_removing_an_admin_undoes_an_invitation_that_the_owner_had_not_yet_seen(
     assert set(team.roster().people) == {team.owner.person, member.person}
 
 
-def test_roster_does_not_depend_on_the_order_of_two_differently_signed_copies(
+def test_statement_signed_twice_gives_the_same_roster_whichever_copy_comes_first(
     team: FakeTeam,
 ) -> None:
     team.invite(team.owner, MEMBER)
@@ -341,7 +344,7 @@ def test_known_weakness_admin_can_undo_their_removal_of_a_member_by_flooding(
 
 
 @pytest.mark.parametrize("role", [MEMBER, ADMIN])
-def test_only_an_admin_can_hide_a_removed_persons_history_by_linking_their_device(
+def test_claiming_a_removed_device_to_hide_its_messages_works_only_for_an_admin(
     role: TeamRank,
 ) -> None:
     """
@@ -379,7 +382,9 @@ def test_only_an_admin_can_hide_a_removed_persons_history_by_linking_their_devic
     assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
 
 
-def test_messages_of_a_stolen_device_return_when_the_thief_is_removed() -> None:
+def test_messages_of_a_stolen_device_become_valid_again_when_the_thief_is_removed() -> (
+    None
+):
     team = TeamBuilder.of("anna", "bert", "mallory")
     team.link("phone", to="bert")
     phone = team.device("phone")

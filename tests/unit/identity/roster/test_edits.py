@@ -196,7 +196,7 @@ def test_recovery_key_undoes_what_a_thief_did_with_the_owners_laptop(
     assert roster.people[laptop.person].primary == desktop.device
 
 
-def test_discarding_a_thiefs_change_restores_an_invitation_that_it_canceled(
+def test_invitation_canceled_by_a_thief_is_restored_if_that_change_is_discarded(
     team: FakeTeam,
 ) -> None:
     """
@@ -339,7 +339,7 @@ def test_no_retry_is_needed_when_two_admins_remove_the_same_person(
     assert unmet_intent(roster, void.statement) is None
 
 
-def test_undone_removal_is_listed_near_the_top_even_if_other_signers_flood_the_list(
+def test_flood_of_void_statements_cannot_push_an_undone_removal_down_the_list(
     team: FakeTeam,
 ) -> None:
     """

@@ -148,7 +148,7 @@ def test_forgery_stays_invalid_even_if_an_approved_invitation_vouches_for_it(
     assert set(team.roster().devices) == {successor.device, member.device}
 
 
-def test_admin_cannot_trick_the_owner_into_approving_another_admins_change(
+def test_admin_cannot_trick_the_owner_into_approving_a_change_by_another_admin(
     team: FakeTeam,
 ) -> None:
     first, second = (team.invite(team.owner, ADMIN) for _ in range(2))
@@ -179,7 +179,7 @@ def test_removing_a_reinvited_device_preserves_the_entries_written_since_its_ret
     ] == [2]
 
 
-def test_admin_cannot_pass_off_an_arbitrary_key_as_a_members_device(
+def test_admin_cannot_pass_off_an_arbitrary_key_as_the_device_of_a_member(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, ADMIN)

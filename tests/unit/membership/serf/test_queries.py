@@ -172,8 +172,8 @@ def test_node_replies_to_a_query_only_if_all_filters_match(
     filters: tuple[wire.Filter, ...], reply_count: int
 ) -> None:
     """
-    The query is forwarded either way. A missing tag counts as empty, and an invalid or
-    unknown filter never matches.
+    The query is forwarded whether or not it matches. A missing tag counts as empty, and
+    an invalid or unknown filter never matches.
     """
     node = b.idle_node(BOB)
 
