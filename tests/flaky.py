@@ -87,7 +87,12 @@ def evaluate(
 
 
 def named_in(*texts: str) -> Callable[[str], bool]:
-    """Return a predicate that checks whether the texts mention a test or its file."""
+    """
+    Build a predicate that takes a pytest node ID.
+
+    The predicate returns True if any string in ``texts`` mentions the test by node ID,
+    by function name or by the path of its file alone.
+    """
     names = set(re.findall(r"tests/[\w/]+\.py(?:::\w+)*|\btest_\w+", "\n".join(texts)))
 
     def is_named(test: str) -> bool:

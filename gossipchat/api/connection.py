@@ -464,7 +464,7 @@ def _parse_envelope(request: JsonObject) -> tuple[str, int | None]:
         raise UsageError('the field "do" must name a request, such as "status"')
     chain = request.get("chain")
     if chain is not None and not _is_integer(chain):
-        raise UsageError("chain must be an integer")
+        raise UsageError('the request field "chain" must be an integer')
     return name, chain
 
 

@@ -130,7 +130,7 @@ class PacedInput:
         self._continue()
 
     def pause(self) -> None:
-        """Stop parsing and reading after the current slice."""
+        """Pause the transport and stop parsing input until ``resume`` is called."""
         self._is_paused = True
         self._update_transport()
 

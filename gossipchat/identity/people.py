@@ -432,7 +432,7 @@ class People:
             raise RefusedError(f"only the team's admins can {action}; ask an admin")
 
     def memory_usage(self) -> MemoryUsage:
-        """Return how much of the memory for remote people is in use."""
+        """Return the estimated size and limit, in bytes, of remote people's records."""
         return self._capacity.usage()
 
     # --- Changes by local users -------------------------------------------------------

@@ -138,12 +138,14 @@ def _move_floor(
     database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
 ) -> None:
     """
-    Carry a feed's retention floor over to the feed that its entries have moved to.
+    Update the retention floors when the entries in ``part`` move to another feed.
 
-    The *floor* is the last sequence number that retention has deleted. It moves only if
-    retention has just deleted some of the moved entries. If the floor stayed behind,
-    those entries would be fetched again under the new ID, and the old ID would refuse
-    entries that it never had.
+    A feed's *floor* is the last sequence number that retention has deleted. Nothing
+    changes unless retention has already deleted entries in ``part``. In that case, the
+    new feed's floor is raised, so that the node does not fetch those entries again.
+
+    If the old feed's floor lies within ``part``, it is lowered, so that the old feed
+    can still accept different entries that have the same sequence numbers.
     """
     floor, floor_tip, root_first = database.execute(
         "SELECT floor, floor_tip, root_first FROM feeds WHERE id = ?", (old_row,)

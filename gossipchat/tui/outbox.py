@@ -93,11 +93,13 @@ class InputQueue:
 
     def doubt_on_next_connection(self, conversation: ConversationId) -> None:
         """
-        Warn the node that the next input in a conversation may be misdirected.
+        Make the node ask the user to confirm their next message in a conversation.
 
-        The user may wrongly believe that they have switched to another conversation, so
-        the input is sent with a flag. An input that was in flight when the connection
-        was lost is submitted again, so that it can carry the flag too.
+        After a command such as ``/join`` fails, the node refuses the next message once,
+        in case it was meant for another room. The node forgets the failure when the
+        connection is lost, so the conversation's next ``InputRequest`` sets ``doubted``
+        to remind it. A request that was in flight is rebuilt, so that it can set
+        ``doubted`` too.
         """
         self.doubted = conversation
         if self._in_flight is not None and self.retry_after is None:

@@ -91,7 +91,7 @@ def test_consistent_hashing_is_balanced_and_moves_only_keys_of_a_removed_member(
         ("job", [], "no names"),
         ("job", "web", "a list"),
         ("job", None, "a list"),
-        ("job", [7], "must be str"),
+        ("job", [7], "must be a str"),
     ],
 )
 def test_consistent_hashing_rejects_invalid_arguments(

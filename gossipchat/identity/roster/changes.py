@@ -325,8 +325,9 @@ def _choose_ratified(
     }
     if len(ratified) > MAX_RATIFIED:
         raise RefusedError(
-            f"too many earlier changes to keep: {len(ratified)}; "
-            f"discard all but {MAX_RATIFIED} of them"
+            f"this role change or removal would reapprove {len(ratified)} earlier "
+            f"membership changes, but the limit is {MAX_RATIFIED}; "
+            f"discard at least {len(ratified) - MAX_RATIFIED} of them"
         )
     return tuple(sorted(ratified))
 

@@ -83,9 +83,10 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     """
     The people, roles and devices of a team, as computed by ``evaluate``.
 
-    Statements that a removed device signs can appear in ``void`` and ``retained``, up
-    to the limits that applied before its removal. They affect no other field, unless a
-    higher rank has explicitly approved them.
+    A removed device still has its key, so it can keep signing roster changes
+    (*statements*). These can appear in ``void`` and ``retained``, but affect no other
+    field unless someone of higher rank has explicitly approved them. The limits on how
+    many statements the device could sign before its removal still apply.
     """
 
     team: Team

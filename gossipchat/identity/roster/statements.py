@@ -374,7 +374,9 @@ def _check_admission(team: Team, grant: RosterGrant) -> None:
     if grant.admission and team.signers is None:
         raise DecodeError("grant.admission", grant.admission, "0 outside a room")
     if grant.terms and team.signers is None:
-        raise DecodeError("grant.terms", grant.terms, "no terms outside a room")
+        raise DecodeError(
+            "grant.terms", grant.terms, "an empty value (only private rooms use it)"
+        )
 
 
 def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:

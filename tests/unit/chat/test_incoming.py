@@ -168,8 +168,12 @@ def test_next_message_gets_the_gap_flag_if_an_undisplayed_entry_lacks_a_dependen
     assert shown_texts(ann).endswith(" next* last")
 
 
-def test_gap_flag_of_an_undisplayed_entry_does_not_move_to_an_earlier_message() -> None:
-    """Backfill delivers a feed newest first."""
+def test_message_is_not_flagged_when_a_later_entry_has_a_missing_dependency() -> None:
+    """
+    A malformed entry is not displayed, so its missing dependency is flagged on the
+    feed's next message instead. Backfill delivers a feed newest first, so here the next
+    message to arrive is an earlier one, which must not be flagged.
+    """
     carl = Author(CARL, 3)
     earlier = next_batch(carl, "earlier")
     after = (BATCHES["question"].feed.entry(1),)

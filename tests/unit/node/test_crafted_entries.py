@@ -75,7 +75,9 @@ def test_edit_or_deletion_of_another_nodes_message_reaches_no_client(
     ],
     ids=lambda body: body.kind,
 )
-def test_oversized_emoji_or_reason_is_ignored(body: SendableBody) -> None:
+def test_entry_with_an_oversized_reaction_emoji_or_moderation_reason_is_ignored(
+    body: SendableBody,
+) -> None:
     node = FakeNode()
 
     node.receive_batch(crafted(node, body, Say(text="next")))

@@ -411,7 +411,7 @@ def test_removal_hides_later_entries_everywhere_and_after_a_restart(
     )
 
 
-def test_node_that_stopped_before_applying_a_removal_hides_entries_at_startup(
+def test_startup_applies_a_pending_removal_and_hides_the_persons_later_entries(
     vandalized: InlineTeam,
 ) -> None:
     bert = vandalized["bert"]

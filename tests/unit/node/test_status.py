@@ -105,7 +105,7 @@ def test_joined_node_is_unreachable_until_a_member_uses_its_advertised_address(
     assert (before, monitor.is_reachable) == (False, is_evidence)
 
 
-def test_node_waits_only_briefly_for_first_contact_after_joining() -> None:
+def test_newly_joined_node_times_out_waiting_for_evidence_of_reachability() -> None:
     clock = Clock()
     monitor = monitor_of_joined_node(clock)
     assert monitor.is_awaiting_first_contact

@@ -60,7 +60,7 @@ def test_markdown_is_rendered_with_irc_codes(
         "\x02shrug\x02 ¯\\_(ツ)_/¯ &amp; 2 * 3 * 4",
     ],
 )
-def test_text_with_only_irc_codes_reaches_other_clients_unchanged(
+def test_text_with_irc_formatting_and_no_markdown_reaches_other_clients_unchanged(
     server: Server, anna: FakeClient, text: str
 ) -> None:
     carl = server.register("carl")

@@ -304,7 +304,7 @@ def test_thief_cannot_evade_removal_by_the_recovery_key_by_demoting_themselves(
     assert set(roster.devices) == {successor.device}
 
 
-def test_changes_undone_by_concurrent_removal_of_their_signer_can_be_redone(
+def test_owner_can_reapply_the_changes_that_an_admin_made_while_being_removed(
     team: FakeTeam,
 ) -> None:
     admin = team.invite(team.owner, TeamRank.ADMIN)
