@@ -23,6 +23,7 @@ The module performs no I/O, and its choices do not depend on hash order.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import lru_cache, wraps
 from heapq import heapify, heappop, heappush, heapreplace
@@ -31,6 +32,8 @@ from typing import Generic, NamedTuple, ParamSpec, TypeVar
 
 Contributor = TypeVar("Contributor", bound=Hashable)
 Item = TypeVar("Item", bound=Hashable)
+Key = TypeVar("Key", bound=Hashable)
+Value = TypeVar("Value")
 Params = ParamSpec("Params")
 Result = TypeVar("Result")
 
@@ -103,6 +106,154 @@ class MemoryUsage(NamedTuple):
         """Whether the limit has caused data to be dropped, and usage is still high."""
         is_high = self.used > self.limit // 4
         return self.overflows > 0 and is_high and not self.is_cache
+
+
+class LruCache(Generic[Key, Value]):
+    """
+    A cache that evicts its least recently used values to stay within a size in bytes.
+
+    Use it only for values that can be read or computed again. For a cache of small
+    values, which can be limited by count, use ``BoundedDict``.
+
+    Args:
+        name: The name in the status and the metrics, such as ``batch_cache``.
+        limit: The maximum total size in bytes.
+
+    Attributes:
+        used: The total size of the values.
+    """
+
+    def __init__(self, name: str, limit: int) -> None:
+        self.name = name
+        self.limit = limit
+        self.used = 0
+        self._entries: OrderedDict[Key, tuple[Value, int]] = OrderedDict()
+        self._evictions = 0
+
+    def __contains__(self, key: Key) -> bool:
+        """Return whether a key is cached, without marking it as used."""
+        return key in self._entries
+
+    def __len__(self) -> int:
+        """Return the number of cached values."""
+        return len(self._entries)
+
+    def items(self) -> list[tuple[Key, Value]]:
+        """Return the keys and values, least recently used first."""
+        return [(key, value) for key, (value, _) in self._entries.items()]
+
+    def get(self, key: Key) -> Value | None:
+        """Return a value and mark it as used, or return None if it is not cached."""
+        entry = self._entries.get(key)
+        if entry is None:
+            return None
+        self._entries.move_to_end(key)
+        return entry[0]
+
+    def put(self, key: Key, value: Value, size: int) -> list[tuple[Key, Value]]:
+        """
+        Store a value, and return the keys and values that were evicted to make room.
+
+        The new value is never evicted by its own call, even if it exceeds the limit, so
+        a caller that has just loaded a value can always use it.
+
+        Args:
+            key: Any earlier value of this key is replaced.
+            value: The value to cache.
+            size: An estimate of the memory that the key and the value keep alive, in
+                bytes, including about 200 bytes for the cache's own entry.
+        """
+        self.pop(key)
+        self._entries[key] = (value, size)
+        self.used += size
+        evicted = []
+        while self.used > self.limit and len(self._entries) > 1:
+            old_key, (old_value, old_size) = self._entries.popitem(last=False)
+            self.used -= old_size
+            evicted.append((old_key, old_value))
+        self._evictions += len(evicted)
+        return evicted
+
+    def pop(self, key: Key) -> Value | None:
+        """Remove a value and return it, or return None if it is not cached."""
+        entry = self._entries.pop(key, None)
+        if entry is None:
+            return None
+        value, size = entry
+        self.used -= size
+        return value
+
+    def usage(self) -> MemoryUsage:
+        """Return a snapshot for the status and the metrics."""
+        return MemoryUsage(
+            name=self.name,
+            used=self.used,
+            limit=self.limit,
+            overflows=self._evictions,
+            is_cache=True,
+        )
+
+
+class MemoryCap(Generic[Key]):
+    """
+    A hard limit on the total size of a buffer or table, whose owner holds the items.
+
+    The owner either calls ``admits`` before ``charge`` and refuses what does not fit,
+    or calls ``evict_largest`` afterward and deletes the items that it yields.
+
+    Args:
+        name: The name in the status and the metrics, such as ``link_buffers``.
+        limit: The maximum total size in bytes.
+
+    Attributes:
+        used: The total size of the items.
+    """
+
+    def __init__(self, name: str, limit: int) -> None:
+        self.name = name
+        self.limit = limit
+        self.used = 0
+        self._sizes: dict[Key, int] = {}
+        self._overflows = 0
+
+    def size_of(self, key: Key) -> int:
+        """Return the size of an item, which is zero if it is not charged."""
+        return self._sizes.get(key, 0)
+
+    def admits(self, growth: int) -> bool:
+        """Return whether ``growth`` more bytes fit. A refusal counts as an overflow."""
+        if self.used + growth <= self.limit:
+            return True
+        self._overflows += 1
+        return False
+
+    def charge(self, key: Key, size: int) -> None:
+        """Set the estimated memory that an item keeps alive, even beyond the cap."""
+        self.used += size - self.size_of(key)
+        self._sizes[key] = size
+
+    def release(self, key: Key) -> None:
+        """Stop counting an item. An item that is not charged is ignored."""
+        self.used -= self._sizes.pop(key, 0)
+
+    def evict_largest(self) -> Iterator[Key]:
+        """
+        Release and yield the largest items until the total is within the limit.
+
+        Each eviction examines every item, so this suits tables of a few hundred items,
+        such as one for each connection.
+        """
+        while self.used > self.limit:
+            largest = max(self._sizes, key=self.size_of)
+            self.release(largest)
+            self._overflows += 1
+            yield largest
+
+    def usage(self) -> MemoryUsage:
+        """Return a snapshot for the status and the metrics."""
+        return MemoryUsage(
+            name=self.name, used=self.used, limit=self.limit, overflows=self._overflows
+        )
 
 
 class _Account(Generic[Item]):
