@@ -117,6 +117,7 @@ bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
 	$(BENCH)/reactor_stalls.py --seconds 2
 	$(BENCH)/message_path.py
+	$(BENCH)/newcomer.py
 	$(BENCH)/partition_recovery.py --seeds 2
 	$(BENCH)/crash_detection.py --sizes 16
 	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
@@ -141,6 +142,7 @@ bench-full: .venv/benched
 	$(BENCH)/ablation.py --members 128 --seeds 2 $(ABLATED)
 	$(BENCH)/ablation.py --members 128 --no-links --seeds 2 $(ABLATED)
 	$(BENCH)/message_path.py $(addprefix --with ,$(BASELINE))
+	$(BENCH)/newcomer.py --messages 300000 $(addprefix --with ,$(BASELINE))
 	$(BENCH)/rebalance.py
 	$(BENCH)/irc_load.py
 	$(BENCH)/private_rooms.py

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from bench.harness.systems import System
+from bench.harness.systems import REPOSITORY_ROOT, System
 
 WRITE_HISTORY_SCRIPT = """
 import pathlib, sys
@@ -15,9 +15,58 @@ write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 """
 """Runs in each version's checkout, so that each writes a database in its own format."""
 
+WRITE_TEAM_SCRIPT = """
+import pathlib, runpy, sys
+from gossipchat.log.feed import Author
+from tests.teams import TeamBuilder
+
+generator = runpy.run_path(sys.argv[1])
+member_dir, newcomer_dir = map(pathlib.Path, sys.argv[2:4])
+people, messages, per_day, end_ms = map(int, sys.argv[4:])
+
+team = TeamBuilder.of("owner", "newcomer")
+devices = []
+for number in range(people):
+    handle = f"person{number}"
+    team.invite(handle)
+    team.link(f"{handle}-laptop", to=handle)
+    for name, person in ((handle, None), (f"{handle}-laptop", team.person(handle))):
+        author = Author(team.identities[name], 1)
+        devices.append(generator["Device"](author, handle, person))
+team.install("owner", member_dir)
+team.install("newcomer", newcomer_dir)
+rooms = ["#lobby", *(f"#room{number}" for number in range(1, 10))]
+generator["write_typed_history"](
+    member_dir, devices, messages, per_day=per_day, rooms=rooms, end_ms=end_ms
+)
+"""
+
 
 def write_history(version: System, data_dir: Path, messages: int) -> None:
     """Write messages from 20 authors, who sign them in batches of eight."""
     command = [version.executable("python"), "-c", WRITE_HISTORY_SCRIPT]
     command += [str(data_dir), str(messages)]
+    subprocess.run(command, cwd=version.checkout, check=True)
+
+
+def write_team(
+    version: System,
+    member_dir: Path,
+    newcomer_dir: Path,
+    *,
+    people: int,
+    messages: int,
+    per_day: int,
+    end_ms: int,
+) -> None:
+    """
+    Write the data directories of a team's member, who has its history, and a newcomer.
+
+    Every person has two devices, and every message is signed on its own. This
+    checkout's generator runs with the other version's package, so that all versions
+    get the same messages, each in its own format.
+    """
+    generator = REPOSITORY_ROOT / "tests" / "e2e" / "harness" / "history.py"
+    command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT, str(generator)]
+    command += map(str, (member_dir, newcomer_dir, people, messages, per_day, end_ms))
     subprocess.run(command, cwd=version.checkout, check=True)

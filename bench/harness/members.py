@@ -31,6 +31,7 @@ class Member:
         work_dir: The directory for the member's data, settings and log.
         is_listener: Whether connections to the member also report message deliveries.
         settings: The contents of a TOML settings file. Only gossipchat uses it.
+        is_in_team: Whether the caller puts a team's files in the data directory.
     """
 
     def __init__(
@@ -41,6 +42,7 @@ class Member:
         *,
         is_listener: bool = False,
         settings: str = "",
+        is_in_team: bool = False,
     ) -> None:
         self.host = host
         self.system = system
@@ -50,6 +52,7 @@ class Member:
         self._work_dir = work_dir
         self._log_path = work_dir / f"{self.name}.log"
         self._settings = settings
+        self._is_in_team = is_in_team
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -102,7 +105,9 @@ class Member:
         command += ["--name", self.name, "--data", str(self.data_dir)]
         command += ["--listen", f"{self.host.listen_address}:{GOSSIP_PORT}"]
         command += ["--profile", PROFILE]
-        command += ["--irc", "none", "--web", "none", "--open"]
+        command += ["--irc", "none", "--web", "none"]
+        if not self._is_in_team:
+            command.append("--open")
         if seed:
             command += ["--seed", seed]
         if self._settings:
