@@ -260,7 +260,7 @@ class Rename(Struct, frozen=True):
     Move stored entries to another feed ID because a fork was discovered.
 
     Some of the entries may not have been written yet, and retention may have deleted
-    others. A batch that extends beyond the range is split into excerpts.
+    others. The range consists of whole batches.
 
     The move is skipped if a different entry is stored at the start of the range. That
     happens when this node has just written an entry that conflicts with a clone's.
@@ -271,7 +271,7 @@ class Rename(Struct, frozen=True):
     part: Segment
     """The entries to move."""
     first_hash: bytes | None = None
-    """The hash of the first of those entries, if it is known."""
+    """The tip of the first batch in the range, if it is known."""
 
 
 class ValidEntriesChanged(Struct, frozen=True):

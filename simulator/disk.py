@@ -317,7 +317,7 @@ class SimulatedDisk:
         if not self._deletion_keys:
             return {}
         keys = {}
-        for entry in batch.whole.entries():
+        for entry in batch.entries():
             known = self._deletion_keys.get(lock_owner(entry, batch.feed.author), {})
             if entry.lock is not None and entry.lock in known:
                 keys[entry.lock] = known[entry.lock]
@@ -415,7 +415,7 @@ class SimulatedDisk:
         if batches and _starts_with_other_entry(batches[0], request):
             return
         for batch in list(self._batches.get(request.old, {}).values()):
-            if batch.first <= part.last and part.first <= batch.last:
+            if part.first <= batch.first and batch.last <= part.last:
                 self._move_batch(batch, request)
 
         new_id = request.new
@@ -430,22 +430,10 @@ class SimulatedDisk:
                     table[new_id.entry(old_id.seq)] = table.pop(old_id)
 
     def _move_batch(self, batch: Batch, request: Rename) -> None:
-        """
-        Move a batch's entries in the requested range to the request's new feed.
-
-        Entries outside that range stay in the old feed.
-        """
-        first = max(batch.first, request.part.first)
-        last = min(batch.last, request.part.last)
-        old_batches = self._batches[request.old]
-        del old_batches[batch.first]
-        if batch.first < first:
-            old_batches[batch.first] = batch.excerpt(batch.first, first - 1)
-        if last < batch.last:
-            old_batches[last + 1] = batch.excerpt(last + 1, batch.last)
-        moved = batch.excerpt(first, last).with_feed(request.new)
+        del self._batches[request.old][batch.first]
+        moved = batch.with_feed(request.new)
         self._feeds[request.old].move(Segment.of(moved), to=self._feed_for(moved))
-        self._batches.setdefault(request.new, {})[first] = moved
+        self._batches.setdefault(request.new, {})[batch.first] = moved
 
     # --- Reading ----------------------------------------------------------------------
 
@@ -675,5 +663,5 @@ def _starts_with_other_entry(batch: Batch, request: Rename) -> bool:
     if first < batch.first:
         return False
     if request.first_hash is not None:
-        return batch.hash_at(first) != request.first_hash
-    return batch.hash_at(first - 1) != request.part.prev
+        return batch.tip != request.first_hash
+    return batch.prev != request.part.prev

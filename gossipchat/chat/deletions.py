@@ -185,7 +185,7 @@ def erasable_devices(people: People, batch: Batch) -> frozenset[AuthorKey] | Non
     author = batch.feed.author
     targets = {
         entry.target.author
-        for entry in batch.whole.entries()
+        for entry in batch.entries()
         if entry.target is not None and entry.published_key is not None
     }
     if targets <= {author}:
@@ -206,13 +206,13 @@ def deletions_in(stored: StoredBatch) -> Iterator[tuple[EntryId, bytes]]:
     An entry of the batch that is already erased also yields its key, because the entry
     that deleted it may have expired.
     """
-    whole = stored.batch.whole
-    devices = (whole.signed.author,) if stored.may_erase is None else stored.may_erase
-    for seq, entry in enumerate(whole.entries(), start=whole.first):
+    batch = stored.batch
+    devices = (batch.signed.author,) if stored.may_erase is None else stored.may_erase
+    for seq, entry in enumerate(batch.entries(), start=batch.first):
         key = entry.published_key
         if key is None:
             continue
-        target = entry.target or EntryId(*whole.signed, seq)
+        target = entry.target or EntryId(*batch.signed, seq)
         if target.author in devices:
             yield target, key
 

@@ -112,14 +112,10 @@ def is_in_spans(
     found: bool | None = False
     for span in spans:
         if span.epoch == batch.signed.epoch and span.first <= seq <= span.last:
-            # A span can end inside the batch, if the node that wrote the span had the
-            # same entries in other batches.
-            end = min(batch.last, span.last)
-            end_hash = tip if end == batch.last else batch.hash_at(end)
             chain = chains.get(span)
             is_trimmed = not span.tip and batch.feed == batch.signed
-            if is_trimmed or (chain and end_hash in chain.tips):
+            if is_trimmed or (chain and tip in chain.tips):
                 return True
-            if chain is None or end < chain.first:
+            if chain is None or batch.last < chain.first:
                 found = None
     return found

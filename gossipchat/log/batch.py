@@ -2,15 +2,12 @@
 Batches: consecutive log entries under one signature.
 
 A batch is sent and stored as its author encoded it, except that the bodies of deleted
-entries are erased. The signature covers the first and last sequence numbers and the
-hash of the last entry. Through the hash chain, it therefore covers every entry in the
-batch and all earlier entries in the feed. Only the author can truncate or split a
-batch.
+entries are erased. Only the author can truncate or split a batch.
 
-An author can sign the same entries in several batches with different boundaries, and a
-feed can fork in the middle of a batch. A node then needs only part of the batch, which
-it stores as an *excerpt*: the whole signed batch, behind a header that selects a range
-of its entries. Code that stores or displays batches treats an excerpt like any other.
+The hash of a batch is its *tip*. It covers the header, the signature and the entries,
+and erasing a body does not change it. Each header contains the tip of the batch before
+it, so one signature or one trusted tip vouches for the whole feed up to that point,
+including the boundaries of its batches. A feed can fork only between two batches.
 
 The format is described in docs/reference/wire-format.md.
 """
@@ -19,7 +16,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Mapping, Sequence
-from functools import cached_property
 from hashlib import sha256
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -32,7 +28,7 @@ from gossipchat.errors import DecodeError, UsageError
 from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, Entry, content_hash
 from gossipchat.types import AuthorKey, FeedId
 
-VERSION = 2
+VERSION = 3
 MAX_BATCH_ENTRIES = 256
 MAX_BATCH_BYTES = 262144
 """Maximum size of an encoded batch, including its header."""
@@ -48,19 +44,11 @@ _LENGTH_BYTES = 4
 _HEADER = struct.Struct(">B32sQQH32s64s")
 """Version, author, epoch, first sequence number, entry count, prev and signature."""
 
-_EXCERPT_HEADER = struct.Struct(">B32sQQH32s")
-"""Marker, author, epoch, first sequence number, entry count and prev. The fields have
-the same offsets as in the header of a batch."""
-EXCERPT_MARKER = 0x80 | VERSION
-"""The first byte of an encoded excerpt."""
-
-_HASH_INPUT = struct.Struct(">19s32sQQ32s32s")
-"""Domain, author, epoch, sequence number, previous hash and hash of the content."""
-_HASH_DOMAIN = b"gossipchat entry 2\0"
-
-_SIGNATURE_INPUT = struct.Struct(">18s32sQQQ32s")
-"""Domain, author, epoch, first and last sequence numbers, and tip."""
-_SIGNATURE_DOMAIN = b"gossipchat seal 1\0"
+_SIGNATURE_INPUT = struct.Struct(">18s32sQQH32s32s")
+"""Domain, author, epoch, first sequence number, entry count, prev and the hash of the
+entries."""
+_SIGNATURE_DOMAIN = b"gossipchat seal 2\0"
+_TIP_DOMAIN = b"gossipchat tip 1\0"
 
 
 class Batch(Struct, frozen=True, eq=False, dict=True):
@@ -76,7 +64,7 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     first: int
     """The sequence number of the first entry."""
     prev: bytes
-    """The hash of the entry before ``first``, or ``GENESIS`` if ``first`` is 1."""
+    """The tip of the previous batch, or ``GENESIS`` if ``first`` is 1."""
     contents: tuple[bytes, ...]
     """The encoded entries."""
     signature: bytes
@@ -84,8 +72,6 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     """The complete encoding, which is what nodes store and forward."""
     signed: FeedId
     """The feed that the author signed the batch for."""
-    excerpt_of: Batch | None = None
-    """If this is an excerpt, the batch that the author signed."""
     _entries: tuple[Entry, ...] | None = None
     _tip: bytes | None = None
 
@@ -135,46 +121,19 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
 
     @property
     def tip(self) -> bytes:
-        """The hash of the last entry. The result is cached."""
+        """The hash of the batch, which covers all earlier ones. It is cached."""
         tip = self._tip
         if tip is None:
-            tip = _compute_hashes(self.signed, self.first, self.prev, self.contents)[-1]
+            message = _signature_input(
+                self.signed, self.first, self.prev, self.contents
+            )
+            tip = _tip_of(message, self.signature)
             force_setattr(self, "_tip", tip)
         return tip
 
-    @property
-    def whole(self) -> Batch:
-        """The batch that the author signed: this one, unless it is an excerpt."""
-        return self.excerpt_of or self
-
-    def hash_at(self, seq: int) -> bytes:
-        """Return the hash of entry ``seq``, where ``first - 1 <= seq <= last``."""
-        if seq == self.first - 1:
-            return self.prev
-        return self.tip if seq == self.last else self._hashes[seq - self.first]
-
-    @cached_property
-    def _hashes(self) -> list[bytes]:
-        return _compute_hashes(self.signed, self.first, self.prev, self.contents)
-
-    def excerpt(self, first: int, last: int) -> Batch:
-        """Return a range of this batch's entries as a batch, under the same feed ID."""
-        if (first, last) == (self.first, self.last):
-            return self
-        header = _EXCERPT_HEADER.pack(
-            EXCERPT_MARKER,
-            *self.signed,
-            first,
-            last - first + 1,
-            self.hash_at(first - 1),
-        )
-        return _parse_excerpt(header + self.whole.encoded).with_feed(self.feed)
-
     def erase(self, deletion_keys: Mapping[bytes, bytes]) -> Batch:
         """
-        Return the batch without the bodies of deleted entries. Its hashes are the same.
-
-        An excerpt also loses the deleted bodies that are outside its range.
+        Return the batch without the bodies of deleted entries. Its tip is the same.
 
         Args:
             deletion_keys: The known deletion keys, by their hash (``Entry.lock``).
@@ -185,15 +144,13 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         Raises:
             DecodeError: An entry is malformed.
         """
-        whole = self.whole
-        contents = list(whole.contents)
-        for index, entry in enumerate(whole.entries()):
+        contents = list(self.contents)
+        for index, entry in enumerate(self.entries()):
             if entry.lock is not None and entry.lock in deletion_keys:
                 contents[index] = entry.erase(deletion_keys[entry.lock]).encode()
-        if tuple(contents) == whole.contents:
+        if tuple(contents) == self.contents:
             return self
-        headers_end = len(self.encoded) - len(whole.encoded) + _HEADER.size
-        encoded = self.encoded[:headers_end] + _join_contents(contents)
+        encoded = self.encoded[: _HEADER.size] + _join_contents(contents)
         return Batch.parse(encoded).with_feed(self.feed)
 
     def entries(self) -> tuple[Entry, ...]:
@@ -215,18 +172,40 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         """
         Parse the structure of a batch without checking its entries or signature.
 
-        Call ``verify_batch`` before trusting the result.
+        Call ``verify_batch`` or ``verify_chained`` before trusting the result.
 
         Raises:
             DecodeError: The batch is malformed or exceeds a limit.
         """
-        if encoded and encoded[0] == EXCERPT_MARKER:
-            return _parse_excerpt(encoded)
-        return _parse_signed(encoded)
+        if not _HEADER.size <= len(encoded) <= MAX_BATCH_BYTES:
+            expected = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
+            raise DecodeError("batch", len(encoded), expected)
+
+        header = _HEADER.unpack_from(encoded)
+        version, author, epoch, first, count, prev, signature = header
+        if version != VERSION:
+            raise DecodeError("batch.version", version, f"{VERSION}")
+        if not 1 <= count <= MAX_BATCH_ENTRIES:
+            raise DecodeError("batch.count", count, f"1 to {MAX_BATCH_ENTRIES}")
+        if not 1 <= first <= MAX_SEQ - count + 1:
+            raise DecodeError("batch.first", first, f"1 to {MAX_SEQ - count + 1}")
+        if (first == 1) != (prev == GENESIS):
+            raise DecodeError("batch.prev", prev, "zeros if and only if first is 1")
+
+        feed = FeedId(AuthorKey(author), epoch)
+        return cls(
+            feed=feed,
+            first=first,
+            prev=prev,
+            contents=_split_contents(encoded, count),
+            signature=signature,
+            encoded=encoded,
+            signed=feed,
+        )
 
 
 def claimed_author(encoded: bytes) -> AuthorKey:
-    """Return the author in the header of a batch or excerpt, without any checks."""
+    """Return the author in the header of a batch, without any checks."""
     return AuthorKey(encoded[1:33])
 
 
@@ -238,28 +217,39 @@ def verify_batch(batch: Batch) -> bytes:
     only once per batch.
 
     Returns:
-        The hash of the last entry.
+        The batch's tip.
 
     Raises:
         DecodeError: An entry is malformed or the signature is invalid.
     """
-    if batch.excerpt_of is not None:
-        verify_batch(batch.excerpt_of)
-        if batch.prev != batch.excerpt_of.hash_at(batch.first - 1):
-            raise DecodeError("excerpt.prev", batch.prev, "the previous entry's hash")
-        return batch.tip
-
-    # Otherwise an author could make honest nodes send a batch that is too large.
-    growth = sum(entry.growth_when_erased for entry in batch.entries())
-    if len(batch.encoded) + growth > MAX_BATCH_BYTES:
-        expected = (
-            f"at most {MAX_BATCH_BYTES - growth} bytes, to leave room for erasing"
-        )
-        raise DecodeError("batch", len(batch.encoded), expected)
-    message = _signature_input(batch.signed, batch.first, batch.last, batch.tip)
+    _check_entries(batch)
+    message = _signature_input(batch.signed, batch.first, batch.prev, batch.contents)
     if not is_valid_signature(batch.signed.author, batch.signature, message):
         raise DecodeError("batch.signature", batch.signature, "the author's signature")
+    force_setattr(batch, "_tip", _tip_of(message, batch.signature))
     return batch.tip
+
+
+def verify_chained(batch: Batch, trusted_tip: bytes) -> None:
+    """
+    Check that every entry of a batch is valid and that the batch has a trusted tip.
+
+    This does no Ed25519 verification. It proves that the batch, including its
+    signature, is the one that the author chained to. If the author runs modified
+    software, that signature can still be invalid.
+
+    Args:
+        batch: The batch to check.
+        trusted_tip: For example, the ``prev`` of a verified batch of the same author.
+
+    Raises:
+        DecodeError: An entry is malformed or the batch has a different tip.
+    """
+    if batch.tip != trusted_tip:
+        raise DecodeError(
+            "batch.tip", batch.tip, "the hash that follows it in the feed"
+        )
+    _check_entries(batch)
 
 
 def sign_batch(
@@ -276,7 +266,7 @@ def sign_batch(
         key: The private key of ``feed.author``.
         feed: The feed that the entries belong to.
         first: The sequence number of the first entry.
-        prev: The hash of the entry before ``first``.
+        prev: The tip of the previous batch.
         contents: The encoded entries.
 
     Raises:
@@ -286,8 +276,9 @@ def sign_batch(
         raise UsageError("a batch needs at least one entry and a 32-byte previous hash")
     count = len(contents)
     try:
-        tip = _compute_hashes(feed, first, prev, contents)[-1]
-        signature = key.sign(_signature_input(feed, first, first + count - 1, tip))
+        message = _signature_input(feed, first, prev, contents)
+        signature = key.sign(message)
+        tip = _tip_of(message, signature)
         header = _HEADER.pack(
             VERSION, feed.author, feed.epoch, first, count, prev, signature
         )
@@ -318,49 +309,14 @@ def is_valid_signature(key: bytes, signature: bytes, message: bytes) -> bool:
     return True
 
 
-def _parse_signed(encoded: bytes) -> Batch:
-    if not _HEADER.size <= len(encoded) <= MAX_BATCH_BYTES:
-        expected = f"{_HEADER.size} to {MAX_BATCH_BYTES} bytes"
-        raise DecodeError("batch", len(encoded), expected)
-
-    header = _HEADER.unpack_from(encoded)
-    version, author, epoch, first, count, prev, signature = header
-    if version != VERSION:
-        raise DecodeError("batch.version", version, f"{VERSION}")
-    if not 1 <= count <= MAX_BATCH_ENTRIES:
-        raise DecodeError("batch.count", count, f"1 to {MAX_BATCH_ENTRIES}")
-    if not 1 <= first <= MAX_SEQ - count + 1:
-        raise DecodeError("batch.first", first, f"1 to {MAX_SEQ - count + 1}")
-    if (first == 1) != (prev == GENESIS):
-        raise DecodeError("batch.prev", prev, "zeros if and only if first is 1")
-
-    feed = FeedId(AuthorKey(author), epoch)
-    return Batch(
-        feed=feed,
-        first=first,
-        prev=prev,
-        contents=_split_contents(encoded, count),
-        signature=signature,
-        encoded=encoded,
-        signed=feed,
-    )
-
-
-def _parse_excerpt(encoded: bytes) -> Batch:
-    whole = _parse_signed(encoded[_EXCERPT_HEADER.size :])
-    _marker, author, epoch, first, count, prev = _EXCERPT_HEADER.unpack_from(encoded)
-    start = first - whole.first
-    is_inside = count >= 1 and 0 <= start <= whole.count - count
-    if (author, epoch) != whole.signed or not is_inside:
-        raise DecodeError("excerpt", (first, count), f"a range within {whole}")
-    return replace(
-        whole,
-        first=first,
-        prev=prev,
-        contents=whole.contents[start : start + count],
-        encoded=encoded,
-        excerpt_of=whole,
-    )
+def _check_entries(batch: Batch) -> None:
+    # Without room to grow, erasing could make honest nodes send an oversized batch.
+    growth = sum(entry.growth_when_erased for entry in batch.entries())
+    if len(batch.encoded) + growth > MAX_BATCH_BYTES:
+        expected = (
+            f"at most {MAX_BATCH_BYTES - growth} bytes, to leave room for erasing"
+        )
+        raise DecodeError("batch", len(batch.encoded), expected)
 
 
 def _join_contents(contents: Sequence[bytes]) -> bytes:
@@ -385,22 +341,20 @@ def _split_contents(encoded: bytes, count: int) -> tuple[bytes, ...]:
     return tuple(contents)
 
 
-def _signature_input(feed: FeedId, first: int, last: int, tip: bytes) -> bytes:
+def _signature_input(
+    feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
+) -> bytes:
+    entries_hash = sha256(b"".join(map(content_hash, contents))).digest()
     return _SIGNATURE_INPUT.pack(
-        _SIGNATURE_DOMAIN, feed.author, feed.epoch, first, last, tip
+        _SIGNATURE_DOMAIN,
+        feed.author,
+        feed.epoch,
+        first,
+        len(contents),
+        prev,
+        entries_hash,
     )
 
 
-def _compute_hashes(
-    feed: FeedId, first: int, prev: bytes, contents: Sequence[bytes]
-) -> list[bytes]:
-    """Extend the hash chain from ``prev``, and return the hash of each entry."""
-    author, epoch = feed
-    hashes = []
-    tip = prev
-    for seq, content in enumerate(contents, start=first):
-        digest = content_hash(content)
-        data = _HASH_INPUT.pack(_HASH_DOMAIN, author, epoch, seq, tip, digest)
-        tip = sha256(data).digest()
-        hashes.append(tip)
-    return hashes
+def _tip_of(signature_input: bytes, signature: bytes) -> bytes:
+    return sha256(_TIP_DOMAIN + signature_input + signature).digest()

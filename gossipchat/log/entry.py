@@ -38,7 +38,7 @@ MAX_WALL_MS = 253_402_300_799_999
 """The last millisecond of the year 9999, which is the latest that datetime supports."""
 
 GENESIS = bytes(32)
-"""The placeholder for the previous hash in the first entry of a feed."""
+"""The placeholder for the previous hash in the first batch of a feed."""
 
 SALT_BYTES = 16
 DELETION_KEY_BYTES = 16

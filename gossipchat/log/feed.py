@@ -6,9 +6,9 @@ Feeds: the log that an author writes between one start of its process and the ne
 If an author's process is cloned or its key is stolen, two different entries can be
 signed with the same ID. The feed has then *forked*. Entries before the fork keep their
 IDs, and each continuation becomes a separate feed, called a *branch*. The ID of a
-branch is derived from its first entry (``branch_of``), so it is the same on every node
-regardless of which branch arrived first and of how the entries were batched. Entries
-whose place in a forked feed is not known yet are kept in a *provisional* branch.
+branch is derived from its first batch (``branch_of``), so it is the same on every node
+regardless of which branch arrived first. Entries whose place in a forked feed is not
+known yet are kept in a *provisional* branch.
 
 A *register* is a special feed in which only the latest batch matters. Registers hold
 state that needs no history, such as presence, and are kept only in memory. They use
@@ -26,7 +26,6 @@ from typing import NamedTuple
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
-from msgspec.structs import replace
 
 from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
@@ -68,21 +67,21 @@ class Root(NamedTuple):
 
     first: int
     prev: bytes
-    """The hash of the entry before ``first``."""
+    """The tip of the batch before ``first``."""
 
 
 FEED_START = Root(first=1, prev=GENESIS)
 
 
 class Segment(Struct, frozen=True, order=True):
-    """A range of consecutive entries in a feed, with the hashes at both ends."""
+    """A range of consecutive batches in a feed, with the hashes at both ends."""
 
     first: int
     last: int
     prev: bytes
-    """The hash of the entry before ``first``."""
+    """The tip of the batch before ``first``."""
     tip: bytes
-    """The hash of entry ``last``."""
+    """The tip of the batch that ends at ``last``."""
 
     @classmethod
     def of(cls, batch: Batch) -> Segment:
@@ -109,7 +108,7 @@ class Feed:
             feed is a branch.
         floor: The highest sequence number that retention has deleted, or 0. Entries up
             to the floor are not fetched again.
-        floor_tip: The hash of the entry at the floor, if it is known.
+        floor_tip: The tip of the batch that ends at the floor, if it is known.
         root: Where the feed starts, even if retention has deleted that entry.
         segments: The stored segments, sorted and separated by gaps.
         corrupt: The batches within those segments that are corrupt on disk. Their
@@ -229,14 +228,8 @@ class Feed:
         self._set_segments([before, after, *others])
 
     def repair(self, intact: Segment) -> None:
-        """Record that a corrupt batch, or its last few entries, has been replaced."""
-        remaining = []
-        for part in self.corrupt:
-            if part.last != intact.last:
-                remaining.append(part)
-            elif part.first < intact.first:
-                remaining.append(replace(part, last=intact.first - 1, tip=intact.prev))
-        self.corrupt = remaining
+        """Record that a corrupt batch has been replaced."""
+        self.corrupt = [part for part in self.corrupt if part.first != intact.first]
         self._set_segments(self.segments)
 
     def move(self, part: Segment, to: Feed) -> None:
@@ -399,15 +392,15 @@ def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
 
 def branch_of(signed: FeedId, first: int, first_hash: bytes) -> FeedId:
     """
-    Derive the ID of a branch from its first entry.
+    Derive the ID of a branch from its first batch.
 
     A branch has its own epoch, but its entries keep their sequence numbers. The epoch
     is even, which distinguishes it from that of a provisional branch.
 
     Args:
-        signed: The feed that the entry was signed for.
-        first: The sequence number of the entry.
-        first_hash: The hash of the entry.
+        signed: The feed that the batch was signed for.
+        first: The sequence number of the batch's first entry.
+        first_hash: The batch's tip.
     """
     seed = _BRANCH_INPUT.pack(_BRANCH_DOMAIN, *signed, first, first_hash)
     return FeedId(signed.author, _derive_epoch(seed) & ~1)

@@ -7,7 +7,7 @@ signed with the same sequence number. The entries then form a tree
 
 - Each entry is stored once.
 - The original feed and each branch hold one unbroken chain, which ends where it forks.
-- A branch that starts at a fork point is named after its first entry. Entries that
+- A branch that starts at a fork point is named after its first batch. Entries that
   cannot be traced back to a fork point are in a *provisional* branch, which is merged
   or renamed once the entries before it arrive.
 
@@ -79,23 +79,30 @@ class ForkedFeed:
                 if segment.first != start:
                     self._move(feed, self._open_provisional(segment.root), segment)
 
-    def place(self, batch: Batch, first: int, last: int) -> Batch:
+    def place(self, batch: Batch) -> Feed:
         """
-        Assign new entries to the feed or a branch, creating the branch if necessary.
-
-        Returns:
-            An excerpt under the ID of that feed. It starts at ``first``, and it ends
-            before ``last`` if the entries pass through a fork point.
+        Return the feed or branch that a new batch belongs to, creating it if necessary.
 
         Raises:
-            BranchLimitError: The entries need a branch that cannot be created.
+            BranchLimitError: The batch needs a branch that cannot be created.
         """
-        for branch in self._feeds()[1:]:
-            start, prev = branch.root
-            if first < start <= last and batch.hash_at(start - 1) == prev:
-                last = start - 1
-        excerpt = batch.excerpt(first, last)
-        return excerpt.with_feed(self._choose_feed(excerpt).id)
+        root = Segment.of(batch).root
+        branch_id = branch_of(self._signed, root.first, batch.tip)
+        if self._branches_at(root) or branch_id in self._inventory.feeds:
+            return self._open_branch(root, batch.tip)
+        for feed in self._feeds():
+            if feed.end == root:
+                return feed
+
+        will_merge = any(
+            branch.is_provisional and not branch.floor
+            for branch in self._branches_at(Root(batch.last + 1, batch.tip))
+        )
+        limit = self._inventory.limit_for(self._signed.author, MAX_PROVISIONAL_BRANCHES)
+        if self._provisional_count() >= limit + will_merge:
+            raise BranchLimitError
+        self._check_room()
+        return self._open_provisional(root)
 
     def join(self, feed: Feed) -> Feed:
         """
@@ -121,29 +128,9 @@ class ForkedFeed:
         self._move(child, feed, child.segments[0])
         return feed
 
-    def _choose_feed(self, batch: Batch) -> Feed:
-        root = Segment.of(batch).root
-        first_hash = batch.hash_at(batch.first)
-        branch_id = branch_of(self._signed, root.first, first_hash)
-        if self._branches_at(root) or branch_id in self._inventory.feeds:
-            return self._open_branch(root, first_hash)
-        for feed in self._feeds():
-            if feed.end == root:
-                return feed
-
-        will_merge = any(
-            branch.is_provisional and not branch.floor
-            for branch in self._branches_at(Root(batch.last + 1, batch.tip))
-        )
-        limit = self._inventory.limit_for(self._signed.author, MAX_PROVISIONAL_BRANCHES)
-        if self._provisional_count() >= limit + will_merge:
-            raise BranchLimitError
-        self._check_room()
-        return self._open_provisional(root)
-
     def _open_branch(self, root: Root, first_hash: bytes) -> Feed:
         """
-        Create or reuse an empty branch whose first entry will have the given hash.
+        Create or reuse an empty branch whose first batch will have the given tip.
         """
         branch_id = branch_of(self._signed, root.first, first_hash)
         branch = self._inventory.feeds.get(branch_id)

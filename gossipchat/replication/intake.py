@@ -6,9 +6,9 @@ Verification is expensive. A batch that is already in the cache is therefore rec
 by its bytes and dropped first.
 
 Almost every batch fills a gap in a feed that has not forked, and is accepted as it is.
-Any other batch is compared with the stored entries (``comparison``), and only its new
-entries are accepted, into the right branch (``forks``). A comparison can need a disk
-read, so those batches wait in one queue per signed feed.
+Any other batch is compared with the stored ones (``comparison``). If it is new, it is
+accepted into the right branch (``forks``). A comparison can need a disk read, so those
+batches wait in one queue per signed feed.
 """
 
 from msgspec.structs import replace
@@ -29,15 +29,13 @@ from gossipchat.log.feed import (
     Feed,
     Segment,
 )
-from gossipchat.log.ranges import span
 from gossipchat.replication import progress, pull, push
 from gossipchat.replication.comparison import (
-    MAX_WORK_PER_EVENT,
-    Comparison,
-    ComparisonOutcome,
+    Divergence,
+    Duplicate,
+    New,
     NotCachedError,
-    PostponedError,
-    work_of,
+    compare,
 )
 from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
 from gossipchat.replication.forks import BranchLimitError, ForkedFeed
@@ -64,6 +62,9 @@ MAX_WAITING_BATCHES = 1024
 
 MAX_WAITING_BYTES = 8 * 1024 * 1024
 """Total size of waiting batches above which no more are queued for comparison."""
+
+MAX_COMPARISONS_PER_EVENT = 48
+"""Number of queued batches that one event inserts, at about 0.1 ms each."""
 
 COMPARE_DELAY = 0.02
 """Seconds after which postponed comparisons continue."""
@@ -96,12 +97,9 @@ def receive(
         intake = _Intake(state, link, _as_offered(cached, branch), now)
         return intake.drop_duplicate(found_in=inventory.feeds.get(cached.feed))
 
-    sent = Batch.parse(encoded)
-    offered = _as_offered(EncodedBatch.of(sent), branch)
+    batch = Batch.parse(encoded)
+    offered = _as_offered(EncodedBatch.of(batch), branch)
     intake = _Intake(state, link, offered, now)
-    # Always take the whole batch. If we kept the sender's excerpts, it could make us
-    # store an honest author's batch once for each of its entries.
-    batch = sent.whole
     if _is_register(batch.feed):
         verify_batch(batch)
         return intake.update_register(batch)
@@ -149,7 +147,7 @@ def resume_comparisons(state: ReplicationState, now: float) -> list[Effect]:
     effects: list[Effect] = []
     for signed, queue in list(state.comparisons.items()):
         if queue.loading is None:
-            if state.comparison_work < MAX_WORK_PER_EVENT:
+            if state.comparison_work < MAX_COMPARISONS_PER_EVENT:
                 # Take turns, so that one feed cannot use up every event's budget.
                 state.comparisons[signed] = state.comparisons.pop(signed)
             effects += _compare_queued(state, signed, now)
@@ -205,15 +203,14 @@ def _compare_queued(
     effects: list[Effect] = []
     while queue.arrivals:
         batch, link, offered = queue.arrivals[0]
-        try:
-            # The size of a frame already limits the batches that arrive in one event.
-            if not has_just_arrived:
-                _charge_for(state, batch)
-            outcome = Comparison(state, queue, batch).run()
-            if link is None:
-                _wait_for_pending_copies(state, batch, outcome)
-        except PostponedError:
+        # The size of a frame already limits the batches that arrive in one event.
+        if not has_just_arrived:
+            state.comparison_work += 1
+        is_over_budget = state.comparison_work > MAX_COMPARISONS_PER_EVENT
+        if is_over_budget or (link is None and _has_pending_copy(state, batch)):
             return effects + state.start_timer(TimerKey.COMPARE, COMPARE_DELAY)
+        try:
+            outcome = compare(state.inventory, batch, queue.loaded)
         except NotCachedError as exc:
             queue.loading = exc.position
             feed, seq = exc.position
@@ -221,41 +218,28 @@ def _compare_queued(
             load = Load(link=FROM_DISK, feed=feed, first=seq, last=seq, max_bytes=1)
             return [*effects, load]
         _dequeue(queue)
-        effects += _Intake(state, link, offered, now).accept_new_entries(batch, outcome)
+        effects += _Intake(state, link, offered, now).accept_if_new(batch, outcome)
     del state.comparisons[signed]
     return effects
 
 
-def _charge_for(state: ReplicationState, batch: Batch) -> None:
-    if state.comparison_work >= MAX_WORK_PER_EVENT:
-        raise PostponedError
-    state.comparison_work += work_of(batch)
-
-
-def _wait_for_pending_copies(
-    state: ReplicationState, local: Batch, outcome: ComparisonOutcome
-) -> None:
+def _has_pending_copy(state: ReplicationState, local: Batch) -> bool:
     """
-    Postpone a local batch while a received copy of its entries awaits a disk write.
+    Return whether a received copy of a local batch is waiting for a disk write.
 
-    Such a copy comes from a clone of this node. Writing the copy will fail, because our
-    own batch is already on disk. If our batch were inserted first, that failure would
-    remove its entries from the inventory.
+    Such a copy comes from a clone of this node. If writing the copy fails, its entries
+    are removed from the inventory, so our own batch must be inserted afterward.
     """
-    cache = state.inventory.cache
-    for first, _last in span(local.first, local.last).minus(outcome.new):
-        cached = cache.find(local.signed, first)
-        if cached is not None and cached.encoded in cache.pending:
-            raise PostponedError
+    return local.encoded in state.inventory.cache.pending
 
 
 def _use_loaded_batch(
     state: ReplicationState, queue: ComparisonQueue, loaded: Loaded, now: float
 ) -> list[Effect]:
     """
-    Record the hash of a stored entry that was read from disk for a comparison.
+    Record a stored batch that was read from disk for a comparison.
 
-    If the entry is missing or corrupt, drop the incoming batch that was waiting for it.
+    If it is missing or corrupt, drop the incoming batch that was waiting for it.
     """
     _batch, link, offered = queue.arrivals[0]
     intake = _Intake(state, link, offered, now)
@@ -268,14 +252,13 @@ def _use_loaded_batch(
         # Comparing with a corrupt copy would report a fork by mistake.
         _dequeue(queue)
         return intake.reject("dropped.not_compared")
-    queue.last_read = stored
-    queue.hashes[loaded.feed, loaded.first] = stored.hash_at(loaded.first)
+    queue.loaded[loaded.feed] = Segment.of(stored)
     return []
 
 
 def _dequeue(queue: ComparisonQueue) -> None:
     queue.size -= len(queue.arrivals.popleft().batch.encoded)
-    queue.forget_hashes()
+    queue.loaded.clear()
 
 
 # --- Accepting and dropping batches ---------------------------------------------------
@@ -348,33 +331,24 @@ class _Intake:
         self._add(batch)
         return self._finish()
 
-    def accept_new_entries(
-        self, batch: Batch, outcome: ComparisonOutcome
-    ) -> list[Effect]:
-        """Accept the parts of a batch that a comparison has found to be new."""
-        if not outcome.new and not outcome.repairs:
-            return self.drop_duplicate(found_in=outcome.found_in)
-        for repair in outcome.repairs:
-            self._add(repair)
-        is_forked = outcome.has_conflict or self._inventory.has_forked(batch.signed)
-        is_refused = False
-        if outcome.new and is_forked:
-            try:
-                self._add_to_branches(batch, outcome)
-            except BranchLimitError:
-                is_refused = True
-        else:
-            for first, last in outcome.new:
-                self._add(batch.excerpt(first, last))
+    def accept_if_new(self, batch: Batch, outcome: Duplicate | New) -> list[Effect]:
+        """Accept a batch that has been compared, unless we have an intact copy."""
+        if isinstance(outcome, Duplicate):
+            feed = outcome.found_in
+            if feed is not None and any(part.tip == batch.tip for part in feed.corrupt):
+                return self._repair(batch.with_feed(feed.id))
+            return self.drop_duplicate(found_in=feed)
 
-        effects = self._finish()
-        if is_refused:
-            effects = [*effects, *self.reject("dropped.branches")]
-        if outcome.repairs:
-            for neighbor in self._state.neighbors:
-                neighbor.forget_examined(batch.feed.author)
+        feed = self._inventory[batch.signed]
+        if feed.fits(batch) and not self._inventory.has_forked(feed.id):
+            return self.accept_into_gap(batch, feed)
+        try:
+            self._add_to_branch(batch, outcome.divergence)
+        except BranchLimitError:
+            effects = [*self._effects, *self.reject("dropped.branches")]
         else:
-            self._mark_examined()
+            effects = self._finish()
+        self._mark_examined()
         return effects
 
     def drop_duplicate(self, found_in: Feed | None = None) -> list[Effect]:
@@ -421,35 +395,37 @@ class _Intake:
             self._sender.unlearn(self._offered.feed, self._offered.span)
         return [Count(counter)]
 
-    def _add_to_branches(self, batch: Batch, outcome: ComparisonOutcome) -> None:
-        """Add the new entries of a forked feed, each to the branch where it belongs."""
+    def _repair(self, batch: Batch) -> list[Effect]:
+        self._add(batch)
+        for neighbor in self._state.neighbors:
+            neighbor.forget_examined(batch.feed.author)
+        return self._finish()
+
+    def _add_to_branch(self, batch: Batch, divergence: Divergence | None) -> None:
+        """Add a new batch of a forked feed to the branch where it belongs."""
         inventory = self._inventory
         signed = batch.signed
         is_first_fork = not inventory.has_forked(signed)
         if is_first_fork and not inventory.has_room_for_branch(signed.author):
             raise BranchLimitError
-        if outcome.divergences:
-            self._report_fork(signed, outcome.divergences[0].part.first)
-        elif is_first_fork:
-            self._report_fork(signed, batch.last)
 
         forked = ForkedFeed(self._state, signed, self._effects)
-        for divergence in outcome.divergences:
+        if divergence is not None:
+            self._report_fork(signed, batch.first)
             forked.split(divergence)
+        elif is_first_fork:
+            self._report_fork(signed, batch.last)
         forked.detach_unchained()
-        for first, last in outcome.new:
-            while first <= last:
-                excerpt = forked.place(batch, first, last)
-                self._add(excerpt)
-                feed = forked.join(inventory[excerpt.feed])
-                if self._sender is not None and feed.root.first == first:
-                    pull.search_for_fork_point(
-                        self._state, self._sender, self._offered.feed, feed, is_new=True
-                    )
-                first = excerpt.last + 1
+        feed = forked.place(batch)
+        self._add(batch.with_feed(feed.id))
+        feed = forked.join(feed)
+        if self._sender is not None and feed.root.first == batch.first:
+            pull.search_for_fork_point(
+                self._state, self._sender, self._offered.feed, feed, is_new=True
+            )
 
     def _add(self, batch: Batch) -> None:
-        """Add a batch or excerpt to the inventory under ``batch.feed``."""
+        """Add a batch to the inventory under ``batch.feed``."""
         self._stored.append(self._inventory.add(batch))
         if not self._is_local:
             self._accepted.append(batch)
@@ -462,7 +438,7 @@ class _Intake:
                 old=batch.signed,
                 new=batch.feed,
                 part=Segment.of(batch),
-                first_hash=batch.hash_at(batch.first),
+                first_hash=batch.tip,
             )
             self._effects.append(rename)
 

@@ -12,7 +12,7 @@ from operator import attrgetter
 from msgspec import Struct
 
 from gossipchat.effects import Rename
-from gossipchat.log.batch import Batch
+from gossipchat.log.batch import PREV_OFFSET, Batch
 from gossipchat.log.feed import (
     MAX_BRANCHES,
     MAX_SEGMENTS,
@@ -501,8 +501,7 @@ class Inventory:
         """
         Move a range of entries from one feed to another.
 
-        If the source is a provisional branch and is now empty, it is removed. The range
-        must not start or end in the middle of a pending batch.
+        If the source is a provisional branch and is now empty, it is removed.
         """
         source = self.feeds[change.old]
         target = self.feeds[change.new]
@@ -602,6 +601,14 @@ class EncodedBatch(Struct):
     """The sequence numbers from ``first`` to ``last``."""
     signed: FeedId
     """The feed that the author signed the batch for."""
+    tip: bytes = b""
+    """The batch's tip. Hashing is expensive, so only cached batches have it."""
+
+    @property
+    def segment(self) -> Segment:
+        """The range and hashes of a cached batch."""
+        prev = self.encoded[PREV_OFFSET : PREV_OFFSET + len(self.tip)]
+        return Segment(first=self.first, last=self.last, prev=prev, tip=self.tip)
 
     @classmethod
     def of(cls, batch: Batch) -> EncodedBatch:
@@ -689,6 +696,7 @@ class BatchCache:
         """Cache a batch. Unless it is a register value, it starts out as pending."""
         self.remove(batch.encoded)
         cached = EncodedBatch.of(batch)
+        cached.tip = batch.tip
         self.batches[batch.encoded] = cached
         insort(self._by_feed.setdefault(batch.feed, []), cached, key=_by_first)
         if batch.feed.epoch not in REGISTERS:
@@ -744,15 +752,7 @@ class BatchCache:
                 self.remove(batch.encoded)
 
     def rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
-        """
-        Move the cached batches in a range to another feed.
-
-        A batch that straddles the start of the range is evicted instead.
-        """
-        straddling = self.find(old, part.first)
-        if straddling is not None and straddling.first < part.first:
-            self.remove(straddling.encoded)
-
+        """Move the cached batches in a range to another feed."""
         source = self._by_feed.get(old, [])
         start = bisect_right(source, part.first - 1, key=_by_first)
         end = bisect_right(source, part.last, key=_by_first)

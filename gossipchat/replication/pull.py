@@ -539,7 +539,7 @@ def handle_write_failure(
     for batch in batches:
         state.inventory.discard_pending(batch)
         if batch.signed in state.comparisons:
-            state.comparisons[batch.signed].forget_hashes()
+            state.comparisons[batch.signed].loaded.clear()
         for neighbor in state.neighbors:
             neighbor.forget_examined(batch.feed.author)
             neighbor.outbox.remove(batch.feed, span(batch.first, batch.last))

@@ -125,13 +125,12 @@ class Removals:
         Raises:
             DecodeError: The batch is malformed or its signature is invalid.
         """
-        sent = Batch.parse(encoded)
-        offered = EncodedBatch.of(sent)
+        batch = Batch.parse(encoded)
+        offered = EncodedBatch.of(batch)
         sender.learn(offered.feed, offered.span)
         sender.resolve_doubt(offered.feed, offered.span)
         pull.clear_requests(self._state, sender, offered, now)
 
-        batch = sent.whole
         feed = self._restricted.get(batch.signed)
         wanted = () if feed is None else feed.wanted
         nearby = [
@@ -143,7 +142,7 @@ class Removals:
             return [Count("dropped.after_removal")]
         verify_batch(batch)
         contained = [anchor for anchor in nearby if anchor.seq <= batch.last]
-        matches = [each for each in contained if batch.hash_at(each.seq) == each.hash]
+        matches = Anchor(batch.last, batch.tip) in contained
         if matches and not self._inventory.cache.admits(batch):
             return [Count("dropped.busy")]
         # Do not ask this neighbor for these entries again. Even if this batch is
@@ -153,7 +152,7 @@ class Removals:
         if not matches:
             self._restricted.unverified.add(batch, sender.peer)
             return []
-        return self._accept(batch.excerpt(batch.first, matches[0].seq), now)
+        return self._accept(batch, now)
 
     def _accept(self, last: Batch, now: float) -> list[Effect]:
         """
@@ -207,7 +206,7 @@ class Removals:
             feed.loading = None
             batch = loaded.batches[0] if loaded.batches else None
             if batch is not None and batch.first <= loaded.first <= batch.last:
-                feed.hashes[position] = batch.hash_at(loaded.first)
+                feed.hashes[position] = batch.tip if batch.last == loaded.first else b""
                 feed.failed_loads = 0
             elif feed.failed_loads >= MAX_FAILED_LOADS:
                 feed.hashes[position] = None
@@ -265,8 +264,7 @@ class Removals:
             return known
         cached = self._inventory.cache.find(stored_id, seq)
         if cached is not None:
-            self._work_left -= 1 + cached.span.size // 32
-            feed.hashes[stored_id, seq] = Batch.parse(cached.encoded).hash_at(seq)
+            feed.hashes[stored_id, seq] = cached.tip if cached.last == seq else b""
         elif not self._inventory[stored_id].ranges.within(seq, seq):
             return None  # The batch is corrupt.
         elif (stored_id, seq) not in feed.hashes:

@@ -22,7 +22,7 @@ from msgspec import Struct, field
 
 from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import REGISTERS, Author
+from gossipchat.log.feed import REGISTERS, Author, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.memory import Budget
 from gossipchat.replication.config import (
@@ -83,8 +83,7 @@ class Arrival(NamedTuple):
     """The link that the batch arrived on, ``FROM_DISK`` for a salvaged batch, or None
     for a local batch."""
     offered: EncodedBatch
-    """The batch as its sender described it: the sender's ID for the feed, and the range
-    of entries that it meant to send."""
+    """The batch as its sender described it, under the sender's ID for the feed."""
 
 
 class ComparisonQueue(Struct):
@@ -93,17 +92,11 @@ class ComparisonQueue(Struct):
     arrivals: deque[Arrival] = field(default_factory=deque)
     size: int = 0
     """The total size of the batches in bytes."""
-    hashes: dict[tuple[FeedId, int], bytes] = {}
-    """The hashes of stored entries that have been looked up for the first batch."""
-    last_read: Batch | None = None
-    """The stored batch from which a hash was most recently looked up."""
+    loaded: dict[FeedId, Segment] = {}
+    """The stored batches that have been read from disk to compare the first batch with,
+    by feed. Clear this whenever the stored batches may have changed."""
     loading: tuple[FeedId, int] | None = None
     """The entry that is being read from disk, if any."""
-
-    def forget_hashes(self) -> None:
-        """Discard the cached hashes of stored entries, which may have changed."""
-        self.hashes.clear()
-        self.last_read = None
 
 
 class ReplicationState(Struct):
@@ -130,7 +123,7 @@ class ReplicationState(Struct):
     comparisons: dict[FeedId, ComparisonQueue] = {}
     """The batches that wait to be compared, by the feed that they were signed for."""
     comparison_work: int = 0
-    """The work spent on comparisons during the current event. See ``comparison``."""
+    """The number of queued batches that the current event has compared."""
     round_trips: dict[AuthorKey, float] = {}
     """The latest round-trip time to each member, in seconds."""
     parents: dict[AuthorKey, Parent] = {}

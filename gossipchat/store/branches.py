@@ -12,12 +12,11 @@ from typing import NamedTuple
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.feed import Root, Segment
+from gossipchat.log.feed import Segment
 from gossipchat.store.database import fetch_value, to_signed
 
 
 class _BatchRow(NamedTuple):
-    n: int
     first: int
     last: int
     tip: bytes
@@ -36,15 +35,14 @@ class _BatchRow(NamedTuple):
 def has_other_entry(
     database: sqlite3.Connection, feed_row: int, change: Rename
 ) -> bool:
-    """Return whether the first entry to be moved to a branch has an unexpected hash."""
-    first = change.part.first
-    row = _find_batch(database, feed_row, first)
-    batch = row.parse() if row else None
-    if batch is None:
+    """Return whether the first batch to be moved to a branch has an unexpected hash."""
+    row = _find_batch(database, feed_row, change.part.first)
+    if row is None:
         return False
     if change.first_hash is not None:
-        return batch.hash_at(first) != change.first_hash
-    return batch.hash_at(first - 1) != change.part.prev
+        return row.tip != change.first_hash
+    batch = row.parse()
+    return batch is not None and batch.prev != change.part.prev
 
 
 def move_cost(database: sqlite3.Connection, change: Rename) -> int:
@@ -65,9 +63,12 @@ def move_entries(
     database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
 ) -> int:
     """Move a range of entries to another feed, and return the number of batches."""
-    split_batch(database, old_row, part.root)
-    split_batch(database, old_row, Root(first=part.last + 1, prev=part.tip))
     names = {"old": old_row, "new": new_row, "first": part.first, "last": part.last}
+    # The range can end in a clone's batch that was never written, because we had just
+    # written a longer one in its place. Our batch stays, with all of its entries.
+    final = _find_batch(database, old_row, part.last)
+    if final is not None and final.last > part.last:
+        names["last"] = final.first - 1
     moved = database.execute(
         "UPDATE OR IGNORE runs SET feed = :new"
         " WHERE feed = :old AND first BETWEEN :first AND :last",
@@ -89,45 +90,11 @@ def move_entries(
     return moved.rowcount
 
 
-def split_batch(database: sqlite3.Connection, feed_row: int, at: Root) -> None:
-    """Split a stored batch into two rows if necessary, so that one starts at ``at``."""
-    row = _find_batch(database, feed_row, at.first - 1)
-    if row is None or row.last < at.first:
-        return
-    # Both halves of a corrupt batch stay corrupt, and are repaired separately.
-    head = row.encoded
-    tail = row.encoded
-    batch = row.parse()
-    if batch is not None:
-        head = batch.excerpt(row.first, at.first - 1).encoded
-        tail = batch.excerpt(at.first, row.last).encoded
-    tip = at.prev if batch is None else batch.hash_at(at.first - 1)
-    database.execute(
-        "UPDATE runs SET last = ?, tip = ?, encoded = ? WHERE n = ?",
-        (at.first - 1, tip, head, row.n),
-    )
-    # Each entry of the batch was given an arrival number, so no other batch can have
-    # this number.
-    n = row.n + at.first - row.first
-    # Either half may hold most of the text, so both are charged the full cost. Both
-    # also keep the time of the whole batch, so that they expire together.
-    database.execute(
-        "INSERT INTO runs (n, feed, first, last, tip, hlc, cost, encoded)"
-        " SELECT ?, feed, ?, ?, ?, hlc, cost, ? FROM runs WHERE n = ?",
-        (n, at.first, row.last, row.tip, tail, row.n),
-    )
-    # Both halves contain any body that is waiting to be erased.
-    database.execute(
-        "INSERT INTO erasure_queue (n) SELECT ? FROM erasure_queue WHERE n = ?",
-        (n, row.n),
-    )
-
-
 def _find_batch(
     database: sqlite3.Connection, feed_row: int, seq: int
 ) -> _BatchRow | None:
     row = database.execute(
-        "SELECT n, first, last, tip, encoded FROM runs"
+        "SELECT first, last, tip, encoded FROM runs"
         " WHERE feed = ? AND first BETWEEN ? AND ? AND last >= ?",
         (feed_row, seq - MAX_BATCH_ENTRIES + 1, seq, seq),
     ).fetchone()

@@ -15,7 +15,7 @@ from gossipchat.errors import (
     StoreCorruptError,
     StoreError,
 )
-from gossipchat.log.batch import EXCERPT_MARKER, PREV_OFFSET
+from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.platforms import restrict_to_owner, sync_directory
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.store.migrations import FIRST_VERSION, MIGRATIONS, migrate
@@ -62,10 +62,7 @@ _MARK_SHARD_STALE = f"""
 """
 
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
-"""An SQL expression on the ``runs`` table for the hash of the entry before a batch."""
-
-IS_EXCERPT = f"substr(encoded, 1, 1) = x'{EXCERPT_MARKER:02x}'"
-"""An SQL condition on ``runs`` for the rows that hold an excerpt."""
+"""An SQL expression on the ``runs`` table for the tip of the previous batch."""
 
 IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
@@ -123,7 +120,6 @@ SCHEMA = f"""
     -- The arrival number of every edit and file record that still has its body.
     CREATE TABLE edits (n INTEGER PRIMARY KEY, author BLOB, lock TEXT) STRICT;
     CREATE INDEX edits_by_lock ON edits (author, lock);
-    CREATE INDEX excerpts ON runs (feed) WHERE {IS_EXCERPT};
 
     -- The attached files that are recorded in the stored batches. See file_records.
     CREATE TABLE file_records (

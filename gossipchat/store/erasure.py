@@ -49,7 +49,6 @@ from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import Entry, lock_of
 from gossipchat.store.accounting import ROW_BYTES
 from gossipchat.store.database import (
-    IS_EXCERPT,
     fetch_value,
     pack_reference,
     set_mark,
@@ -100,15 +99,6 @@ _ENQUEUE_EDITS = f"""
     {_ENQUEUE} SELECT (SELECT max(n) FROM runs WHERE runs.n <= edits.n)
     FROM edits WHERE author = ? AND lock IN {_ITEMS}
 """
-
-_ENQUEUE_EXCERPTS = f"""
-    {_ENQUEUE} SELECT n
-    FROM feeds CROSS JOIN runs INDEXED BY excerpts ON feed = feeds.id
-    WHERE author = ? AND {IS_EXCERPT}
-"""
-"""A statement that queues all of an author's excerpts for erasure. An excerpt also
-contains the entries outside its range, and excerpts are too rare to justify an index of
-those entries."""
 
 
 class _Run(NamedTuple):
@@ -170,9 +160,7 @@ class Eraser:
         for stored in batches:
             for device, published in _by_device(stored).items():
                 keys = [key for _, key in published]
-                if write_deletions(self._database, device, keys):
-                    for author in {device, stored.batch.feed.author}:
-                        self._database.execute(_ENQUEUE_EXCERPTS, (author,))
+                write_deletions(self._database, device, keys)
         # A message rarely arrives after its deletion, so check all batches together.
         if not self._keys_for(*(stored.batch for stored in batches)):
             return list(batches)
@@ -224,7 +212,7 @@ class Eraser:
         """
         locks: dict[AuthorKey, list[str]] = {}
         for batch in batches:
-            for entry in batch.whole.entries():
+            for entry in batch.entries():
                 if entry.lock is not None and not entry.is_erased:
                     device = lock_owner(entry, batch.feed.author)
                     locks.setdefault(device, []).append(entry.lock.hex())
@@ -401,14 +389,13 @@ def edit_rows(batch: Batch, first_n: int) -> Iterator[tuple[int, AuthorKey, str]
 
 def write_deletions(
     database: sqlite3.Connection, author: AuthorKey, keys: Iterable[bytes]
-) -> bool:
-    """Remember an author's deletion keys, and return whether any of them is new."""
+) -> None:
+    """Remember an author's deletion keys."""
     by_lock = {lock_of(key).hex(): key.hex() for key in keys}
-    inserted = database.execute(
+    database.execute(
         "INSERT OR IGNORE INTO deletions SELECT ?, key, value FROM json_each(?)",
         (author, json.dumps(by_lock)),
     )
-    return inserted.rowcount > 0
 
 
 def read_deletions(

@@ -43,7 +43,6 @@ from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
-from gossipchat.log.feed import Root
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
@@ -54,7 +53,6 @@ from gossipchat.store.branches import (
     has_other_entry,
     move_cost,
     move_entries,
-    split_batch,
 )
 from gossipchat.store.database import (
     PREV_HASH,
@@ -334,17 +332,14 @@ class LogTables:
         """
         Return whether a batch is already stored, and if so, overwrite its bytes.
 
-        This is how a corrupt batch is repaired after it has been fetched again. If the
-        new copy was batched differently, it may replace only the last few entries.
+        This is how a corrupt batch is repaired after it has been fetched again.
         """
         overlapping = self._find_overlap(feed, batch.first, batch.last)
         if overlapping is None:
             return False
         n, first, last, tip = overlapping
-        if first > batch.first or (last, tip) != (batch.last, batch.tip):
+        if (first, last, tip) != (batch.first, batch.last, batch.tip):
             raise StoreError("another branch of the feed is stored at this position")
-        split_batch(self.database, feed.id, Root(first=batch.first, prev=batch.prev))
-        n += batch.first - first
         self.database.execute(
             "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, n)
         )
@@ -664,26 +659,14 @@ class LogTables:
     def _links_in(
         self, signed: FeedId, held: HeldSpan
     ) -> Iterator[tuple[int, bytes, bytes]]:
-        """
-        Yield the first sequence number and end hashes of each batch in a log range.
-
-        The hashes are those of the entry before the batch, and of the batch's last
-        entry within the range.
-        """
-        rows = self._select_signed_batches(
-            f"first, {PREV_HASH}, tip, iif(last > {held.last}, encoded, NULL)",
+        """Yield the first sequence number, prev and tip of each batch in a range."""
+        yield from self._select_signed_batches(
+            f"first, {PREV_HASH}, tip",
             signed,
             held.first - MAX_BATCH_ENTRIES + 1,
             held.last,
-            f"AND last >= {held.first} ORDER BY first DESC",
+            f"AND last BETWEEN {held.first} AND {held.last} ORDER BY first DESC",
         )
-        for first, prev, tip, straddling in rows:
-            if straddling is None:
-                yield first, prev, tip
-                continue
-            # A corrupt batch can be skipped, because it will be fetched again.
-            with suppress(DecodeError, IndexError):
-                yield first, prev, Batch.parse(straddling).hash_at(held.last)
 
     def _decode_again(
         self,

@@ -185,7 +185,6 @@ def _decode_batch(data: bytes) -> object:
         "first": batch.first,
         "prev": batch.prev,
         "tip": verify_batch(batch),
-        "is_excerpt": batch.excerpt_of is not None,
         "entries": [
             [EntryKind(entry.kind), entry, _decode_body(entry)]
             for entry in batch.entries()

@@ -116,4 +116,4 @@ def build_samples() -> Iterator[Capture]:
     entry = Entry(hlc=2, wall_ms=1, after=(), kind=EntryKind.BROADCAST, body=body)
     author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
     batch = author.compose([entry, entry, entry])
-    yield Capture.of("batch", batch.excerpt(2, 2).encoded)
+    yield Capture.of("batch", batch.encoded)

@@ -25,7 +25,7 @@ from tests.simulation.builders import (
     start_cluster,
     stored_texts,
 )
-from tests.unit.replication.builders import EntryTree, author, batches_frame
+from tests.unit.replication.builders import author, batches_frame
 from tests.unit.store.builders import make_entry, open_store
 
 
@@ -134,26 +134,21 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
 
 
 @seeds(2)
-def test_message_that_appears_in_several_overlapping_batches_is_delivered_once(
+def test_batches_that_several_nodes_receive_repeatedly_are_delivered_once(
     seed: int,
 ) -> None:
-    """
-    The same messages are signed in several overlapping batches. Each node receives
-    different batches, and one node restarts partway through.
-    """
+    """Each node receives different batches, and one restarts partway through."""
     cluster = start_cluster(seed, size=3)
     cluster.run(2)
     texts = numbered("pay invoice", 8)
     entries = [make_entry(text, wall_ms=1000) for text in texts]
-    whole = author(1).compose(entries)
-    tree = EntryTree([whole])
+    writer = author(1)
+    batches = [writer.compose([entry]) for entry in entries]
 
     def inject(name: str, first: int, last: int) -> None:
         node = cluster.nodes[name]
         link = next(iter(node.running_peer.replication.state.links))
-        node.handle(
-            FrameReceived(link, batches_frame(tree.sign(whole.tip, first, last)))
-        )
+        node.handle(FrameReceived(link, batches_frame(*batches[first - 1 : last])))
 
     inject("n0", 1, 4)
     inject("n1", 3, 6)
@@ -169,7 +164,7 @@ def test_message_that_appears_in_several_overlapping_batches_is_delivered_once(
 
     for node in cluster.running_nodes:
         assert sorted(delivered_texts(node)) == texts
-        assert {entry_id.feed for entry_id, _ in node.history()} == {whole.feed}
+        assert {entry_id.feed for entry_id, _ in node.history()} == {writer.feed}
     assert nodes_notified_of(cluster, ForkSeen) == set()
 
 

@@ -18,6 +18,7 @@ from gossipchat.log.batch import (
     is_valid_signature,
     sign_batch,
     verify_batch,
+    verify_chained,
 )
 from gossipchat.log.entry import GENESIS, MAX_ENTRY_BYTES, MAX_SEQ, MAX_WALL_MS, Entry
 from gossipchat.log.feed import Author
@@ -56,7 +57,7 @@ def encode_by_hand(
     """Encode a batch as docs/reference/wire-format.md describes, without any checks."""
     count = len(contents)
     header = pack(
-        ">B32sQQH32s64s", 2, AUTHOR, FEED.epoch, first, count, prev, signature
+        ">B32sQQH32s64s", 3, AUTHOR, FEED.epoch, first, count, prev, signature
     )
     return header + b"".join(pack(">I", len(content)) + content for content in contents)
 
@@ -171,14 +172,14 @@ def test_batch_encoding_hash_chain_and_signature_match_the_documented_format() -
     assert BATCH.entries() == (ENTRY, ENTRY)
 
     content_hash = sha256(HEADER + sha256(b"hi").digest()).digest()
-    tip = PREV
-    for seq in (3, 4):
-        prefix = b"gossipchat entry 2\0" + AUTHOR + pack(">QQ", FEED.epoch, seq)
-        tip = sha256(prefix + tip + content_hash).digest()
-    assert verify_batch(BATCH) == tip
-
-    message = b"gossipchat seal 1\0" + AUTHOR + pack(">QQQ", FEED.epoch, 3, 4) + tip
+    position = AUTHOR + pack(">QQH", FEED.epoch, 3, 2) + PREV
+    message = b"gossipchat seal 2\0" + position + sha256(2 * content_hash).digest()
     PRIVATE_KEY.public_key().verify(BATCH.signature, message)
+
+    tip = sha256(b"gossipchat tip 1\0" + message + BATCH.signature).digest()
+    assert BATCH.tip == Batch.parse(BATCH.encoded).tip == tip
+    assert verify_batch(Batch.parse(BATCH.encoded)) == tip
+    verify_chained(Batch.parse(BATCH.encoded), tip)
 
 
 @given(st.binary(max_size=400), st.binary(max_size=80))
@@ -188,7 +189,7 @@ def test_arbitrary_bytes_are_either_rejected_or_decoded_losslessly(
     assert not is_valid_signature(key, noise, b"message")
     with suppress(DecodeError):
         assert Entry.decode(noise).encode() == noise
-    for encoded in (noise, BATCH.encoded[:-3] + noise, b"\2" + noise):
+    for encoded in (noise, BATCH.encoded[:-3] + noise, b"\3" + noise):
         with suppress(DecodeError):
             assert Batch.parse(encoded).encoded == encoded
 
@@ -202,6 +203,15 @@ def test_batch_with_any_flipped_bit_or_a_changed_length_is_rejected() -> None:
     for forged in (*flipped, *truncated, BATCH.encoded + b"\0"):
         with pytest.raises(DecodeError):
             verify_batch(Batch.parse(forged))
+        with pytest.raises(DecodeError):
+            verify_chained(Batch.parse(forged), BATCH.tip)
+
+
+def test_tip_depends_on_the_boundaries_of_earlier_batches() -> None:
+    first_half = sign_batch(PRIVATE_KEY, FEED, 3, PREV, [CONTENT])
+    second_half = sign_batch(PRIVATE_KEY, FEED, 4, first_half.tip, [CONTENT])
+
+    assert second_half.tip != BATCH.tip
 
 
 @pytest.mark.parametrize(
@@ -242,6 +252,8 @@ def test_maximum_size_batch_with_invalid_entries_parses_but_fails_verification(
 
     with pytest.raises(DecodeError, match="entry"):
         verify_batch(batch)
+    with pytest.raises(DecodeError, match="entry"):
+        verify_chained(batch, batch.tip)
 
 
 # --- Signatures -----------------------------------------------------------------------

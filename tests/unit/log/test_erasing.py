@@ -57,17 +57,6 @@ def test_batch_with_an_erased_message_has_the_same_hashes_but_no_body_or_salt() 
     assert erased.erase(KEYS) is erased
 
 
-def test_batch_excerpt_also_erases_a_deleted_body_outside_its_own_range() -> None:
-    excerpt = compose(ERASABLE, PERMANENT).excerpt(2, 2)
-    assert PASSWORD in excerpt.encoded
-
-    erased = excerpt.erase(KEYS)
-
-    assert PASSWORD not in erased.encoded
-    assert (erased.first, erased.last) == (2, 2)
-    assert verify_batch(erased) == verify_batch(excerpt)
-
-
 @pytest.mark.parametrize("entry", [ERASABLE, PERMANENT], ids=["erasable", "permanent"])
 @pytest.mark.parametrize("key", [b"", b"x" * 16, lock_of(KEY), KEY + b"\0"])
 def test_entry_body_cannot_be_omitted_from_a_batch_without_its_deletion_key(

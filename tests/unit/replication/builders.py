@@ -8,8 +8,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.effects import MemberIdentified, Started, StartTimer, TimerFired
-from gossipchat.log.batch import Batch, sign_batch
-from gossipchat.log.entry import GENESIS, Entry
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import (
@@ -68,53 +68,6 @@ def make_batches(
     """Return the first ``count`` batches of the author with the given number."""
     writer = author(number)
     return [next_batch(writer, entries, size) for _ in range(count)]
-
-
-def hashes_of(batch: Batch) -> list[bytes]:
-    """Return the hash of each entry of a batch."""
-    return [batch.hash_at(seq) for seq in range(batch.first, batch.last + 1)]
-
-
-class EntryTree:
-    """
-    The entries of every branch of ``FEED``, from which tests can sign new batches.
-
-    Attributes:
-        contents: The encoded entries, by hash.
-        has_fork: Whether two entries have the same predecessor.
-    """
-
-    def __init__(self, batches: Iterable[Batch]) -> None:
-        """Collect the entries from batches that are in order. Ignore other feeds."""
-        self.contents: dict[bytes, bytes] = {}
-        self._chains = {GENESIS: [GENESIS]}
-        for batch in batches:
-            if batch.signed == FEED:
-                for seq, content in enumerate(batch.contents, batch.first):
-                    entry_hash = batch.hash_at(seq)
-                    self.contents[entry_hash] = content
-                    earlier = self._chains[batch.hash_at(seq - 1)]
-                    self._chains[entry_hash] = [*earlier, entry_hash]
-        predecessors = {self._chains[entry_hash][-2] for entry_hash in self.contents}
-        self.has_fork = len(predecessors) < len(self.contents)
-
-    def chain_to(self, tip: bytes) -> list[bytes]:
-        """Return the hashes up to an entry, indexed by sequence number."""
-        return self._chains[tip]
-
-    def hash_at(self, tip: bytes, seq: int) -> bytes:
-        return self._chains[tip][seq]
-
-    def sign(self, tip: bytes, first: int, last: int) -> Batch:
-        """Sign entries ``first`` to ``last`` of the branch ending at hash ``tip``."""
-        chain = self._chains[tip]
-        contents = [self.contents[entry] for entry in chain[first : last + 1]]
-        return sign_batch(_private_key(1), FEED, first, chain[first - 1], contents)
-
-    def random_batch(self, rng: Random) -> Batch:
-        tip = rng.choice(list(self.contents))
-        last = len(self._chains[tip]) - 1
-        return self.sign(tip, max(1, last - rng.choice((0, 1, 2, 5, 20))), last)
 
 
 def batches_frame(*batches: Batch) -> Batches:

@@ -1,8 +1,8 @@
 """
-A seeded fuzz test of how several nodes converge on a forked and rebatched feed.
+A seeded fuzz test of how several nodes converge on a forked feed.
 
-An author hands its entries to random nodes, in random order and in batches with random
-boundaries. Meanwhile the nodes replicate, restart and apply retention. Each node writes
+An author hands its batches to random nodes, in random order and some of them several
+times. Meanwhile the nodes replicate, restart and apply retention. Each node writes
 to the real tables of an in-memory database, some time after it has asked to, as the
 writer thread does. Each seed replays exactly.
 """
@@ -29,7 +29,6 @@ from gossipchat.types import EntryId
 from gossipchat.wire.frames import Frame, decode_frame, encode_frame
 from tests.unit.replication.builders import (
     FEED,
-    EntryTree,
     ReplicationHarness,
     author,
     batches_frame,
@@ -38,7 +37,6 @@ from tests.unit.replication.builders import (
 from tests.unit.store.builders import WALL, make_entry, persist_request
 
 SEEDS = range(20)
-RETENTION_REGRESSION_SEEDS = [20, 40, 95, 96, 98, 199]
 NODE_COUNT = 3
 AUTHOR_LINK = 99
 MAX_FORKS = 4
@@ -47,7 +45,7 @@ MAX_FORKS = 4
 
 def write_forking_feed(rng: Random) -> list[Batch]:
     """
-    Build a feed of one-entry batches, one second apart, that may fork at any entry.
+    Build a feed of small batches, one second apart, that may fork after any batch.
     """
     writers = [author(1)]
     batches = []
@@ -55,8 +53,11 @@ def write_forking_feed(rng: Random) -> list[Batch]:
     for second in range(rng.choice((8, 30, 80))):
         if len(writers) <= MAX_FORKS and rng.random() < fork_probability:
             writers.append(copy.copy(rng.choice(writers)))
-        entry = make_entry(f"message {second}", wall_ms=WALL + 1000 * second)
-        batches.append(rng.choice(writers).compose([entry]))
+        entries = [
+            make_entry(f"message {second}.{index}", wall_ms=WALL + 1000 * second)
+            for index in range(rng.choice((1, 1, 2, 3)))
+        ]
+        batches.append(rng.choice(writers).compose(entries))
     return batches
 
 
@@ -188,8 +189,7 @@ class Fuzzer:
     def __init__(self, seed: int, *, has_retention: bool) -> None:
         self._rng = Random(seed)
         self._has_retention = has_retention
-        self.entries = write_forking_feed(self._rng)
-        self._tree = EntryTree(self.entries)
+        self.batches = write_forking_feed(self._rng)
         self.nodes = {
             number: Node(number, cache_bytes=self._rng.choice((1, 1 << 20)))
             for number in range(1, NODE_COUNT + 1)
@@ -202,9 +202,10 @@ class Fuzzer:
         rng = self._rng
         if rng.random() < 0.5:
             self._connect(self.links)
-        for _ in range(len(self.entries)):
+        for _ in range(len(self.batches)):
             node = rng.choice(list(self.nodes.values()))
-            self._hand_over(node, self._tree.random_batch(rng))
+            start = rng.randrange(len(self.batches))
+            self._hand_over(node, *self.batches[start : start + rng.choice((1, 2, 6))])
             for _ in range(rng.choice((0, 3, 30))):
                 self._step()
             draw = rng.random()
@@ -212,12 +213,12 @@ class Fuzzer:
                 node.start()
                 self._connect([link for link in self.links if node.number in link])
             elif draw < 0.15 and self._has_retention:
-                node.trim(rng.randrange(len(self.entries) // 2))
+                node.trim(rng.randrange(len(self.batches) // 2))
 
         self._connect(self.links)
         self._settle(seconds=30)
         # The author makes sure that each of its entries has reached some node.
-        for batch in self.entries:
+        for batch in self.batches:
             self._hand_over(rng.choice(list(self.nodes.values())), batch)
             self._settle(seconds=0)
         self._settle(seconds=200)
@@ -226,9 +227,9 @@ class Fuzzer:
         self._settle(seconds=100)
         assert self._frame_count == frame_count, "the nodes never stop repairing"
 
-    def _hand_over(self, node: Node, batch: Batch) -> None:
+    def _hand_over(self, node: Node, *batches: Batch) -> None:
         node.open_link(AUTHOR_LINK)
-        node.handle(events.FrameReceived(AUTHOR_LINK, batches_frame(batch)))
+        node.handle(events.FrameReceived(AUTHOR_LINK, batches_frame(*batches)))
         node.handle(events.LinkEnded(AUTHOR_LINK, "leaving"))
 
     def _connect(self, links: list[tuple[int, int]]) -> None:
@@ -268,7 +269,7 @@ def test_all_nodes_store_each_entry_once_and_agree_on_its_id(seed: int) -> None:
     fuzzer.run()
 
     first, *others = fuzzer.nodes.values()
-    assert len(first.messages()) == len(fuzzer.entries)
+    assert len(first.messages()) == sum(batch.count for batch in fuzzer.batches)
     for node in others:
         assert node.messages() == first.messages()
         assert node.digest() == first.digest()
@@ -276,7 +277,7 @@ def test_all_nodes_store_each_entry_once_and_agree_on_its_id(seed: int) -> None:
         node.check_database()
 
 
-@pytest.mark.parametrize("seed", [*SEEDS, *RETENTION_REGRESSION_SEEDS])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_nodes_with_retention_replicate_all_unexpired_entries_without_duplicates(
     seed: int,
 ) -> None:

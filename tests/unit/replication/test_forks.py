@@ -1,7 +1,8 @@
-"""Tests for rebatched entries, for forks that meet retention and for hostile forks."""
+"""Tests for duplicates, for forks that meet retention and for hostile forks."""
 
+from collections import Counter
 from copy import copy
-from itertools import permutations
+from itertools import chain, permutations
 
 import pytest
 
@@ -14,22 +15,18 @@ from gossipchat.effects import (
     Publish,
     Rename,
 )
-from gossipchat.errors import DecodeError
-from gossipchat.log.batch import PREV_OFFSET, Batch, verify_batch
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import MAX_BRANCHES, Segment, branch_of
-from gossipchat.replication.comparison import MAX_WORK_PER_EVENT
 from gossipchat.replication.events import CorruptionFound, FloorRaised, Load, Loaded
 from gossipchat.replication.forks import MAX_PROVISIONAL_BRANCHES
-from gossipchat.replication.intake import COMPARE_DELAY
+from gossipchat.replication.intake import COMPARE_DELAY, MAX_COMPARISONS_PER_EVENT
 from gossipchat.replication.pull import WANT_TIMEOUT
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Batches, FeedRanges, Have, Want
 from tests.unit.replication.builders import (
     FEED,
-    EntryTree,
     ReplicationHarness,
     author,
-    hashes_of,
     have,
     lack,
     next_batch,
@@ -37,50 +34,53 @@ from tests.unit.replication.builders import (
 )
 
 
-def make_chains(shared: int, length: int, count: int = 2) -> list[Batch]:
-    """Return one batch per branch, each with all entries from 1 up to ``length``."""
+def make_chains(shared: int, length: int, count: int = 2) -> list[list[Batch]]:
+    """Return each branch's one-entry batches, from 1 up to ``length``."""
     writer = author(1)
-    trunk = [next_batch(writer, shared)] if shared else []
-    tails = [next_batch(copy(writer), length - shared, size) for size in range(count)]
-    tree = EntryTree([*trunk, *tails])
-    return [tree.sign(tail.tip, 1, length) for tail in tails]
+    trunk = [next_batch(writer) for _ in range(shared)]
+    chains = []
+    for size in range(count):
+        clone = copy(writer)
+        tail = [next_batch(clone, size=size) for _ in range(length - shared)]
+        chains.append(trunk + tail)
+    return chains
 
 
 # Both chains have eight entries, of which the first three are the same.
 LEFT, RIGHT = make_chains(shared=3, length=8)
-TREE = EntryTree([LEFT, RIGHT])
-LEFT_ID = branch_of(FEED, 4, LEFT.hash_at(4))
-RIGHT_ID = branch_of(FEED, 4, RIGHT.hash_at(4))
+LEFT_ID = branch_of(FEED, 4, LEFT[3].tip)
+RIGHT_ID = branch_of(FEED, 4, RIGHT[3].tip)
+RIGHT_TIP = RIGHT[-1].tip[:8]
 
 
-def left(first: int, last: int) -> Batch:
-    return TREE.sign(LEFT.tip, first, last)
+def left(first: int, last: int) -> list[Batch]:
+    return LEFT[first - 1 : last]
 
 
-def right(first: int, last: int) -> Batch:
-    return TREE.sign(RIGHT.tip, first, last)
+def right(first: int, last: int) -> list[Batch]:
+    return RIGHT[first - 1 : last]
 
 
-def deliver(node: ReplicationHarness, *batches: Batch) -> list[bytes]:
-    """Receive and persist batches in turn, and return the accepted entries' hashes."""
-    accepted = []
-    for batch in batches:
+def deliver(node: ReplicationHarness, *ranges: list[Batch]) -> list[Batch]:
+    """Receive and persist batches in turn, and return those that were accepted."""
+    accepted: list[Batch] = []
+    for batch in chain(*ranges):
         effects = node.receive_batches(1, batch)
         for effect in effects:
             if isinstance(effect, Load):
                 effects += node.handle(read(node, effect))
             elif isinstance(effect, BatchesArrived):
                 node.handle(BatchesPersisted(effect.batches))
-                for arrived in effect.batches:
-                    accepted += hashes_of(arrived)
+                accepted += effect.batches
     return accepted
 
 
 def read(node: ReplicationHarness, load: Load) -> Loaded:
-    """Respond to a ``Load`` with one entry of the branch ``LEFT`` or ``RIGHT``."""
+    """Respond to a ``Load`` with one batch of the branch ``LEFT`` or ``RIGHT``."""
     segment = node.core.state.inventory[load.feed].segment_at(load.first)
     assert segment is not None
-    batch = TREE.sign(segment.tip, load.first, load.first).with_feed(load.feed)
+    branch = LEFT if LEFT[segment.last - 1].tip == segment.tip else RIGHT
+    batch = branch[load.first - 1].with_feed(load.feed)
     return Loaded(load.link, load.feed, load.first, load.last, batches=(batch,))
 
 
@@ -97,7 +97,7 @@ def take_wants_after_timeout(node: ReplicationHarness) -> list[Want]:
     return take_wants(node)
 
 
-# --- The same entries in different batches --------------------------------------------
+# --- Duplicates and branches ----------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -111,25 +111,25 @@ def take_wants_after_timeout(node: ReplicationHarness) -> list[Want]:
         pytest.param([(2, 2), (5, 6), (1, 8)], id="enclosing"),
     ],
 )
-def test_entries_that_are_signed_in_several_batches_are_accepted_once(
+def test_batches_that_arrive_repeatedly_are_accepted_once(
     ranges: list[tuple[int, int]],
 ) -> None:
-    node = ReplicationHarness(1)
+    node = ReplicationHarness(1, cache_bytes=1)
 
     accepted = deliver(node, *(left(first, last) for first, last in ranges))
 
-    assert sorted(accepted) == sorted(hashes_of(LEFT))
+    assert Counter(accepted) == Counter(LEFT)
     assert layout(node) == {FEED: ((1, 8),)}
     assert node.effects_of(Notify) == []
 
 
-def test_branch_ids_depend_on_neither_batch_boundaries_nor_arrival_order() -> None:
+def test_branch_ids_do_not_depend_on_which_ranges_arrive_first() -> None:
     for batches in permutations([left(1, 5), left(5, 8), right(2, 6), right(7, 8)]):
         node = ReplicationHarness(1)
 
         accepted = deliver(node, *batches)
 
-        assert sorted(accepted) == sorted(TREE.contents)
+        assert Counter(accepted) == Counter(LEFT + right(4, 8))
         assert layout(node) == {
             FEED: ((1, 3),),
             LEFT_ID: ((4, 8),),
@@ -137,64 +137,26 @@ def test_branch_ids_depend_on_neither_batch_boundaries_nor_arrival_order() -> No
         }
 
 
-def test_fork_inside_a_batch_that_is_being_written_waits_for_the_write() -> None:
-    node = ReplicationHarness(1)
-    node.receive_batches(1, LEFT, RIGHT)
-    node.advance(1)
-    assert layout(node) == {FEED: ((1, 8),)}
-
-    node.handle(BatchesPersisted((LEFT,)))
-    node.advance(COMPARE_DELAY)
-
-    assert layout(node).keys() == {FEED, LEFT_ID, RIGHT_ID}
-
-
 def test_local_entries_are_kept_if_duplicates_from_a_clone_cannot_be_written() -> None:
     """Our batch reached the disk first, so the store refuses the clone's batch."""
     node = ReplicationHarness(1)
-    node.receive_batches(1, left(1, 2))
+    node.receive_batches(1, LEFT[0])
 
-    node.handle(Publish(left(1, 3)))
-    node.handle(BatchesNotPersisted((left(1, 2),)))
+    node.handle(Publish(LEFT[0]))
+    node.handle(BatchesNotPersisted((LEFT[0],)))
     node.advance(COMPARE_DELAY)
 
-    assert layout(node) == {FEED: ((1, 3),)}
+    assert layout(node) == {FEED: ((1, 1),)}
 
 
-def test_neighbor_cannot_make_a_node_store_an_honest_batch_in_pieces() -> None:
-    """
-    Every excerpt contains the whole batch, so storing each one separately would use up
-    the author's quota.
-    """
-    node = ReplicationHarness(1)
-
-    node.receive_batches(1, *(LEFT.excerpt(seq, seq) for seq in range(1, 9)))
-
-    assert node.effects_of(BatchesArrived) == [BatchesArrived((LEFT,))]
-
-
-@pytest.mark.parametrize("offset", [1, 40, 48, 49, PREV_OFFSET, -1])
-def test_partial_batch_excerpt_with_an_altered_header_or_content_is_invalid(
-    offset: int,
-) -> None:
-    encoded = bytearray(LEFT.excerpt(3, 5).encoded)
-    assert verify_batch(Batch.parse(bytes(encoded))) == LEFT.hash_at(5)
-
-    encoded[offset] ^= 1
-
-    with pytest.raises(DecodeError):
-        verify_batch(Batch.parse(bytes(encoded)))
-
-
-def test_corrupt_batch_is_repaired_from_copies_that_were_batched_differently() -> None:
+def test_corrupt_batch_at_a_fork_point_moves_to_its_branch_and_is_repaired() -> None:
     node = ReplicationHarness(1)
     deliver(node, LEFT)
-    node.handle(CorruptionFound(FEED, Segment.of(LEFT)))
+    node.handle(CorruptionFound(FEED, Segment.of(LEFT[3])))
 
-    assert deliver(node, left(1, 4), left(5, 8)) == hashes_of(left(5, 8))
-    assert deliver(node, left(1, 4), left(5, 8)) == hashes_of(left(1, 4))
+    assert deliver(node, RIGHT, LEFT) == right(4, 8) + left(4, 4)
 
-    assert layout(node) == {FEED: ((1, 8),)}
+    assert layout(node) == {FEED: ((1, 3),), LEFT_ID: ((4, 8),), RIGHT_ID: ((4, 8),)}
 
 
 def test_entries_after_a_gap_are_not_merged_with_another_branch() -> None:
@@ -229,9 +191,9 @@ def test_request_is_repeated_until_the_neighbor_says_that_it_lacks_the_entries(
     node = ReplicationHarness(1)
     deliver(node, left(1, 7), *([] if reason == "offer" else [left(8, 8)]))
     if reason == "corrupt copy":
-        node.handle(CorruptionFound(FEED, Segment.of(left(8, 8))))
+        node.handle(CorruptionFound(FEED, Segment.of(LEFT[-1])))
     else:
-        node.receive(1, Have((FeedRanges.of(FEED, ((1, 8),), tip=RIGHT.tip[:8]),)))
+        node.receive(1, Have((FeedRanges.of(FEED, ((1, 8),), tip=RIGHT_TIP),)))
     assert take_wants(node) == [want(8, 8)]
     assert take_wants_after_timeout(node) == [want(8, 8)]
 
@@ -259,42 +221,43 @@ def test_newer_entries_of_a_branch_are_accepted_after_its_fork_point_has_expired
 ):
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
-    node.handle(FloorRaised(FEED, floor=5, tip=LEFT.hash_at(5)))
+    node.handle(FloorRaised(FEED, floor=5, tip=LEFT[4].tip))
 
     accepted = deliver(node, LEFT, RIGHT, left(4, 8), right(4, 8))
 
-    assert accepted == hashes_of(right(6, 8))
+    assert accepted == right(5, 8)
 
 
 def test_retention_in_one_fork_branch_does_not_hide_the_entries_of_another() -> None:
     node = ReplicationHarness(1)
     deliver(node, LEFT, right(4, 4))
-    node.handle(FloorRaised(LEFT_ID, floor=8, tip=LEFT.tip))
+    node.handle(FloorRaised(LEFT_ID, floor=8, tip=LEFT[-1].tip))
 
     accepted = deliver(node, left(6, 7), right(5, 6), LEFT, RIGHT)
 
-    assert accepted == hashes_of(right(5, 8))
+    assert accepted == right(5, 8)
 
 
 def test_retention_also_deletes_entries_that_have_just_moved_to_a_fork_branch() -> None:
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8), right(4, 4))
 
-    node.handle(FloorRaised(FEED, floor=5, tip=LEFT.hash_at(5)))
+    node.handle(FloorRaised(FEED, floor=5, tip=LEFT[4].tip))
 
     assert layout(node) == {LEFT_ID: ((6, 8),), RIGHT_ID: ((4, 4),)}
-    assert deliver(node, LEFT, RIGHT) == hashes_of(right(5, 8))
+    assert deliver(node, LEFT, RIGHT) == right(5, 8)
 
 
 def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -> None:
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
-    node.handle(FloorRaised(FEED, floor=5, tip=LEFT.hash_at(5)))
-    item = FeedRanges.of(RIGHT_ID, ((4, 8),), tip=RIGHT.tip[:8], signed=FEED.epoch)
+    node.handle(FloorRaised(FEED, floor=5, tip=LEFT[4].tip))
+    item = FeedRanges.of(RIGHT_ID, ((4, 8),), tip=RIGHT_TIP, signed=FEED.epoch)
     node.receive(1, Have((item,)))
     assert take_wants(node) == [want(6, 8, feed=RIGHT_ID)]
 
-    node.receive(1, Batches((right(4, 8).encoded,), branch=RIGHT_ID.epoch))
+    encoded = tuple(batch.encoded for batch in right(6, 8))
+    node.receive(1, Batches(encoded, branch=RIGHT_ID.epoch))
     node.receive(1, Have((item,)))
 
     assert node.core.entries == 6
@@ -319,7 +282,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
         writers.append(writer)
         if not is_attached:
             next_batch(writer, size=number)
-        deliver(node, next_batch(writer, size=number))
+        deliver(node, [next_batch(writer, size=number)])
         node.drain(1)
         node.drain(2)
 
@@ -331,12 +294,11 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
 
 def test_branch_over_the_fork_limit_is_not_fetched_again_until_a_slot_is_free() -> None:
     chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
-    tree = EntryTree(chains)
-    *stored, refused = [tree.sign(chain.tip, 3, 3) for chain in chains]
+    *stored, refused = [batches[-1] for batches in chains]
     their_id = FeedId(FEED.author, 77)
     item = FeedRanges.of(their_id, ((3, 3),), tip=refused.tip[:8], signed=FEED.epoch)
     node = ReplicationHarness(1, 2)
-    deliver(node, *stored)
+    deliver(node, stored)
     node.receive(2, Batches((refused.encoded,), branch=their_id.epoch))
     node.drain_all()
 
@@ -347,31 +309,28 @@ def test_branch_over_the_fork_limit_is_not_fetched_again_until_a_slot_is_free() 
     assert want(3, 3, feed=their_id) in take_wants(node)
 
 
-def test_comparisons_with_large_batches_are_spread_over_several_events() -> None:
-    """Each small duplicate makes the node hash all 256 entries of a stored batch."""
-    stored = next_batch(author(1), entries=256)
-    tree = EntryTree([stored])
-    duplicates = [tree.sign(stored.tip, seq, seq) for seq in range(1, 41)]
-    node = ReplicationHarness(1)
-    deliver(node, stored)
+def test_batches_that_waited_for_a_disk_read_are_compared_over_several_events() -> None:
+    node = ReplicationHarness(1, cache_bytes=1)
+    deliver(node, LEFT)
+    duplicates = [LEFT[0], *[LEFT[-1]] * 200]
 
     node.receive_batches(1, *duplicates)
+    node.handle(read(node, node.effects_of(Load)[-1]))
     node.advance(1)
 
     counts = [c.amount for c in node.effects_of(Count) if c.name == "batches.duplicate"]
     assert sum(counts) == len(duplicates)
-    assert max(counts) * 256 <= 2 * 32 * MAX_WORK_PER_EVENT
+    assert max(counts) <= MAX_COMPARISONS_PER_EVENT
 
 
 def test_fetching_older_entries_of_a_long_branch_does_not_change_its_id_each_time() -> (
     None
 ):
     ours, theirs = make_chains(shared=0, length=200)
-    tree = EntryTree([theirs])
     node = ReplicationHarness(1)
-    deliver(node, ours, tree.sign(theirs.tip, 101, 200))
+    deliver(node, ours, theirs[100:])
 
-    deliver(node, *(tree.sign(theirs.tip, seq, seq) for seq in range(100, 1, -1)))
+    deliver(node, theirs[99:0:-1])
 
     moves = node.effects_of(Rename)
     assert sum(move.part.last - move.part.first + 1 for move in moves) < 100

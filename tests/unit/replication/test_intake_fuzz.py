@@ -1,10 +1,9 @@
 """
 A seeded fuzz test of how a node inserts batches.
 
-One node receives the batches of a forking feed in random order, with duplicates, and
-with the same entries signed again in other batches. They are mixed with register
-values, disk corruption, retention and faulty disk reads. The test checks the inventory
-after every event. Each seed replays exactly.
+One node receives the batches of a forking feed in random order and with duplicates.
+They are mixed with register values, disk corruption, retention and faulty disk reads.
+The test checks the inventory after every event. Each seed replays exactly.
 """
 
 import copy
@@ -40,17 +39,12 @@ from gossipchat.wire.frames import encode_frame
 from tests.unit.replication.builders import (
     FEED,
     LOCAL_KEY,
-    EntryTree,
     author,
     batches_frame,
-    hashes_of,
     key,
 )
 
-SEEDS = [*range(100), 393, 638, 1118]
-"""The last three are regression tests. Seeds 393 and 638 compare batches with corrupt
-ones, and 1118 made a node merge a branch with a segment that it did not chain to."""
-
+SEEDS = range(100)
 LINKS = (1, 2)
 
 
@@ -94,12 +88,9 @@ class Fuzzer:
         rng = Random(seed)
         self._rng = rng
         self.batches = make_random_batches(rng)
-        self._tree = EntryTree(self.batches)
-        # A separate generator keeps the original batches of each seed unchanged.
-        extra = Random(-seed)
-        for _ in range(extra.choice((0, 5, 30))):
-            position = extra.randrange(len(self.batches))
-            self.batches.insert(position, self._tree.random_batch(extra))
+        self._by_tip = {
+            batch.tip: batch for batch in self.batches if batch.signed == FEED
+        }
         self.counters: Counter[str] = Counter()
         config = ReplicationConfig(
             cache_bytes=rng.choice((1, 1 << 20)),
@@ -163,10 +154,10 @@ class Fuzzer:
                     if stored.feed != victim.feed or stored.last > victim.last
                 ]
                 return events.FloorRaised(victim.feed, victim.last, victim.tip)
-            if self._corrupt.isdisjoint(hashes_of(victim)):
-                self._corrupt.update(hashes_of(victim))
+            if victim.tip not in self._corrupt:
+                self._corrupt.add(victim.tip)
                 return events.CorruptionFound(victim.feed, Segment.of(victim))
-        if draw < 0.10 and self._corrupt.isdisjoint(hashes_of(batch)):
+        if draw < 0.10 and batch.tip not in self._corrupt:
             self._published.append(batch)
             return Publish(batch)
         if draw < 0.15:
@@ -205,35 +196,21 @@ class Fuzzer:
 
     def _write(self, batches: tuple[Batch, ...]) -> None:
         for batch in batches:
-            hashes = hashes_of(batch)
             if batch.tip in self._corrupt:
-                assert self._corrupt.issuperset(hashes), "an entry was accepted twice"
-                self._corrupt.difference_update(hashes)
-                self._rename(batch.feed, batch.feed, Segment.of(batch))
+                self._corrupt.remove(batch.tip)
+                self.counters["repairs"] += 1
                 continue
-            assert self._ever_accepted.isdisjoint(hashes), "an entry was accepted twice"
-            self._ever_accepted.update(hashes)
+            assert batch.tip not in self._ever_accepted, "a batch was accepted twice"
+            self._ever_accepted.add(batch.tip)
             self._stored.append(batch)
-            self.counters["excerpts"] += batch.excerpt_of is not None
         self._pending.append(BatchesPersisted(batches))
 
     def _rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
-        kept = []
-        for batch in self._stored:
-            first = max(batch.first, part.first)
-            last = min(batch.last, part.last)
-            is_moved = batch.feed == old and batch.signed == FEED and first <= last
-            if not is_moved or self._tree.hash_at(part.tip, last) != batch.hash_at(
-                last
-            ):
-                kept.append(batch)
-                continue
-            kept.append(batch.excerpt(first, last).with_feed(new))
-            if batch.first < first:
-                kept.append(batch.excerpt(batch.first, first - 1))
-            if last < batch.last:
-                kept.append(batch.excerpt(last + 1, batch.last))
-        self._stored = kept
+        moved = self._tips_in(part)
+        self._stored = [
+            batch.with_feed(new) if batch.feed == old and batch.tip in moved else batch
+            for batch in self._stored
+        ]
 
     def _read(self, load: Load) -> Loaded:
         """Complete a read, which sometimes finds nothing or returns a corrupt copy."""
@@ -246,9 +223,7 @@ class Fuzzer:
         if draw < 0.05:
             found = []
         elif draw < 0.15:
-            found = [
-                replace(batch, signature=bytes(64), excerpt_of=None) for batch in found
-            ]
+            found = [replace(batch, signature=bytes(64)) for batch in found]
         return Loaded(load.link, load.feed, load.first, load.last, tuple(found))
 
     # --- Invariants -------------------------------------------------------------------
@@ -257,7 +232,8 @@ class Fuzzer:
         """Return whether two batches conflict, or another process uses our feed."""
         if feed.author == self._node.local_key:
             return True
-        return feed == FEED and self._tree.has_fork
+        predecessors = {batch.prev for batch in self._by_tip.values()}
+        return feed == FEED and len(predecessors) < len(self._by_tip)
 
     def _check_inventory(self) -> None:
         """Check that the inventory is consistent, and that it matches the disk."""
@@ -272,42 +248,44 @@ class Fuzzer:
         assert pending_usage.used == sum(item.footprint for item in pending) + overhead
 
         held = [
-            (entry_hash, feed.id)
+            (tip, feed.id)
             for feed in logs
             if feed.signed == FEED
-            for entry_hash in self._hashes_in(feed)
+            for tip in self._hashes_in(feed)
         ]
         assert len(held) == len(dict(held)), "an entry is stored in two feeds"
         self._store_published(dict(held))
         on_disk = [
-            (entry_hash, batch.feed)
-            for batch in self._stored
-            if batch.signed == FEED
-            for entry_hash in hashes_of(batch)
+            (batch.tip, batch.feed) for batch in self._stored if batch.signed == FEED
         ]
         assert sorted(held) == sorted(on_disk), "the inventory and the disk differ"
 
     def _store_published(self, held: dict[bytes, FeedId]) -> None:
         """Put local entries on the fake disk once the node has accepted them."""
         for batch in self._published:
-            for seq, entry_hash in enumerate(hashes_of(batch), batch.first):
-                if entry_hash in held and entry_hash not in self._ever_accepted:
-                    self._ever_accepted.add(entry_hash)
-                    excerpt = batch.excerpt(seq, seq)
-                    self._stored.append(excerpt.with_feed(held[entry_hash]))
+            if batch.tip in held and batch.tip not in self._ever_accepted:
+                self._ever_accepted.add(batch.tip)
+                self._stored.append(batch.with_feed(held[batch.tip]))
 
     def _hashes_in(self, feed: Feed) -> list[bytes]:
-        """Check that each segment is one unbroken hash chain, and list its entries."""
+        """Check that each segment is one unbroken hash chain, and list its tips."""
         for earlier, later in pairwise(feed.segments):
             assert earlier.last + 1 < later.first, "segments touch or overlap"
         hashes = []
         for segment in feed.segments:
             assert segment.first > feed.floor, "a segment is below the floor"
-            chain = self._tree.chain_to(segment.tip)
-            assert len(chain) == segment.last + 1
-            assert chain[segment.first - 1] == segment.prev, "a segment mixes branches"
-            hashes += chain[segment.first :]
+            hashes += self._tips_in(segment)
         return hashes
+
+    def _tips_in(self, segment: Segment) -> list[bytes]:
+        batch = self._by_tip[segment.tip]
+        assert batch.last == segment.last
+        tips = [batch.tip]
+        while batch.first > segment.first:
+            batch = self._by_tip[batch.prev]
+            tips.append(batch.tip)
+        assert Segment.of(batch).root == segment.root, "a segment mixes branches"
+        return tips
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -321,7 +299,7 @@ def test_fuzzer_reaches_forks_and_every_reason_for_dropping_a_batch() -> None:
     """Guard against changes that stop the fuzzer from reaching these code paths."""
     expected = {
         "forks",
-        "excerpts",
+        "repairs",
         "batches.accepted",
         "batches.duplicate",
         "dropped.branches",

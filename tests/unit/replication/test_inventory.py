@@ -156,8 +156,7 @@ def make_fork(trunk_length: int, *branch_lengths: int) -> list[list[Batch]]:
 
 
 def branch_id(first_batch: Batch) -> FeedId:
-    first = first_batch.first
-    return branch_of(FEED, first, first_batch.hash_at(first))
+    return branch_of(FEED, first_batch.first, first_batch.tip)
 
 
 @given(st.data())
@@ -192,7 +191,7 @@ def test_batch_that_overlaps_uncached_entries_is_compared_with_the_copy_on_disk(
     node.handle(Loaded(load.link, load.feed, load.first, load.last, batches=(stored,)))
 
     moved = Segment(first=3, last=8, prev=stored.prev, tip=ours[-1].tip)
-    rename = Rename(FEED, branch_id(stored), moved, first_hash=stored.hash_at(3))
+    rename = Rename(FEED, branch_id(stored), moved, first_hash=stored.tip)
     assert node.effects_of(Rename) == ([rename] if is_fork else [])
     assert node.effects_of(Notify) == ([Notify(ForkSeen(FEED, 3))] if is_fork else [])
     assert node.core.entries == (10 if is_fork else 8)

@@ -93,7 +93,7 @@ def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
     conflicting = next_batch(author(1), entries=2, size=1)
     node.receive_batches(1, BATCHES[0], conflicting)
     node.drain_all()
-    branch = branch_of(FEED, 1, BATCHES[0].hash_at(1))
+    branch = branch_of(FEED, 1, BATCHES[0].tip)
 
     node.receive(1, have(1, 100, feed=branch))
     node.receive(2, have(1, 200, feed=branch))

@@ -278,15 +278,15 @@ def test_future_dated_message_is_erased_before_it_is_due(store: BlockingStore) -
     assert store.reveal(DUE).messages == ()
 
 
-def test_deleted_body_is_erased_from_both_stored_parts_of_a_forked_batch(
+def test_deleted_body_is_erased_from_a_batch_that_has_moved_to_a_branch(
     store: BlockingStore,
 ) -> None:
-    """Each stored part contains the whole batch, including the other part's entries."""
     ann = Sender()
-    batch = ann.send("trunk", SENSITIVE)
+    store.put(ann.send("trunk"))
+    batch = ann.send(SENSITIVE)
     store.put(batch)
-    branch = branch_of(batch.feed, 2, batch.hash_at(2))
-    moved = Segment.of(batch.excerpt(2, 2))
+    branch = branch_of(batch.feed, 2, batch.tip)
+    moved = Segment.of(batch)
     store.raw.rename(Rename(old=batch.feed, new=branch, part=moved))
     store.flush()
     assert len(stored_batches(store, branch)) == 1

@@ -228,36 +228,19 @@ def test_fork_at_a_corrupt_batch_shows_each_message_once(
     assert replication.core.entries == 2 + len(incoming)
 
 
-def test_fork_inside_a_stored_batch_splits_it_into_parts_that_still_verify(
+def test_same_entries_with_other_batch_boundaries_are_a_fork(
     store: BlockingStore,
 ) -> None:
     contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
-    store.put(sign_batch(ANN, FEED, 1, TRUNK.prev, contents))
-    replication = ReplicationHarness(1, feeds=store.restart().feeds.values())
-
-    deliver(replication, store, [RIGHT])
-
-    feeds = store.restart().feeds
-    assert {feed.id: feed.ranges for feed in feeds.values()} == {
-        FEED: ((1, 1),),
-        branch_id(LEFT): ((2, 3),),
-        branch_id(RIGHT): ((2, 2),),
-    }
-    assert store.texts() == ["trunk", "left", "left next", "right"]
-    assert not any(verify_batches(store.reader, last_n=9))
-
-
-def test_corrupt_batch_is_repaired_from_smaller_batches(store: BlockingStore) -> None:
-    contents = TRUNK.contents + LEFT.contents + LEFT_NEXT.contents
     whole = sign_batch(ANN, FEED, 1, TRUNK.prev, contents)
     store.put(whole)
-    corrupt = whole.encoded.replace(b"left", b"lift").hex()
-    state = store.restart(f"UPDATE runs SET encoded = x'{corrupt}'")
-    replication = ReplicationHarness(1, feeds=state.feeds.values())
-    report_corruption(replication, store)
+    replication = ReplicationHarness(1, feeds=store.restart().feeds.values())
 
-    deliver(replication, store, [LEFT_NEXT, LEFT, TRUNK])
+    deliver(replication, store, [TRUNK, LEFT])
 
-    assert store.reader.batches(FEED, 1, 3, 1 << 20) == [TRUNK, LEFT, LEFT_NEXT]
+    feeds = store.restart().feeds
+    assert {feed.id: feed.ranges for feed in feeds.values() if feed.ranges} == {
+        branch_id(whole): ((1, 3),),
+        branch_id(TRUNK): ((1, 2),),
+    }
     assert not any(verify_batches(store.reader, last_n=9))
-    assert store.texts() == ["trunk", "left", "left next"]

@@ -330,25 +330,6 @@ def test_members_and_messages_are_independent_of_arrival_order(orders: int) -> N
         assert node.texts() == HONEST
 
 
-def test_batching_does_not_affect_which_messages_stay_valid_after_a_kick() -> None:
-    """
-    Ann removes Bob after his first message. Cat has that message and Bob's second one
-    in a single batch.
-    """
-    ann, bob, cat, *_ = family("bob say hello; sync")
-    kept = bob.forge(*bob.encrypted("kept"))
-    late = bob.forge(*bob.encrypted("late"))
-    contents = kept.contents + late.contents
-    both = sign_batch(bob.signing_key, kept.feed, kept.first, kept.prev, contents)
-    ann.receive([kept])
-    cat.receive([both])
-
-    ann.perform("kick", "bob")
-    sync(ann, cat)
-
-    assert ann.texts() == cat.texts() == ["kept", "hello"]
-
-
 def test_member_promoted_by_the_founder_survives_removal_of_the_inviter() -> None:
     """
     Bob invited Dan, whom the founder then promoted, so Dan stays when Bob is kicked.
