@@ -224,13 +224,23 @@ class MemoryCap(Generic[Key]):
         """Return whether ``growth`` more bytes fit. A refusal counts as an overflow."""
         if self.used + growth <= self.limit:
             return True
-        self._overflows += 1
+        self.record_overflow()
         return False
+
+    def record_overflow(self) -> None:
+        """Count an item that was refused or evicted for lack of room."""
+        self._overflows += 1
 
     def charge(self, key: Key, size: int) -> None:
         """Set the estimated memory that an item keeps alive, even beyond the cap."""
         self.used += size - self.size_of(key)
         self._sizes[key] = size
+
+    def grow(self, key: Key, growth: int) -> None:
+        """Change the size of an item, and release it if its size is then zero."""
+        self.charge(key, self.size_of(key) + growth)
+        if not self._sizes[key]:
+            self.release(key)
 
     def release(self, key: Key) -> None:
         """Stop counting an item. An item that is not charged is ignored."""
@@ -246,7 +256,7 @@ class MemoryCap(Generic[Key]):
         while self.used > self.limit:
             largest = max(self._sizes, key=self.size_of)
             self.release(largest)
-            self._overflows += 1
+            self.record_overflow()
             yield largest
 
     def usage(self) -> MemoryUsage:

@@ -16,8 +16,8 @@ from msgspec import Struct, field
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.events import RoomRecord
 from gossipchat.log.batch import Batch
-from gossipchat.memory import MIB, Budget
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId
+from gossipchat.memory import MIB
+from gossipchat.types import BoundedDict, EntryId, FeedId
 
 MAX_HELD_BYTES = 3 * MIB
 """Memory for the held batches. They also count toward replication's limit on data that
@@ -77,10 +77,7 @@ class CausalBuffer:
         self._holds = holds
         self._held: OrderedDict[IncomingBatch, float] = OrderedDict()
         """The deadline of each held batch."""
-        # A batch that is evicted is not lost. It is shown without waiting any longer.
-        self.budget = Budget[AuthorKey, IncomingBatch](
-            "held_batches", MAX_HELD_BYTES, is_cache=True
-        )
+        self._held_bytes = 0
         self._entries_left = 0
         """How many more entries the current call of ``admit`` may release."""
         self._feeds: dict[FeedId, list[IncomingBatch]] = {}
@@ -122,8 +119,6 @@ class CausalBuffer:
             else:
                 yield from self._release(incoming)
 
-        for _, evicted in self.budget.evict():
-            yield from self._release(evicted)
         while self._must_release_oldest(now):
             oldest = next(iter(self._held))
             self._entries_left -= oldest.batch.count
@@ -161,11 +156,11 @@ class CausalBuffer:
 
     def _hold(self, incoming: IncomingBatch, now: float) -> None:
         self._held[incoming] = now + self._wait
-        batch = incoming.batch
-        self.budget.charge(batch.feed.author, incoming, batch.footprint)
+        self._held_bytes += incoming.batch.footprint
 
     def _must_release_oldest(self, now: float) -> bool:
-        if len(self._held) > self._max_held:
+        # A full buffer loses nothing. Its oldest batch is shown without more waiting.
+        if len(self._held) > self._max_held or self._held_bytes > MAX_HELD_BYTES:
             return True
         return self.deadline <= now and self._entries_left > 0
 
@@ -211,7 +206,7 @@ class CausalBuffer:
     def _forget(self, incoming: IncomingBatch) -> None:
         feed = incoming.batch.feed
         if self._held.pop(incoming, None) is not None:
-            self.budget.release(feed.author, incoming)
+            self._held_bytes -= incoming.batch.footprint
         _remove_from(self._feeds, feed, incoming)
         for id in incoming.missing:
             _remove_from(self._waiters, id, incoming)

@@ -11,14 +11,12 @@ from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import OrderKey
 from gossipchat.chat.message import ChatMessage
 from gossipchat.log.entry import MAX_AFTER
-from gossipchat.memory import MIB, Budget
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId
 
-MAX_HEAD_BYTES = 2 * MIB
-"""Memory for the heads of all conversations."""
-
-HEAD_BYTES = 800
-"""Approximate memory for one head and its share of the conversation."""
+MAX_ACTIVE_CONVERSATIONS = 1024
+"""Number of conversations whose heads are remembered. A message in any other
+conversation is ordered by its hybrid timestamp, which already follows all the messages
+that its author had received."""
 
 
 class Heads:
@@ -32,21 +30,18 @@ class Heads:
     """
 
     def __init__(self, newest: Mapping[ConversationId, list[OrderKey]]) -> None:
-        self._heads: dict[ConversationId, list[OrderKey]] = {}
-        """Each list is sorted."""
-        # Without heads, a conversation's messages are still ordered by timestamp.
-        self.budget = Budget[AuthorKey, tuple[ConversationId, int]](
-            "room_heads", MAX_HEAD_BYTES, is_cache=True
+        self._heads = BoundedDict[ConversationId, list[OrderKey]](
+            MAX_ACTIVE_CONVERSATIONS
         )
-        """Charges each head to its author, by conversation and epoch."""
+        """Each list is sorted."""
         for conversation, positions in newest.items():
             for position in positions:
                 self.add(conversation, position, after=())
 
     def has_newer(self, message: ChatMessage) -> bool:
         """Return whether the message's conversation already has a later message."""
-        heads = self._heads.get(message.conversation.id)
-        return heads is not None and (message.hlc, *message.id) < heads[-1]
+        heads = self._heads.get(message.conversation.id, ())
+        return len(heads) > 0 and (message.hlc, *message.id) < heads[-1]
 
     def dependencies_for(
         self, feed: FeedId, conversation: ConversationId
@@ -74,22 +69,15 @@ class Heads:
             return  # A backfilled entry that is older than all of the current heads.
 
         heads = []
-        # The budget is charged once per feed, so replacing a feed's head is free.
-        is_charged = False
         for head in known:
             if head.epoch == position.epoch and head.author == position.author:
-                is_charged = True
                 if head.seq > position.seq:
                     position = head
-            elif after and head.id in after:
-                self.budget.release(head.author, (conversation, head.epoch))
-            else:
+            elif not after or head.id not in after:
                 heads.append(head)
         heads.append(position)
         heads.sort()
-        self._heads[conversation] = heads
-        if not is_charged:
-            self._charge(conversation, position)
+        self._heads.put(conversation, heads[-MAX_AFTER:])
 
     def rename(self, old: FeedId, new: FeedId, moved: range) -> None:
         """
@@ -97,13 +85,10 @@ class Heads:
 
         The entries in ``moved`` have moved from the feed ``old`` to the branch ``new``.
         """
-        items = self.budget.items_of(old.author)
-        affected = [conversation for conversation, epoch in items if epoch == old.epoch]
-        for conversation in affected:
-            for head in self._heads[conversation]:
-                if head.id.feed == old and head.seq in moved:
-                    self._remove(conversation, old)
-                    self.add(conversation, head._replace(epoch=new.epoch), after=())
+        for conversation, head in self._heads_by(old.author):
+            if head.epoch == old.epoch and head.seq in moved:
+                self._heads[conversation].remove(head)
+                self.add(conversation, head._replace(epoch=new.epoch), after=())
 
     def forget(self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]) -> None:
         """
@@ -113,33 +98,17 @@ class Heads:
         message lists as its dependencies. The author's heads that satisfy ``is_hidden``
         are dropped.
         """
-        for conversation, epoch in list(self.budget.items_of(author)):
-            feed = FeedId(author, epoch)
-            ids = (head.id for head in self._heads[conversation])
-            if any(id.feed == feed and is_hidden(id) for id in ids):
-                self._remove(conversation, feed)
+        for conversation, head in self._heads_by(author):
+            if is_hidden(head.id):
+                self._heads[conversation].remove(head)
 
-    def _charge(self, conversation: ConversationId, head: OrderKey) -> None:
-        """
-        Charge a new head to its author's memory budget, and evict any excess heads.
-
-        A *head* is one of a conversation's latest entries. Both their number per
-        conversation and their total memory are limited.
-        """
-        self.budget.charge(head.author, (conversation, head.epoch), HEAD_BYTES)
-        heads = self._heads[conversation]
-        if len(heads) > MAX_AFTER:
-            oldest = heads.pop(0)
-            self.budget.release(oldest.author, (conversation, oldest.epoch))
-        for author, (evicted, epoch) in self.budget.evict():
-            self._remove(evicted, FeedId(author, epoch))
-
-    def _remove(self, conversation: ConversationId, feed: FeedId) -> None:
-        self.budget.release(feed.author, (conversation, feed.epoch))
-        heads = self._heads.pop(conversation)
-        remaining = [head for head in heads if head.id.feed != feed]
-        if remaining:
-            self._heads[conversation] = remaining
+    def _heads_by(self, author: AuthorKey) -> list[tuple[ConversationId, OrderKey]]:
+        return [
+            (conversation, head)
+            for conversation, heads in self._heads.items()
+            for head in heads
+            if head.author == author
+        ]
 
 
 def position_of(message: ChatMessage) -> OrderKey:

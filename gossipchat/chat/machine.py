@@ -189,10 +189,9 @@ class Chat:
         return self._state.hidden.hides(entry)
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of each of chat's budgets."""
-        budgets = (self._buffer.budget, self._state.heads.budget, self.rules.budget)
+        """Return the usage of each of chat's tables."""
         return [
-            *(budget.usage() for budget in budgets),
+            self.rules.budget.usage(),
             self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]

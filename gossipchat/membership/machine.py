@@ -109,7 +109,7 @@ class Membership:
         state = self.state
         seen = state.serf.events
         return [
-            state.members.budget.usage(),
+            state.members.memory.usage(),
             state.broadcasts.memory_usage(),
             MemoryUsage("user_events", seen.size, MAX_EVENT_BYTES, seen.overflows),
             state.work.memory_usage(),

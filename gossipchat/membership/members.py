@@ -16,7 +16,7 @@ from gossipchat.effects import Notify
 from gossipchat.membership.events import Member, MemberChanged, SendPacket, Status
 from gossipchat.membership.pacing import NEVER
 from gossipchat.membership.suspicion import Suspicion
-from gossipchat.memory import KIB, MIB, Budget, cache_small, text_size
+from gossipchat.memory import MIB, MemoryCap, cache_small, text_size
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
 from gossipchat.wire.memberlist import OUR_VSN, Alive, NodeState, State, Vsn
@@ -46,15 +46,11 @@ refute."""
 CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
 
-MEMBER_BYTES = 2400
+MEMBER_BYTES = 2600
 """Approximate memory that all state machines together use for one member."""
 
 TAG_BYTES = 200
 """Approximate memory for each of a member's decoded tags."""
-
-ORDINARY_MEMBER_BYTES = 5 * KIB
-"""Maximum memory for a member that is added once half of the member list's memory is in
-use. This allows for about ten tags."""
 
 MIN_LIST_BYTES = 32 * MIB
 LIST_BYTES_PER_MEMBER = 3300
@@ -323,16 +319,12 @@ class Members:
     Args:
         local: This node's own record.
         rng: The source of randomness for the probe order and for random choices.
-        max_members: The setting of that name, which scales the memory budget.
+        max_members: The setting of that name, which scales the memory limit.
     """
 
     def __init__(self, local: MemberRecord, rng: Random, max_members: int = 0) -> None:
-        # There is no way to tell who invented a fake member, so each member is charged
-        # to itself in the budget.
-        self.budget = Budget[NodeName, None](
-            "members",
-            max(MIN_LIST_BYTES, LIST_BYTES_PER_MEMBER * max_members),
-            allowance=ORDINARY_MEMBER_BYTES,
+        self.memory = MemoryCap[NodeName](
+            "members", max(MIN_LIST_BYTES, LIST_BYTES_PER_MEMBER * max_members)
         )
         local.in_table = True
         self.local = local
@@ -420,13 +412,13 @@ class Members:
             self._charge(member)
 
     def has_room(self, name: NodeName, meta: bytes, tags: Mapping[str, str]) -> bool:
-        """Return whether a new or updated member fits within the memory budget."""
-        growth = member_size(name, meta, tags) - self.budget.used_by(name)
-        return growth <= 0 or self.budget.admits(name, growth)
+        """Return whether a new or updated member fits within the memory limit."""
+        growth = member_size(name, meta, tags) - self.memory.size_of(name)
+        return growth <= 0 or self.memory.admits(growth)
 
     def _charge(self, member: MemberRecord) -> None:
         size = member_size(member.name, member.meta, member.tags)
-        self.budget.charge(member.name, None, size)
+        self.memory.charge(member.name, size)
 
     def set_state(
         self, member: MemberRecord, incarnation: int, state: State, now: float
@@ -458,7 +450,7 @@ class Members:
     def forget(self, name: NodeName) -> None:
         """Remove a member from the list. Unknown names are ignored."""
         member = self._by_name.pop(name, None)
-        self.budget.release(name, None)
+        self.memory.release(name)
         if member is None or not member.in_table:
             return
         self._remove_from_live(member)

@@ -49,7 +49,7 @@ from zope.interface import implementer
 from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
-from gossipchat.memory import Budget
+from gossipchat.memory import MemoryCap
 from gossipchat.net import delivery
 from gossipchat.net.connections import (
     ClockOffsetMeasured,
@@ -175,9 +175,7 @@ class LinkManager:
         self.open: dict[int, Link] = {}
         self.scheduler = ReadScheduler(net, self.open.values(), self.emit)
         self.routed_backlog: Counter[Link] = Counter()
-        self.buffers = Budget[AuthorKey, Link](
-            "link_buffers", net.config.max_link_buffer_bytes
-        )
+        self.buffers = MemoryCap[Link]("link_buffers", net.config.max_link_buffer_bytes)
         self._dials: dict[AuthorKey, Link] = {}
         self._awaiting_acks: dict[Link, None] = {}
         self._tls_context: SSL.Context = (
@@ -312,17 +310,17 @@ class LinkManager:
 
     def charge_buffers(self, link: Link) -> None:
         """
-        Charge a link's buffers to the memory budget that all links share.
+        Count a link's buffers toward the memory limit that all links share.
 
-        If that exceeds the budget, links are closed as overloaded.
+        Beyond the limit, the links with the largest buffers are closed as overloaded.
         """
         size = len(link.unread) + link.unsent_bytes
         # An untrusted link has a quota of its own, so that it cannot displace others.
         if size <= MAX_UNREAD_BYTES or link.is_ended or not link.is_trusted:
-            self.buffers.release(link.peer, link)
+            self.buffers.release(link)
             return
-        self.buffers.charge(link.peer, link, size)
-        for _, largest in self.buffers.evict():
+        self.buffers.charge(link, size)
+        for largest in self.buffers.evict_largest():
             largest.end("overloaded")
 
     def keys_changed(self) -> None:
@@ -743,7 +741,7 @@ class Link(TcpConnection):
         return is_open and bool(self.unread or self.closed.called)
 
     def charge_buffers(self) -> None:
-        """Update the size of this link's buffers in the budget that all links share."""
+        """Update the size of this link's buffers in the limit that all links share."""
         self._manager.charge_buffers(self)
 
     def read(self) -> Frame | None:
@@ -812,7 +810,7 @@ class Link(TcpConnection):
         """Abort the connection, or close it gracefully within ``close_grace``."""
         self.is_ended = True
         self.unread.clear()
-        self._manager.buffers.release(self.peer, self)
+        self._manager.buffers.release(self)
         if abort or self.closed.called:
             self.abort()
         else:

@@ -13,7 +13,7 @@ import sys
 from contextlib import suppress
 
 from gossipchat.files import events as files
-from gossipchat.memory import Budget
+from gossipchat.memory import MemoryCap
 from gossipchat.net.connections import NetContext
 from gossipchat.net.links import Link, LinkManager
 from gossipchat.replication import events
@@ -42,7 +42,7 @@ class TransferManager(LinkManager):
     def __init__(self, net: NetContext, links: LinkManager) -> None:
         super().__init__(net, parent=links)
         links.transfers = self
-        self.buffers = Budget("transfer_buffers", MAX_UNREAD_TOTAL)
+        self.buffers = MemoryCap("transfer_buffers", MAX_UNREAD_TOTAL)
         self._withheld_acks: dict[int, SegmentAck] = {}
 
     def add(self, link: Link) -> None:

@@ -19,7 +19,7 @@ from twisted.logger import Logger
 
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, QueryReceived
-from gossipchat.memory import MIB, Budget, text_size
+from gossipchat.memory import MIB, MemoryCap, text_size
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.log_events import escape_unprintable
 from gossipchat.node.member import (
@@ -48,7 +48,7 @@ MAX_QUEUED_MEMBER_EVENTS = 16_384
 joining a cluster produces an event for every member at the same time."""
 
 MAX_QUEUED_BYTES = 12 * MIB
-"""Maximum bytes in all handler queues together. One kind of event can use half."""
+"""Maximum bytes in all handler queues together."""
 
 QUEUED_EVENT_BYTES = 400
 """Approximate memory for a queued event, without its name and input."""
@@ -105,8 +105,8 @@ class EventHandlers:
         # Query queues are keyed by handler, and the shared queue by None. A queue
         # exists only while it is being processed.
         self._queues: dict[EventHandler | None, deque[HandlerEvent]] = {}
-        self._budget = Budget[str, tuple[int, int]]("event_handlers", MAX_QUEUED_BYTES)
-        node.memory_sources.append(self._budget.usage)
+        self._memory = MemoryCap[tuple[int, int]]("event_handlers", MAX_QUEUED_BYTES)
+        node.memory_sources.append(self._memory.usage)
         self._muted_until: dict[tuple[str, str], float] = {}
 
     def handle_event(self, event: object) -> None:
@@ -136,9 +136,9 @@ class EventHandlers:
         queue = self._queues[queue_owner]
         limit = MAX_QUEUED_MEMBER_EVENTS if event.is_member_event else MAX_QUEUED_EVENTS
         size = QUEUED_EVENT_BYTES + 2 * text_size(event.name) + len(event.stdin)
-        if len(queue) < limit and self._budget.admits(event.kind, size):
+        if len(queue) < limit and self._memory.admits(size):
             queue.append(event)
-            self._budget.charge(event.kind, (id(queue), id(event)), size)
+            self._memory.charge((id(queue), id(event)), size)
         else:
             self._warn(
                 f"{event.kind} events", "are being dropped", "handlers are too slow"
@@ -168,7 +168,7 @@ class EventHandlers:
 
     def _take_next(self, queue: deque[HandlerEvent]) -> HandlerEvent:
         event = queue.popleft()
-        self._budget.release(event.kind, (id(queue), id(event)))
+        self._memory.release((id(queue), id(event)))
         return event
 
     async def _run(self, command: str, event: HandlerEvent, stdin: bytes) -> None:

@@ -72,7 +72,7 @@ class ReplicationConfig:
 
     max_pending_bytes: int = 16 * MIB
     """Memory for batches that are waiting to be written to disk. Once half of it is in
-    use, batches from the largest contributors are dropped and fetched again later."""
+    use, batches from the busiest authors are dropped and fetched again later."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
     """Maximum number of authors (nodes) whose messages this node stores."""

@@ -22,7 +22,7 @@ from gossipchat.log.feed import (
     Segment,
 )
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.memory import Budget, MemoryUsage
+from gossipchat.memory import KIB, Budget, LruCache, MemoryCap, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
@@ -39,7 +39,11 @@ SEGMENT_BYTES = 400
 CACHED_BATCH_BYTES = 640
 """Approximate memory for a cached batch, in addition to its encoding."""
 
-REGISTER_ENTRY_OVERHEAD = 1024
+QUIET_AUTHOR_BYTES = 64 * KIB
+"""Pending batches that an author may have once the buffer is half full. The other half
+is thus left for people who chat while someone else floods the node."""
+
+REGISTER_ENTRY_OVERHEAD = 1280
 REGISTER_EXPANSION = 12
 """The estimated memory for a register entry is a fixed overhead plus this multiple of
 its size. That covers chat's decoded copy, which consists of many short strings."""
@@ -109,9 +113,10 @@ class Inventory:
 
         self._feed_budget = Budget[AuthorKey, FeedId]("feeds", config.max_feed_bytes)
         # Our own registers are not charged.
-        self._register_budget = Budget[AuthorKey, FeedId](
+        self._register_memory = MemoryCap[AuthorKey](
             "presence", config.max_register_bytes
         )
+        self._register_sizes: dict[FeedId, int] = {}
         self.lacks_registers = False
         self._live_members = {local_key}
         # Authors that have registers but are not live members, longest absent first.
@@ -127,8 +132,8 @@ class Inventory:
         return self.feeds.get(feed_id) or Feed(feed_id, signed=self.hints.get(feed_id))
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of the inventory's budgets."""
-        budgets = (self._feed_budget, self._register_budget)
+        """Return the usage of the inventory's tables."""
+        budgets = (self._feed_budget, self._register_memory)
         usage = [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
         if self.restricted is not None:
             usage.append(self.restricted.unverified.budget.usage())
@@ -190,10 +195,8 @@ class Inventory:
         if feed_id.epoch in REGISTERS:
             # A live member may be able to evict other registers.
             is_live = feed_id.author in self._live_members
-            budget = self._register_budget
-            if is_live or budget.used + REGISTER_ENTRY_OVERHEAD < budget.limit:
+            if is_live or self._register_memory.admits(REGISTER_ENTRY_OVERHEAD):
                 return True
-            budget.record_overflow()
             self.lacks_registers = True
             return False
         if not self._has_room_for_author(feed_id.author):
@@ -225,7 +228,7 @@ class Inventory:
     def member_down(self, member: AuthorKey) -> None:
         """Record that a member is gone, which allows its registers to be evicted."""
         self._live_members.discard(member)
-        if self._register_budget.used_by(member):
+        if self._register_memory.size_of(member):
             self._absent_authors[member] = None
 
     def add(self, batch: Batch) -> EncodedBatch:
@@ -378,7 +381,7 @@ class Inventory:
 
     def registers_of(self, author: AuthorKey) -> list[EncodedBatch]:
         """Return the current value of each of an author's registers."""
-        if author != self._local_key and not self._register_budget.used_by(author):
+        if author != self._local_key and not self._register_memory.size_of(author):
             return []
         values = (self.cache.find(FeedId(author, epoch), 1) for epoch in REGISTERS)
         return [value for value in values if value is not None]
@@ -388,13 +391,14 @@ class Inventory:
         Replace the value of a register, evicting other registers if memory is short.
 
         Returns:
-            The stored value, or None if it exceeds the memory budget, and the evicted
+            The stored value, or None if it exceeds the memory limit, and the evicted
             registers.
         """
         feed_id = batch.feed
         evicted: list[FeedId] = []
         if feed_id.author != self._local_key:
             is_stored, evicted = self._charge_register(batch)
+            self.lacks_registers |= not is_stored or bool(evicted)
             if not is_stored:
                 return None, evicted
 
@@ -412,8 +416,9 @@ class Inventory:
         """Remove all of a remote author's registers, and return their IDs."""
         values = self.registers_of(author)
         for value in values:
-            self._register_budget.release(author, value.feed)
+            self._register_sizes.pop(value.feed, None)
             self._remove_register(value)
+        self._register_memory.release(author)
         self._absent_authors.pop(author, None)
         return [value.feed for value in values]
 
@@ -424,47 +429,35 @@ class Inventory:
 
     def _charge_register(self, batch: Batch) -> tuple[bool, list[FeedId]]:
         """
-        Add a register's new value to the memory budget, evicting others to make room.
+        Count a register's new value toward the memory limit, if it fits.
 
-        Nothing is evicted unless the value's author is a live member. The registers of
-        authors that are not live members are evicted first, and then those of the
-        author that uses the most memory.
+        A live member's value can evict the registers of authors that are not live
+        members. No author can use more than half of the limit, so one member cannot
+        keep the others from appearing online.
 
         Returns:
             Whether the value fits, and the registers that were evicted.
         """
-        budget = self._register_budget
+        memory = self._register_memory
         author = batch.feed.author
         size = register_size(batch)
-        if author not in self._live_members:
-            growth = size - budget.items_of(author).get(batch.feed, 0)
-            if budget.total_with(author, growth) > budget.limit:
-                budget.record_overflow()
-                self.lacks_registers = True
-                return False, []
+        growth = size - self._register_sizes.get(batch.feed, 0)
+        if memory.size_of(author) + growth > memory.limit // 2:
+            memory.record_overflow()
+            return False, []
+
+        is_live = author in self._live_members
+        evicted: list[FeedId] = []
+        while is_live and self._absent_authors and memory.used + growth > memory.limit:
+            evicted += self.drop_registers(next(iter(self._absent_authors)))
+        if not memory.admits(growth):
+            return False, evicted
+
+        self._register_sizes[batch.feed] = size
+        memory.grow(author, growth)
+        if not is_live:
             self._absent_authors[author] = None
-
-        budget.charge(author, batch.feed, size)
-        victims = []
-        while budget.used > budget.limit and self._absent_authors:
-            absent = next(iter(self._absent_authors))
-            victims.append(next(iter(budget.items_of(absent))))
-            budget.record_overflow()
-            budget.release(absent, victims[-1])
-            if not budget.used_by(absent):
-                del self._absent_authors[absent]
-        victims += [feed_id for _, feed_id in budget.evict()]
-        self.lacks_registers |= bool(victims)
-
-        evicted = []
-        for feed_id in victims:
-            value = self.cache.find(feed_id, 1)
-            # The new value can itself be chosen for eviction, and the register may have
-            # no earlier value to remove.
-            if value is not None:
-                self._remove_register(value)
-                evicted.append(feed_id)
-        return batch.feed not in victims, evicted
+        return True, evicted
 
     # --- Forks ------------------------------------------------------------------------
 
@@ -633,26 +626,23 @@ class BatchCache:
     """
     An in-memory cache of batches, used to serve neighbors that are up to date.
 
-    Batches that are also on disk can be evicted. Eviction starts with the oldest batch
-    of the author that uses the most cache space. Pending batches and register values
-    have no other copy, so they are never evicted here. Call ``admits`` before adding a
-    pending batch.
+    Batches that are also on disk can be evicted, oldest first. Pending batches and
+    register values have no other copy, so they are never evicted here. Call ``admits``
+    before adding a pending batch.
 
     Attributes:
         batches: All cached batches, by their encoding.
-        pending: The encodings of the batches that are not yet persisted.
+        pending: The memory used by each batch that is not yet persisted, by encoding.
     """
 
     def __init__(self, max_bytes: int, max_pending_bytes: int) -> None:
         """Create an empty cache with limits for persisted and pending batches."""
         self.batches: dict[bytes, EncodedBatch] = {}
-        self.pending: set[bytes] = set()
+        self.pending: dict[bytes, int] = {}
         # The pending batches that are evicted as soon as they are persisted.
         self._invalidated: set[bytes] = set()
-        self._pending = Budget[AuthorKey, bytes]("pending_batches", max_pending_bytes)
-        self._persisted = Budget[AuthorKey, bytes](
-            "batch_cache", max_bytes, is_cache=True
-        )
+        self._pending = MemoryCap[AuthorKey]("pending_batches", max_pending_bytes)
+        self._persisted = LruCache[bytes, EncodedBatch]("batch_cache", max_bytes)
         # Each list is sorted by sequence number.
         self._by_feed: dict[FeedId, list[EncodedBatch]] = {}
 
@@ -666,10 +656,16 @@ class BatchCache:
         # A batch that is larger than the limit must still get through eventually.
         if not self.pending:
             return True
-        return self._pending.admits(batch.feed.author, batch.footprint)
+        memory = self._pending
+        size = batch.footprint
+        is_quiet = memory.size_of(batch.feed.author) + size <= QUIET_AUTHOR_BYTES
+        if not is_quiet and memory.used + size > memory.limit // 2:
+            memory.record_overflow()
+            return False
+        return memory.admits(size)
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of the cache's budgets."""
+        """Return the memory usage of the pending and the persisted batches."""
         return [self._pending.usage(), self._persisted.usage()]
 
     def find(self, feed: FeedId, seq: int) -> EncodedBatch | None:
@@ -700,8 +696,8 @@ class BatchCache:
         self.batches[batch.encoded] = cached
         insort(self._by_feed.setdefault(batch.feed, []), cached, key=_by_first)
         if batch.feed.epoch not in REGISTERS:
-            self.pending.add(batch.encoded)
-            self._pending.charge(batch.feed.author, batch.encoded, batch.footprint)
+            self.pending[batch.encoded] = batch.footprint
+            self._pending.grow(batch.feed.author, batch.footprint)
         return cached
 
     def mark_persisted(self, encoded: bytes) -> None:
@@ -711,11 +707,10 @@ class BatchCache:
         if encoded in self._invalidated:
             self.remove(encoded)
             return
-        self.pending.remove(encoded)
-        author = self.batches[encoded].feed.author
-        self._pending.release(author, encoded)
-        self._persisted.charge(author, encoded, len(encoded) + CACHED_BATCH_BYTES)
-        for _, evicted in self._persisted.evict():
+        batch = self.batches[encoded]
+        self._pending.grow(batch.feed.author, -self.pending.pop(encoded))
+        size = len(encoded) + CACHED_BATCH_BYTES
+        for evicted, _ in self._persisted.put(encoded, batch, size):
             self.remove(evicted)
 
     def invalidate(self, encoded: bytes) -> None:
@@ -732,10 +727,9 @@ class BatchCache:
         batch = self.batches.pop(encoded, None)
         if batch is None:
             return
-        self.pending.discard(encoded)
         self._invalidated.discard(encoded)
-        self._pending.release(batch.feed.author, encoded)
-        self._persisted.release(batch.feed.author, encoded)
+        self._pending.grow(batch.feed.author, -self.pending.pop(encoded, 0))
+        self._persisted.pop(encoded)
         batches = self._by_feed[batch.feed]
         del batches[bisect_right(batches, batch.first, key=_by_first) - 1]
         if not batches:
@@ -746,9 +740,8 @@ class BatchCache:
         batches = self._by_feed.get(feed, [])
         start = bisect_right(batches, first - 1, key=_by_first)
         end = bisect_right(batches, last, key=_by_first)
-        persisted = self._persisted.items_of(feed.author)
         for batch in batches[start:end]:
-            if batch.last <= last and batch.encoded in persisted:
+            if batch.last <= last and batch.encoded in self._persisted:
                 self.remove(batch.encoded)
 
     def rename(self, old: FeedId, new: FeedId, part: Segment) -> None:

@@ -31,7 +31,7 @@ from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.memory import MIB, Budget, MemoryUsage
+from gossipchat.memory import MIB, MemoryCap, MemoryUsage
 from gossipchat.replication import events, intake, progress, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
@@ -123,7 +123,7 @@ class Replication:
             author=author,
             has_log=has_log,
             inventory=self._inventory,
-            link_budget=Budget("link_state", link_state_bytes),
+            link_memory=MemoryCap("link_state", link_state_bytes),
         )
         self._overlay = Overlay(self.state, is_team=roster is not None)
         self._removals = (
@@ -180,8 +180,8 @@ class Replication:
         return max(opening_times, default=None)
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of each of replication's budgets."""
-        return [*self._inventory.memory_usage(), self.state.link_budget.usage()]
+        """Return the usage of each of replication's tables."""
+        return [*self._inventory.memory_usage(), self.state.link_memory.usage()]
 
     @property
     def last_backfill_at(self) -> float:
@@ -498,15 +498,15 @@ class Replication:
     def _enforce_limit(self, neighbor: Neighbor, now: float) -> list[Effect]:
         if neighbor.link not in self.state.links:
             return []
-        # All links share one budget, because an attacker can open many links by
+        # All links share one limit, because an attacker can open many links by
         # inventing members.
         share = self.state.config.max_link_ranges // len(self.state.links)
         neighbor.enforce_limit(max(1, share), self._inventory)
 
-        budget = self.state.link_budget
-        budget.charge(neighbor.peer, neighbor.link, neighbor.footprint)
+        memory = self.state.link_memory
+        memory.charge(neighbor.link, neighbor.footprint)
         effects: list[Effect] = []
-        for _, link in budget.evict():
+        for link in memory.evict_largest():
             effects += self._overlay.close(self.state.links[link], "overloaded", now)
         return effects
 

@@ -573,7 +573,7 @@ class Overlay:
     def _remove_link(self, neighbor: Neighbor) -> None:
         """Remove a link, and let the other neighbors take over its work."""
         del self._state.links[neighbor.link]
-        self._state.link_budget.release(neighbor.peer, neighbor.link)
+        self._state.link_memory.release(neighbor.link)
         if neighbor.has_log:
             self._state.neighbors.remove(neighbor)
             push.link_ended(self._state, neighbor)

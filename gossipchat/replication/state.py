@@ -24,7 +24,7 @@ from gossipchat.effects import StartTimer
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Author, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges
-from gossipchat.memory import Budget
+from gossipchat.memory import MemoryCap
 from gossipchat.replication.config import (
     LONG_AGO,
     MAX_RANGES_PER_FEED,
@@ -112,7 +112,7 @@ class ReplicationState(Struct):
     author: Author | None
     has_log: bool
     inventory: Inventory
-    link_budget: Budget[AuthorKey, Link]
+    link_memory: MemoryCap[Link]
     """Charges each link's ``Neighbor.footprint`` to its peer."""
     links: dict[Link, Neighbor] = {}
     """All open links, oldest first. There is at most one for each peer."""

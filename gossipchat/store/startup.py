@@ -15,6 +15,7 @@ from gossipchat.chat.events import (
     RememberRoom,
     StoredChat,
 )
+from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
 from gossipchat.log.clock import (
     COUNTER_BITS,
@@ -38,7 +39,7 @@ from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.people import read_people
-from gossipchat.store.reader import MAX_CONVERSATIONS, NEWEST_FIRST
+from gossipchat.store.reader import NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
 from gossipchat.types import AuthorKey, FeedId
 
@@ -239,7 +240,7 @@ def _read_recent_order_keys(
     for conversation_row, name in database.execute(
         "SELECT id, name FROM conversations ORDER BY"
         " (SELECT max(n) FROM entries WHERE conversation = conversations.id) DESC"
-        f" LIMIT {MAX_CONVERSATIONS}"
+        f" LIMIT {MAX_ACTIVE_CONVERSATIONS}"
     ):
         rows = database.execute(
             "SELECT hlc, author, epoch, seq FROM entries JOIN feeds ON id = feed"

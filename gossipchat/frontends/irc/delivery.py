@@ -13,7 +13,7 @@ from gossipchat.chat.conversation import (
 )
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.positions import PositionTable
-from gossipchat.memory import MIB, Budget
+from gossipchat.memory import MIB
 
 DIRECT_MESSAGES: Final = "direct"
 """Stands for all of a user's direct conversations, which share a single position."""
@@ -21,11 +21,9 @@ DIRECT_MESSAGES: Final = "direct"
 Scope = Room | Literal["direct"]
 """The messages that one position applies to."""
 
-MAX_IDENTITIES = 2_000
-"""Maximum number of combinations of user and device whose positions are remembered."""
-
-MAX_POSITION_BYTES = 4 * MIB
-"""Maximum size of all positions together, which is enough for about 16,000."""
+MAX_POSITION_BYTES = 8 * MIB
+"""Maximum size of all positions together, which is enough for 600 clients that have
+each been in 100 rooms."""
 
 
 class MissedRange(NamedTuple):
@@ -54,9 +52,7 @@ class DeliveryPositions:
     """
 
     def __init__(self, saved: Mapping[str, Mapping[str, int]]) -> None:
-        self.positions = PositionTable(
-            Budget("irc_replay_positions", MAX_POSITION_BYTES), MAX_IDENTITIES, saved
-        )
+        self.positions = PositionTable(MAX_POSITION_BYTES, saved)
         """The positions, by person and device, and then by conversation."""
         self.latest_arrival = 0
         """The highest arrival number that has been relayed to clients."""
@@ -81,8 +77,8 @@ class DeliveryPositions:
         position = self.latest_arrival
         if client.is_unresponsive:
             position = client.last_active_arrival
-        for scope in scopes:
-            self.positions.put(_reader_key(client), _scope_key(scope), position)
+        positions = {_scope_key(scope): position for scope in scopes}
+        self.positions.put(_reader_key(client), positions)
 
     def forget(self, client: IrcClient) -> None:
         """Drop a guest's delivery positions, since a guest's ID is never reused."""

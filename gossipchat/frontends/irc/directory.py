@@ -21,9 +21,8 @@ from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.users import User, describe_user
 from gossipchat.identity.person import PersonId
-from gossipchat.memory import MIB, Budget
+from gossipchat.memory import MIB, MemoryCap
 from gossipchat.node.api import (
-    AuthorKey,
     ChatMessage,
     ChatNode,
     EntryId,
@@ -35,7 +34,7 @@ MAX_WHOWAS_ENTRIES = 1_000
 
 MAX_DIRECTORY_BYTES = 8 * MIB
 """Maximum size of the indexes of other nodes' users, which is enough for 7,000 users in
-three rooms each. The node with the most users and rooms loses its users first."""
+three rooms each. A user who does not fit is shown as offline."""
 
 USER_BYTES = 500
 MEMBERSHIP_BYTES = 200
@@ -64,7 +63,7 @@ class UserDirectory:
 
         self.users: dict[PersonId, User] = {}
         """The online users on all nodes."""
-        self.budget = Budget[AuthorKey, PersonId]("irc_directory", MAX_DIRECTORY_BYTES)
+        self.memory = MemoryCap[PersonId]("irc_directory", MAX_DIRECTORY_BYTES)
         self.peak_user_count = 0
         self.departed: deque[User] = deque(maxlen=MAX_WHOWAS_ENTRIES)
         """The users who have quit most recently, for WHOWAS."""
@@ -74,9 +73,6 @@ class UserDirectory:
         self.clients: set[IrcClient] = set()
         """All connected clients, including those that have not registered yet."""
 
-        self._charged: dict[PersonId, AuthorKey] = {}
-        """For each remote user, the device that ``budget`` charges for the user's
-        memory."""
         self._subscribers: dict[Room, dict[LocalUser, None]] = {}
         self._monitors: dict[str, dict[IrcClient, None]] = {}
         self._topic_positions: dict[Conversation, tuple[int, EntryId]] = {}
@@ -118,23 +114,16 @@ class UserDirectory:
         if user.id in self.local_users:
             self.local_users[user.id].profile = user
 
-    def charge(self, user: User) -> list[User]:
-        """
-        Charge a user to the memory budget, and return the users evicted as a result.
-        """
-        # Release the charge from the device that it was made to. A user's device
-        # changes when the person replaces it.
-        charged = self._charged.pop(user.id, None)
-        if charged is not None and (charged != user.device or not user.is_online):
-            self.budget.release(charged, user.id)
-        if user.is_online and self.people.local_account(user.id) is None:
-            self._charged[user.id] = user.device
-            size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
-            self.budget.charge(user.device, user.id, size)
-        evicted = [id for _, id in self.budget.evict()]
-        for id in evicted:
-            del self._charged[id]
-        return [self.users[id] for id in evicted]
+    def charge(self, user: User) -> bool:
+        """Count a user toward the memory limit, and return whether they fit."""
+        self.memory.release(user.id)
+        if not user.is_online or self.people.local_account(user.id) is not None:
+            return True
+        size = USER_BYTES + MEMBERSHIP_BYTES * len(user.rooms)
+        if not self.memory.admits(size):
+            return False
+        self.memory.charge(user.id, size)
+        return True
 
     # --- Room members -----------------------------------------------------------------
 

@@ -98,8 +98,8 @@ class Network:
 
         self._pump.start()
         node.memory_sources += [
-            self.directory.budget.usage,
-            self.delivery.positions.budget.usage,
+            self.directory.memory.usage,
+            self.delivery.positions.usage,
             self.output_totals.usage,
             self.message_totals.usage,
         ]
@@ -130,7 +130,7 @@ class Network:
                 self.delivery.record(client)
         if self._state_path is None:
             return
-        state = {"positions": self.delivery.positions.rows}
+        state = {"positions": self.delivery.positions.rows()}
         try:
             write_json(self._state_path, state)
         except StoreError as exc:
@@ -164,11 +164,8 @@ class Network:
                 client.sign_out()
 
     def _handle_user(self, user: User) -> None:
-        self._apply_user(user)
-        for evicted in self.directory.charge(user):
-            self._apply_user(replace(evicted, is_online=False, reason="Too many users"))
-
-    def _apply_user(self, user: User) -> None:
+        if not self.directory.charge(user):
+            user = replace(user, is_online=False, reason="Too many users")
         old = self.directory.users.get(user.id)
         self.private_rooms.handle_user_changed(old, user)
         self._presence.handle_user_changed(old, user)

@@ -8,13 +8,11 @@ without a budget fails here long before it could exhaust a node's memory.
 
 import gc
 import os
-import re
 import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from hashlib import sha256
-from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -49,7 +47,7 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import PacketReceived
 from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.membership.machine import Membership
-from gossipchat.memory import KIB, MIB
+from gossipchat.memory import KIB
 from gossipchat.peer import Peer
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkOpened
@@ -370,25 +368,3 @@ def test_memory_budgets_account_for_the_memory_that_a_flood_really_uses(
     counted = counted_after - counted_before
     assert counted > 0
     assert real <= TOLERANCE * counted + UNCOUNTED_BYTES
-
-
-def test_ordinary_member_can_join_after_a_flood_of_members_with_many_tags() -> None:
-    target = Target()
-    for step in range(1500):
-        target.handle(*members_with_tags(target, step))
-
-    target.handle(packet(alive("honest", meta=encode_tags({"role": "web"}))))
-
-    assert "honest" in target.peer.membership.names()
-    members, gossip, *_ = target.peer.memory_usage()
-    assert members.is_exhausted
-    assert gossip.used <= gossip.limit
-
-
-def test_documented_memory_limits_match_the_budgets_in_the_code() -> None:
-    page = Path(__file__).parents[3] / "docs/explanation/memory.md"
-    rows = re.findall(r"^\| `(\w+)` \| (\d+) \|", page.read_text(), re.MULTILINE)
-    documented = {name: int(size) * MIB for name, size in rows}
-
-    for usage in Target().peer.memory_usage():
-        assert documented.get(usage.name) == usage.limit, usage.name

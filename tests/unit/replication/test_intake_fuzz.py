@@ -28,7 +28,6 @@ from gossipchat.effects import (
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author, Feed, Segment
-from gossipchat.memory import ACCOUNT_BYTES
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, ForkSeen, Load, Loaded
@@ -95,7 +94,7 @@ class Fuzzer:
         config = ReplicationConfig(
             cache_bytes=rng.choice((1, 1 << 20)),
             max_pending_bytes=rng.choice((16_000, 1 << 20, 1 << 20)),
-            max_register_bytes=rng.choice((2000, 1 << 20)),
+            max_register_bytes=rng.choice((4000, 1 << 20)),
             max_unknown_authors=rng.choice((1, 100)),
         )
         # Sometimes the forking feed is the node's own.
@@ -244,8 +243,7 @@ class Fuzzer:
         assert inventory.entries == sum(feed.ranges.size for feed in logs)
         pending_usage, _ = inventory.cache.memory_usage()
         pending = [Batch.parse(encoded) for encoded in inventory.cache.pending]
-        overhead = ACCOUNT_BYTES * len({batch.feed.author for batch in pending})
-        assert pending_usage.used == sum(item.footprint for item in pending) + overhead
+        assert pending_usage.used == sum(item.footprint for item in pending)
 
         held = [
             (tip, feed.id)

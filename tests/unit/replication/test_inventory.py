@@ -78,7 +78,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     [
         pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
         pytest.param(ONE_PER_EPOCH, {"max_feed_bytes": 4000}, "feed_limit", id="feeds"),
-        pytest.param(BATCHES, {"max_pending_bytes": 10_000}, "busy", id="pending"),
+        pytest.param(BATCHES, {"max_pending_bytes": 5_000}, "busy", id="pending"),
         pytest.param(make_batches(1, 22)[::2], {}, "scattered", id="segments"),
     ],
 )

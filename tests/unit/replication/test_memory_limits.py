@@ -124,6 +124,18 @@ def test_advertised_ranges_of_unknown_authors_are_evicted_before_those_of_member
     assert neighbor.known_range_count <= SMALL_LIMITS["max_link_ranges"]
 
 
+def test_message_gets_through_while_a_flood_waits_for_the_disk() -> None:
+    node = ReplicationHarness(1, max_pending_bytes=400_000)
+    flood = make_batches(2, FLOOD_SIZE)
+    node.receive_batches(1, *flood)
+
+    message = next_batch(author(1))
+    node.receive_batches(1, message)
+
+    assert node.core.contiguous_end(flood[0].feed) < flood[-1].last
+    assert node.core.contiguous_end(message.feed) == 1
+
+
 def test_replication_state_stays_bounded_when_many_members_join_and_die() -> None:
     """Anyone with the cluster key can invent any number of members."""
     node = ReplicationHarness(**SMALL_LIMITS)

@@ -6,7 +6,6 @@ from hypothesis import strategies as st
 from gossipchat.effects import BatchesArrived, BatchesNotPersisted, RegisterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS
-from gossipchat.memory import ACCOUNT_BYTES
 from gossipchat.replication.inventory import register_size
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Digest, Want
@@ -72,8 +71,8 @@ def test_presence_is_requested_once_per_neighbor_even_while_the_disk_is_full() -
 
 def test_only_members_can_cause_presence_data_to_be_evicted() -> None:
     """A member's register can displace a non-member's, but not vice versa."""
-    member, stranger, other_stranger = 1, 2, 3
-    node = ReplicationHarness(1, max_register_bytes=2 * ENTRY_BYTES + ACCOUNT_BYTES)
+    member, stranger, other_stranger, third_stranger = 1, 2, 3, 4
+    node = ReplicationHarness(1, max_register_bytes=4 * ENTRY_BYTES)
     node.update_members(FEED.author)
 
     def is_accepted(value: Batch) -> bool:
@@ -82,8 +81,9 @@ def test_only_members_can_cause_presence_data_to_be_evicted() -> None:
     assert not is_accepted(register_value(stranger, first=2, size=3000))
     assert not is_accepted(register_value(stranger, first=2, size=600))
     assert is_accepted(register_value(stranger, first=2, entries=2))
+    assert is_accepted(register_value(other_stranger, first=2, entries=2))
     # The space is now full, so only a replacement of the same size fits.
-    assert not is_accepted(register_value(other_stranger, first=2))
+    assert not is_accepted(register_value(third_stranger, first=2))
     assert not is_accepted(register_value(stranger, first=5, entries=3))
     assert is_accepted(register_value(stranger, first=9, entries=2))
 
@@ -91,10 +91,21 @@ def test_only_members_can_cause_presence_data_to_be_evicted() -> None:
     assert node.core.registers_of(author(stranger).feed.author) == []
 
 
+def test_member_appears_online_after_another_has_flooded_its_registers() -> None:
+    node = ReplicationHarness(1, max_register_bytes=10 * ENTRY_BYTES)
+    node.update_members(1, 2)
+    for epoch in REGISTERS:
+        node.receive_batches(1, next_batch(author(2).for_register(epoch, 2), 1, 20))
+
+    value = register_value(1, first=2)
+
+    assert RegisterChanged(value.feed, value) in node.receive_batches(1, value)
+
+
 def test_presence_of_dead_members_is_evicted_before_that_of_live_members() -> None:
-    node = ReplicationHarness(1, max_register_bytes=5 * ENTRY_BYTES + 2 * ACCOUNT_BYTES)
+    node = ReplicationHarness(1, max_register_bytes=4 * ENTRY_BYTES)
     small = register_value(1, first=2)
-    large = register_value(2, first=2, entries=4)
+    large = register_value(2, first=2, entries=2)
 
     def evicted_by(value: Batch) -> list[FeedId]:
         """
@@ -109,11 +120,10 @@ def test_presence_of_dead_members_is_evicted_before_that_of_live_members() -> No
     assert evicted_by(small) == []
     assert evicted_by(large) == []
     node.update_members(small.feed.author, is_live=False)
-    assert evicted_by(register_value(3, first=2)) == [small.feed]
-    assert evicted_by(register_value(3, first=5, entries=2)) == [large.feed]
+    assert evicted_by(register_value(3, first=2, entries=2)) == [small.feed]
 
-    # The large value cannot displace a member that uses less space.
-    assert evicted_by(large) == []
+    # A live member's presence is never displaced.
+    assert evicted_by(register_value(4, first=2)) == []
     assert node.effects_of(RegisterChanged) == []
 
     # When the dead member returns, the node sends a digest to recover its register.

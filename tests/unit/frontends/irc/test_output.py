@@ -21,7 +21,6 @@ from gossipchat.frontends.irc.send_queue import (
     TOTAL_BACKLOG_BYTES,
     WINDOW_BYTES,
 )
-from gossipchat.memory import Budget
 from gossipchat.types import Reference
 from tests.fakes import key_of
 from tests.unit.api.builders import STEPS_PER_TURN
@@ -325,7 +324,7 @@ def test_commands_per_reactor_turn_are_limited_across_all_clients(
     assert all(client.receive() for client in clients)
 
 
-def test_full_user_directory_drops_only_users_of_the_node_that_flooded_it(
+def test_flood_of_users_is_bounded_and_displaces_nobody_from_the_directory(
     server: Server,
 ) -> None:
     directory = server.network.directory
@@ -347,22 +346,26 @@ def test_full_user_directory_drops_only_users_of_the_node_that_flooded_it(
     assert usage.used <= MAX_DIRECTORY_BYTES
 
 
-def test_full_replay_position_table_evicts_from_the_user_with_the_most_entries() -> (
-    None
-):
-    table = PositionTable(Budget("test", 100_000), max_readers=3, saved={})
-    table.put("anna", "#lobby", 7)
+def test_reader_who_joins_endless_rooms_displaces_no_other_replay_positions() -> None:
+    table = PositionTable(100_000, saved={"anna": {"#lobby": 7}})
 
     for number in range(2000):
-        table.put("eve", f"#room{number}", number)
+        table.put("eve", {f"#room{number}": number})
 
     assert table.get("anna", "#lobby") == 7
-    assert 0 < len(table.rows["eve"]) < 500
+    assert table.get("eve", "#room1999") == 1999
+    assert len(table.rows()["eve"]) < 1000
 
-    for reader in ("anna", "bert", "carl"):
-        table.put(reader, "#lobby", 8)
-    assert list(table.rows) == ["anna", "bert", "carl"]
-    assert table.budget.used_by("eve") == 0
+
+def test_full_replay_position_table_forgets_the_least_recently_active_reader() -> None:
+    table = PositionTable(100_000, saved={})
+
+    for number in range(2000):
+        table.put("anna", {"#lobby": number})
+        table.put(f"old-laptop-{number}", {"#lobby": number})
+
+    assert table.get("anna", "#lobby") == 1999
+    assert table.get("old-laptop-0", "#lobby") is None
 
 
 @pytest.mark.parametrize("next_line", ["BATCH +b draft/multiline #lobby", "BATCH -b"])
