@@ -59,7 +59,7 @@ class LogView(Protocol):
         """Return the feed with this ID, along with its branches if it has forked."""
 
     def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
-        """Return an author's feeds, ending with the one that changed most recently."""
+        """Return an author's feeds, in the order in which they were added."""
 
     def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
         """Return the latest batch of each of an author's registers."""

@@ -19,8 +19,10 @@ from __future__ import annotations
 
 import hmac
 import struct
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from hashlib import sha256, sha512
+from operator import attrgetter
 from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -32,16 +34,18 @@ from gossipchat.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
 from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
-MAX_SEGMENTS = 8
+MAX_SEGMENTS = 1024
 """Number of separate ranges of entries in a feed at which a node stops accepting
-batches that would start another range."""
+batches that would start another range. A gap is permanent if the other nodes deleted
+its entries while this node was away, and a weekly gap makes 520 in ten years."""
 
 NEWEST_FIRST_ENTRIES = 64
 """Number of recent entries in each feed that are fetched before any older ones."""
 
-MAX_BRANCHES = 8
-"""Maximum number of branches in an author's forked feeds. If an author has more, a node
-retains the entries that it has but stops forwarding them."""
+MAX_BRANCHES = 128
+"""Number of branches of one feed at which a node accepts no new ones. An honest device
+adds a branch each time it writes offline after a snapshot is restored, and then leaves
+the feed, so only restoring the same snapshot that many times reaches the limit."""
 
 REGISTERS = range(2**62, 2**62 + 64)
 """The epochs that are reserved for registers."""
@@ -58,6 +62,8 @@ _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
 _BRANCH_INPUT = struct.Struct(">20s32sQQ32s")
 """Domain, author, epoch, first sequence number and a hash."""
+
+_by_last = attrgetter("last")
 
 
 class Root(NamedTuple):
@@ -183,9 +189,9 @@ class Feed:
 
     def segment_at(self, seq: int) -> Segment | None:
         """Return the segment that contains an entry, if there is one."""
-        for segment in self.segments:
-            if segment.first <= seq <= segment.last:
-                return segment
+        index = bisect_left(self.segments, seq, key=_by_last)
+        if index < len(self.segments) and self.segments[index].first <= seq:
+            return self.segments[index]
         return None
 
     def tip_at(self, seq: int) -> bytes | None:

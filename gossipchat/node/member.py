@@ -38,7 +38,6 @@ from gossipchat.errors import (
 )
 from gossipchat.files.config import FileUsage
 from gossipchat.identity.roster.events import RosterChanged
-from gossipchat.log.feed import MAX_BRANCHES
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
 from gossipchat.membership.identity import KIND_TAG
@@ -124,9 +123,6 @@ MAX_EVENTS = 128
 
 FEEDS_PER_TURN = 256
 """Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
-
-MAX_BLOCKED_AUTHOR_WARNINGS = 8
-"""Maximum number of blocked authors that are listed in the status."""
 
 NO_RELAY_WARNING = (
     "this node cannot accept connections and has no relay, so it reaches only members"
@@ -920,13 +916,6 @@ class RunningMember:
                 "the limit on authors has been reached, so messages from new ones are"
                 " dropped; raise max_authors and max_unknown_authors under"
                 " [replication] in the node's --config FILE"
-            )
-        for author in replication.blocked_authors[:MAX_BLOCKED_AUTHOR_WARNINGS]:
-            name = "this node" if author == self.key else self.peer.name_of(author)
-            yield (
-                f"too many copies of {name or 'node ' + author.hex()[:8]} have run at"
-                f" the same time (its feed has more than {MAX_BRANCHES} branches), so"
-                " its messages are no longer forwarded; give it a new identity"
             )
 
     # --- Opening ----------------------------------------------------------------------

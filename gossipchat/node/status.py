@@ -42,11 +42,6 @@ warnings about hosts that send undecodable packets."""
 MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
-FEED_WARNING_FRACTION = 0.4
-"""The fraction of the memory budget for feeds at which the status shows a warning. The
-node starts to refuse some feeds when half of the budget is used. Even ordinary use
-reaches that point eventually, because feeds are never released."""
-
 REMOVED_WARNING = (
     "this device has been removed from the team, so it no longer exchanges messages"
     " with the others; its history is still available. To rejoin, ask for a new invite"
@@ -56,11 +51,6 @@ LOCAL_NETWORK_WARNING = (
     'sending to the local network fails with "no route to host"; on macOS 15 and later,'
     " the likely cause is a missing permission: allow your terminal or Python in System"
     " Settings > Privacy & Security > Local Network, then restart the node"
-)
-
-FEED_WARNING = (
-    "the index of feeds is filling up; raise replication.max_feed_bytes and restart, or"
-    " this node will refuse new messages from the nodes that have restarted most often"
 )
 
 UNDECODABLE_WARNING_TTL = 60.0
@@ -232,11 +222,9 @@ def name_contributor(
 
 
 def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
-    """Return a warning for each memory budget that is dropping data, or soon will."""
+    """Return a warning for each memory budget that is dropping data."""
     warnings = []
     for usage in budgets:
-        if usage.name == "feeds" and usage.used > usage.limit * FEED_WARNING_FRACTION:
-            warnings.append(FEED_WARNING)
         if not usage.is_exhausted:
             continue
         warning = (

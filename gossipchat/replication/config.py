@@ -11,8 +11,8 @@ FEEDS_PER_FRAME = 256
 milliseconds."""
 
 MAX_RANGES_PER_FEED = 16
-"""Maximum number of ranges per feed that we track for a neighbor or put in a frame. A
-node stores about 8 at most, but the entries queued for a link can have more gaps."""
+"""Maximum number of ranges per feed that are requested or queued at a time. The others
+are requested later."""
 
 LONG_AGO = float("-inf")
 """The initial value of a timestamp for something that has not happened yet."""
@@ -80,12 +80,6 @@ class ReplicationConfig:
     max_unknown_authors: int = field(default=3072, metadata={"least": 1})
     """Number of stored authors at which this node stops accepting new authors that it
     has never seen as members. The rest of `max_authors` is reserved for members."""
-
-    max_feed_bytes: int = field(default=32 * MIB, metadata={"least": 1})
-    """Memory for the index of feeds. A node begins a new feed with its first message
-    after each start, and each feed takes about 800 bytes. Once half of this memory is
-    in use, new feeds are refused from authors that use more than 1/256 of it. `status`
-    warns before that happens."""
 
     max_link_ranges: int = 16384
     """Maximum number of ranges that the node tracks for all neighbors together, at

@@ -24,10 +24,6 @@ from gossipchat.replication.events import Effect
 from gossipchat.replication.state import ReplicationState
 from gossipchat.types import FeedId
 
-MAX_PROVISIONAL_BRANCHES = 16
-"""Number of provisional branches of a feed at which it accepts only batches that attach
-to stored entries."""
-
 
 class BranchLimitError(Exception):
     """A branch cannot be created, because of a limit or because its ID is taken."""
@@ -94,13 +90,6 @@ class ForkedFeed:
             if feed.end == root:
                 return feed
 
-        will_merge = any(
-            branch.is_provisional and not branch.floor
-            for branch in self._branches_at(Root(batch.last + 1, batch.tip))
-        )
-        limit = self._inventory.limit_for(self._signed.author, MAX_PROVISIONAL_BRANCHES)
-        if self._provisional_count() >= limit + will_merge:
-            raise BranchLimitError
         self._check_room()
         return self._open_provisional(root)
 
@@ -154,18 +143,14 @@ class ForkedFeed:
         return self._inventory.begin_branch(branch_id, self._signed, root)
 
     def _check_room(self) -> None:
-        if not self._inventory.has_room_for_branch(self._signed.author):
+        if not self._inventory.has_room_for_branch(self._signed):
             raise BranchLimitError
 
     def _move(
         self, source: Feed, target: Feed, part: Segment, first_hash: bytes | None = None
     ) -> None:
         change = Rename(old=source.id, new=target.id, part=part, first_hash=first_hash)
-        was_full = self._provisional_count() >= MAX_PROVISIONAL_BRANCHES
         self._inventory.move(change)
-        has_made_room = (
-            was_full and self._provisional_count() < MAX_PROVISIONAL_BRANCHES
-        )
         self._effects.append(change)
         moved = span(part.first, part.last)
         for neighbor in self._state.neighbors:
@@ -177,11 +162,6 @@ class ForkedFeed:
             neighbor.outbox.remove(source.id, moved)
             neighbor.outbox.push(target.id, queued)
             neighbor.advertise(target.id)
-            if has_made_room:
-                neighbor.forget_examined(self._signed.author)
-
-    def _provisional_count(self) -> int:
-        return sum(feed.is_provisional for feed in self._feeds())
 
     def _feeds(self) -> list[Feed]:
         inventory = self._inventory

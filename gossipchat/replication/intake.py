@@ -107,8 +107,6 @@ def receive(
     # Check the limits first, to avoid verifying a batch that will be dropped.
     if not inventory.has_room_for(batch.feed):
         return [Count("dropped.feed_limit")]
-    if inventory.is_blocked(batch.feed.author) and inventory.branches(batch.signed):
-        return intake.reject("dropped.branches")
     if not inventory.cache.admits(batch):
         return intake.drop_for_now()
 
@@ -406,7 +404,7 @@ class _Intake:
         inventory = self._inventory
         signed = batch.signed
         is_first_fork = not inventory.has_forked(signed)
-        if is_first_fork and not inventory.has_room_for_branch(signed.author):
+        if is_first_fork and not inventory.has_room_for_branch(signed):
             raise BranchLimitError
 
         forked = ForkedFeed(self._state, signed, self._effects)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import struct
 from bisect import bisect_right, insort
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from operator import attrgetter
@@ -22,19 +22,13 @@ from gossipchat.log.feed import (
     Segment,
 )
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.memory import KIB, Budget, LruCache, MemoryCap, MemoryUsage
+from gossipchat.memory import KIB, LruCache, MemoryCap, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
 from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
-
-FEED_BYTES = 800
-"""Approximate memory for a feed with one segment, including its digest."""
-
-SEGMENT_BYTES = 400
-"""Approximate memory for each further segment of a feed."""
 
 CACHED_BATCH_BYTES = 640
 """Approximate memory for a cached batch, in addition to its encoding."""
@@ -75,9 +69,8 @@ class Inventory:
         buckets: The hashes from which digests are built.
         cache: The batches that are in memory.
         entries: The total number of entries, excluding registers.
-        authors: The number of feeds per author, in the order the authors appeared.
+        authors: The IDs of each author's feeds and branches, excluding registers.
         members: The keys most recently seen as members of the cluster.
-        branches_by_author: The branches of each author, except provisional ones.
         hints: Feeds that neighbors describe as branches, mapped to the original feed.
             These claims are unverified and only influence what we request.
         limit_reached: Whether the limit on authors has been hit since startup.
@@ -100,18 +93,18 @@ class Inventory:
         self.buckets = Buckets()
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
-        self.authors = Counter(feed.author for feed in feeds)
+        self.authors: dict[AuthorKey, list[FeedId]] = {}
+        for feed_id in feeds:
+            self.authors.setdefault(feed_id.author, []).append(feed_id)
         self.members = BoundedDict[AuthorKey, None](config.max_authors)
         self.limit_reached = False
 
-        self.branches_by_author: dict[AuthorKey, list[Feed]] = {}
         max_hints = 1 + config.max_link_ranges // RANGES_PER_HINT
         self.hints = BoundedDict[FeedId, FeedId](max_hints)
         # Each forked feed, followed by its branches.
         self._forked: dict[FeedId, list[Feed]] = {}
         self._recent_moves: deque[Rename] = deque(maxlen=MAX_RECENT_MOVES)
 
-        self._feed_budget = Budget[AuthorKey, FeedId]("feeds", config.max_feed_bytes)
         # Our own registers are not charged.
         self._register_memory = MemoryCap[AuthorKey](
             "presence", config.max_register_bytes
@@ -133,15 +126,14 @@ class Inventory:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the inventory's tables."""
-        budgets = (self._feed_budget, self._register_memory)
-        usage = [*(budget.usage() for budget in budgets), *self.cache.memory_usage()]
+        usage = [self._register_memory.usage(), *self.cache.memory_usage()]
         if self.restricted is not None:
             usage.append(self.restricted.unverified.budget.usage())
         return usage
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
-        """Return an author's feeds, ending with the one that changed most recently."""
-        return [self.feeds[feed_id] for feed_id in self._feed_budget.items_of(author)]
+        """Return an author's feeds, in the order in which they were added."""
+        return [self.feeds[feed_id] for feed_id in self.authors.get(author, ())]
 
     def feeds_of(self, signed: FeedId) -> list[Feed]:
         """Return a feed and any branches of it."""
@@ -179,16 +171,13 @@ class Inventory:
             return NO_RANGES
         if feed_id.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
-        if self.has_forked(feed_id) and self.is_blocked(feed_id.author):
-            return NO_RANGES
         return missing.within(feed.floor + 1, missing.highest) if feed else missing
 
     def has_room_for(self, feed_id: FeedId) -> bool:
         """
         Return whether a feed is already known or can be added within the limits.
 
-        A negative result is recorded in ``limit_reached``, ``lacks_registers`` or the
-        budget for feeds.
+        A negative result is recorded in ``limit_reached`` or ``lacks_registers``.
         """
         if feed_id in self.feeds:
             return True
@@ -202,22 +191,16 @@ class Inventory:
         if not self._has_room_for_author(feed_id.author):
             self.limit_reached = True
             return False
-        return self._feed_budget.admits(feed_id.author, FEED_BYTES)
+        return True
 
-    def has_room_for_branch(self, author: AuthorKey) -> bool:
-        """Return whether one of an author's feeds may get another branch."""
-        branches = self.branches_by_author.get(author, ())
-        if len(branches) > self.limit_for(author, MAX_BRANCHES):
-            return False
-        return self._feed_budget.admits(author, FEED_BYTES)
+    def has_room_for_branch(self, signed: FeedId) -> bool:
+        """Return whether a feed may get another branch."""
+        branches = self._forked.get(signed, [])[1:]
+        return len(branches) < self.limit_for(signed.author, MAX_BRANCHES)
 
     def has_room_for_segment(self, feed: Feed) -> bool:
         """Return whether the limits allow a feed to have one more separate segment."""
-        if not feed.segments:
-            return True
-        if len(feed.segments) >= self.limit_for(feed.id.author, MAX_SEGMENTS):
-            return False
-        return self._feed_budget.admits(feed.id.author, SEGMENT_BYTES)
+        return len(feed.segments) < self.limit_for(feed.id.author, MAX_SEGMENTS)
 
     def member_up(self, member: AuthorKey) -> None:
         """Record that a member is alive, so it has priority when space runs low."""
@@ -281,33 +264,23 @@ class Inventory:
     def _get_or_create(self, feed_id: FeedId, signed: FeedId) -> Feed:
         if feed_id not in self.feeds:
             self.feeds[feed_id] = Feed(feed_id, signed=signed)
-            self.authors[feed_id.author] += 1
-            self._feed_budget.charge(feed_id.author, feed_id, FEED_BYTES)
+            self.authors.setdefault(feed_id.author, []).append(feed_id)
         return self.feeds[feed_id]
 
     def _update_digest(self, feed: Feed) -> None:
-        """
-        Update a feed's hash in the digest and its share of the memory budget.
-
-        The feeds of authors with too many branches are left out of digests.
-        """
-        if feed.id.epoch not in REGISTERS and feed.id in self.feeds:
-            size = FEED_BYTES + SEGMENT_BYTES * max(0, len(feed.segments) - 1)
-            self._feed_budget.charge(feed.id.author, feed.id, size)
         if self.restricted is not None and self.is_restricted(feed.id.author):
             self.restricted.mark_stale(feed.signed)
         else:
             self._hash_segments(feed)
 
     def _hash_segments(self, feed: Feed) -> None:
-        summary = b""
-        if not self.is_blocked(feed.id.author):
-            for segment in (*feed.segments, *feed.corrupt):
-                # Treat a segment that starts at the floor as complete, so that nodes
-                # that retain different amounts of history have the same digest.
-                first = 1 if segment.first == feed.floor + 1 else segment.first
-                summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
-        self.buckets.put(feed.id, summary)
+        summary = bytearray()
+        for segment in (*feed.segments, *feed.corrupt):
+            # Treat a segment that starts at the floor as complete, so that nodes that
+            # retain different amounts of history have the same digest.
+            first = 1 if segment.first == feed.floor + 1 else segment.first
+            summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
+        self.buckets.put(feed.id, bytes(summary))
 
     # --- Devices that are not on a team's roster --------------------------------------
 
@@ -476,13 +449,6 @@ class Inventory:
             return self.feeds[feed_id].signed in self._forked
         return feed_id in self.hints
 
-    def is_blocked(self, author: AuthorKey) -> bool:
-        """
-        Return whether an author has too many branches for us to forward its batches.
-        """
-        has_too_many = len(self.branches_by_author.get(author, ())) > MAX_BRANCHES
-        return has_too_many and not self.is_restricted(author)
-
     def begin_branch(self, branch_id: FeedId, signed: FeedId, root: Root) -> Feed:
         """Create an empty branch of ``signed`` under an unused ID."""
         branch = self._get_or_create(branch_id, signed)
@@ -557,23 +523,12 @@ class Inventory:
         is_unused = branch.is_provisional and not branch.segments and not branch.floor
         if is_unused and branch.id in self.feeds:
             del self.feeds[branch.id]
-            self._feed_budget.release(branch.id.author, branch.id)
-            self.authors[branch.id.author] -= 1
+            self.authors[branch.id.author].remove(branch.id)
             self._forked[branch.signed].remove(branch)
 
     def _register_branch(self, branch: Feed) -> None:
-        author = branch.id.author
         trunk = self._get_or_create(branch.signed, branch.signed)
         self._forked.setdefault(branch.signed, [trunk]).append(branch)
-        if branch.is_provisional:
-            return
-        branches = self.branches_by_author.setdefault(author, [])
-        branches.append(branch)
-        if len(branches) == MAX_BRANCHES + 1:
-            feed_ids = list(self._feed_budget.items_of(author))
-            feed_ids += [value.feed for value in self.registers_of(author)]
-            for feed_id in feed_ids:
-                self._update_digest(self.feeds[feed_id])
 
 
 def register_size(batch: Batch) -> int:

@@ -162,14 +162,6 @@ class Replication:
         return self._inventory.limit_reached
 
     @property
-    def blocked_authors(self) -> list[AuthorKey]:
-        """
-        The authors whose batches we do not forward, because they forked too often.
-        """
-        authors = self._inventory.branches_by_author
-        return list(filter(self._inventory.is_blocked, authors))
-
-    @property
     def last_linked(self) -> float | None:
         """
         The time at which the newest link that replicates logs was opened.
@@ -225,7 +217,7 @@ class Replication:
         return self._inventory.feeds_of(signed)
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
-        """Return an author's feeds, ending with the one that changed most recently."""
+        """Return an author's feeds, in the order in which they were added."""
         return self._inventory.feeds_by(author)
 
     def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
@@ -233,9 +225,7 @@ class Replication:
         Return the cutoff points to record when a device is removed from the team.
 
         They mark where the device's valid history ends. Each one is the last entry of a
-        stored segment of the device's log. The most recently changed feed comes first.
-
-        There is one for each segment, and the most recently changed feed comes first.
+        stored segment of the device's log. The most recently added feed comes first.
         """
         return [
             CutoffTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)

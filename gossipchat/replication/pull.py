@@ -17,12 +17,12 @@ from itertools import islice
 
 from gossipchat.effects import Gap
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_SEGMENTS, REGISTERS, Feed
+from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.replication.inventory import EncodedBatch
 from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationState
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import FeedId
 from gossipchat.wire.frames import (
     MAX_FEEDS_PER_FRAME,
     MAX_RANGES,
@@ -35,7 +35,7 @@ from gossipchat.wire.frames import (
 MAX_REQUESTED_ENTRIES = 4096
 """Maximum number of entries requested from one neighbor, however small they are."""
 
-MAX_LINKS_PER_FEED = MAX_SEGMENTS // 2
+MAX_LINKS_PER_FEED = 4
 """Maximum number of neighbors that one feed is requested from at the same time. Each
 neighbor's share starts a separate segment."""
 
@@ -73,7 +73,7 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             feed_id.author
         )
         if ranges or has_floor:
-            ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
+            ranges = Ranges(ranges[-MAX_RANGES:])
             item = inventory.describe(feed_id, ranges)
             items_by_freshness.setdefault(fresh, []).append(item)
     return [
@@ -91,12 +91,9 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
     """
     inventory = state.inventory
     feed_id = item.feed
-    ranges = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+    ranges = Ranges(item.ranges)
     if item.signed is not None and item.signed != feed_id.epoch:
         inventory.hints.put(feed_id, FeedId(feed_id.author, item.signed))
-    if inventory.is_blocked(feed_id.author):
-        _send_fork_evidence(state, sender, feed_id.author)
-        return False
 
     if inventory.is_restricted(feed_id.author):
         pass  # The cutoff tips decide what to fetch, so forks need no examination.
@@ -122,7 +119,7 @@ def _examine_forked_feed(
     inventory = state.inventory
     signed = FeedId(item.author, item.epoch if item.signed is None else item.signed)
     feeds = inventory.branches(signed) or [inventory[signed]]
-    offered = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
+    offered = Ranges(item.ranges)
     last = offered.highest
     if item.feed != signed:
         # Do not request entries that retention may have deleted here, because they
@@ -194,20 +191,6 @@ def search_for_fork_point(
     neighbor.doubt(their_id, earlier)
 
 
-def _send_fork_evidence(
-    state: ReplicationState, neighbor: Neighbor, author: AuthorKey
-) -> None:
-    """
-    Send the first batch of each branch, to prove that an author forked too often.
-
-    The neighbor then stops forwarding the author's batches too.
-    """
-    if author not in neighbor.sent_fork_evidence:
-        neighbor.sent_fork_evidence.add(author)
-        for branch in state.inventory.branches_by_author[author]:
-            neighbor.outbox.push(branch.id, branch.ranges.take(1))
-
-
 def _has_conflicting_tip(
     state: ReplicationState, feed_id: FeedId, last: int, tip_prefix: bytes
 ) -> bool:
@@ -253,8 +236,6 @@ def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:
         feed = state.inventory[item.feed]
         requested = Ranges(item.ranges[:MAX_RANGES_PER_FEED])
         available = state.inventory.sendable(feed.id).intersection(requested)
-        if state.inventory.is_blocked(feed.id.author):
-            available = NO_RANGES
         if available:
             sender.unlearn(feed.id, available)
             parts = {feed.id: available}
@@ -272,9 +253,8 @@ def next_lacks(state: ReplicationState, neighbor: Neighbor) -> list[Lack]:
     """Build the ``Lack`` frame for a neighbor's next flush, if one is needed."""
     items = []
     for feed, ranges in neighbor.lacks.items():
-        if not state.inventory.is_blocked(feed.author):
-            # Entries may have arrived, and been advertised, since the request.
-            ranges = ranges.minus(state.inventory.sendable(feed))
+        # Entries may have arrived, and been advertised, since the request.
+        ranges = ranges.minus(state.inventory.sendable(feed))
         if ranges:
             items.append(FeedRanges.of(feed, ranges[:MAX_RANGES_PER_FEED]))
     neighbor.lacks.clear()
@@ -365,7 +345,7 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
             # Request the end of the range, because its last entry is needed to verify
             # the others.
             ranges = ranges.within(ranges.highest - free_entries + 1, ranges.highest)
-        chosen = Ranges(ranges[:MAX_SEGMENTS]).take(free_entries)
+        chosen = Ranges(ranges[:MAX_RANGES_PER_FEED]).take(free_entries)
         if chosen:
             _request(neighbor, feed, chosen, now, urgent=urgent)
             free_entries -= chosen.size

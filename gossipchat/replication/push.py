@@ -57,7 +57,7 @@ def forward(
     feed = batch.feed
     inventory = state.inventory
     # A removed device's entries are advertised only after they are verified as valid.
-    if inventory.is_blocked(feed.author) or inventory.is_restricted(feed.author):
+    if inventory.is_restricted(feed.author):
         return []
 
     needs_announcement = False

@@ -35,7 +35,7 @@ from gossipchat.replication.events import Effect, Link
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.outbox import Outbox
 from gossipchat.types import Address, AuthorKey, BoundedDict, FeedId
-from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME
+from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME, MAX_RANGES
 
 MAX_DOUBTED_FEEDS = 64
 """Maximum number of feeds per neighbor from which entries are requested for comparison
@@ -256,11 +256,6 @@ class Neighbor(Struct, eq=False):
     awaited: dict[FeedId, AwaitedEntries] = {}
     """Entries that the peer announced and that we have not received yet."""
 
-    # State for fork handling.
-    sent_fork_evidence: set[AuthorKey] = set()
-    """The authors with too many forks for which we have already sent the peer proof,
-    namely the first batch of each branch."""
-
     @property
     def footprint(self) -> int:
         """
@@ -429,7 +424,7 @@ class Neighbor(Struct, eq=False):
         return 2
 
     def _set_known(self, feed: FeedId, ranges: Ranges) -> None:
-        ranges = Ranges(ranges[:MAX_RANGES_PER_FEED])
+        ranges = Ranges(ranges[-MAX_RANGES:])
         if feed in self.known:
             self.known_range_count -= len(self.known[feed]) or 1
         self.known_range_count += len(ranges) or 1

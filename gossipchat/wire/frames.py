@@ -49,7 +49,7 @@ MAX_FEEDS_PER_FRAME = 512
 """Maximum number of feeds or authors that one frame lists."""
 
 MAX_RANGES = 64
-"""Maximum number of ranges per feed. This leaves headroom for future versions."""
+"""Maximum number of ranges per feed. A node that has more advertises the newest."""
 
 MAX_BUCKETS = 256
 BUCKET_HASH_BYTES = 16

@@ -214,19 +214,17 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     assert results[0].backfill == (7, len(feeds))
 
 
-def test_status_reports_dead_members_and_warns_about_blocked_authors(
+def test_status_reports_dead_members(
     node: MockedNode,
 ) -> None:
     counts = dict.fromkeys(Status, 0) | {Status.DEAD: 2}
     node.peer.membership.count_by_status = lambda: counts
     node.peer.membership.dead_names = lambda: ["amy", "zoe"]
-    node.peer.replication.blocked_authors = [node.key]
 
     (status,) = outcome(node.status())
 
     assert status.members == counts
     assert status.unreachable == ("amy", "zoe")
-    assert "too many copies of this node" in status.warnings[0].text
 
 
 def test_status_reports_deletions_by_retention_and_any_excess_over_max_bytes(

@@ -131,25 +131,25 @@ def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_remova
     team.announce("anna")
     erik = team.start("erik")
 
-    for attempt in range(2 * MAX_BRANCHES):
+    for attempt in range(MAX_BRANCHES + 1):
         rewrite = Author(team.builder.identities["carl"], epoch)
         forged = [forge(rewrite, f"forged {attempt}", erik.wall_ms) for _ in range(4)]
         team.inject("erik", *forged)
     team.connect("anna", "erik")
 
     assert erik.texts() == ["hello"]
-    assert erik.peer.replication.blocked_authors == []
+    assert len(erik.peer.replication.feeds_of(rewrite.feed)) == 1
 
 
-@pytest.mark.parametrize("forks", [1, 2 * MAX_BRANCHES])
+@pytest.mark.parametrize("forks", [1, MAX_BRANCHES + 1])
 @pytest.mark.parametrize("has_real_entries", [True, False])
 def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
     team: InlineTeam, forks: int, has_real_entries: bool
 ) -> None:
     """
     A thief with Carl's key sends Bert forged entries that reuse the sequence numbers of
-    Carl's real messages. With many such forks, Bert's node blocks Carl entirely. After
-    the removal, it must still get and serve the real messages.
+    Carl's real messages. With many such forks, Bert's node reaches the limit on
+    branches. After the removal, it must still get and serve the real messages.
     """
     fork_point = team.thief("carl")
     if not has_real_entries:
@@ -164,7 +164,7 @@ def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
         thief = copy(fork_point)
         team.inject("bert", *(forge(thief, f"forged {number}", 1) for _ in range(2)))
     assert "forged 0" in bert.texts()
-    assert bool(bert.peer.replication.blocked_authors) == (forks > MAX_BRANCHES)
+    assert (f"forged {forks - 1}" in bert.texts()) == (forks < MAX_BRANCHES)
 
     heal(team)
 
@@ -186,9 +186,11 @@ def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
         team["carl"].say(text)
     team.run()
     remove_carl_unnoticed(team)
+    scattered = []
     for _ in range(MAX_SEGMENTS):
         thief.next_seq += 1000
-        team.inject("bert", forge(thief, "scattered", 1))
+        scattered.append(forge(thief, "scattered", 1))
+    team.inject("bert", *scattered)
 
     heal(team)
 

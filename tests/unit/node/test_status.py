@@ -6,7 +6,6 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.effects import LinkLost
-from gossipchat.log.feed import Feed
 from gossipchat.membership.events import PacketReceived, Status, StreamReceived
 from gossipchat.memory import MIB, Budget
 from gossipchat.net.connections import ClockOffsetMeasured
@@ -20,10 +19,8 @@ from gossipchat.node.status import (
     memory_warnings,
     name_contributor,
 )
-from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkOpened
-from gossipchat.replication.inventory import Inventory
-from gossipchat.types import Address, AuthorKey, FeedId, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
 
 LOCAL = NodeName("local")
@@ -225,21 +222,3 @@ def test_full_memory_budget_causes_a_warning_that_names_the_largest_contributor(
         "the memory limit for room rules (2 MiB) has been reached, so some data is"
         " dropped; the largest contributor is mallory"
     ]
-
-
-def test_status_warns_before_feeds_from_ordinary_restarts_fill_the_memory_limit() -> (
-    None
-):
-    """Fifty people restart their nodes every working day. Each restart adds a feed."""
-    config = ReplicationConfig()
-    authors = [AuthorKey(bytes([number]) * 32) for number in range(1, 51)]
-
-    def inventory_after(days: int) -> Inventory:
-        ids = [FeedId(author, day) for day in range(days) for author in authors]
-        return Inventory(PEER_KEY, config, {id: Feed(id, floor=1) for id in ids})
-
-    assert memory_warnings(inventory_after(days=260).memory_usage()) == []
-    inventory = inventory_after(days=360)
-    (warning,) = memory_warnings(inventory.memory_usage())
-    assert "raise replication.max_feed_bytes" in warning
-    assert inventory.has_room_for(FeedId(authors[0], 1000))

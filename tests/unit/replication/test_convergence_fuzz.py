@@ -39,8 +39,6 @@ from tests.unit.store.builders import WALL, make_entry, persist_request
 SEEDS = range(20)
 NODE_COUNT = 3
 AUTHOR_LINK = 99
-MAX_FORKS = 4
-"""Each fork makes at most two branches, so the author is never blocked."""
 
 
 def write_forking_feed(rng: Random) -> list[Batch]:
@@ -51,7 +49,7 @@ def write_forking_feed(rng: Random) -> list[Batch]:
     batches = []
     fork_probability = rng.choice((0, 0.05, 0.2))
     for second in range(rng.choice((8, 30, 80))):
-        if len(writers) <= MAX_FORKS and rng.random() < fork_probability:
+        if rng.random() < fork_probability:
             writers.append(copy.copy(rng.choice(writers)))
         entries = [
             make_entry(f"message {second}.{index}", wall_ms=WALL + 1000 * second)

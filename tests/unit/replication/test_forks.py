@@ -18,7 +18,6 @@ from gossipchat.effects import (
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import MAX_BRANCHES, Segment, branch_of
 from gossipchat.replication.events import CorruptionFound, FloorRaised, Load, Loaded
-from gossipchat.replication.forks import MAX_PROVISIONAL_BRANCHES
 from gossipchat.replication.intake import COMPARE_DELAY, MAX_COMPARISONS_PER_EVENT
 from gossipchat.replication.pull import WANT_TIMEOUT
 from gossipchat.types import FeedId
@@ -277,7 +276,7 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
     """
     node = ReplicationHarness(1, 2)
     writers = [author(1)]
-    for number in range(1500):
+    for number in range(8 * MAX_BRANCHES):
         writer = copy(writers[number // 3])
         writers.append(writer)
         if not is_attached:
@@ -286,14 +285,14 @@ def test_many_forks_of_forks_cause_bounded_state_and_traffic(
         node.drain(1)
         node.drain(2)
 
-    limit = 1 + MAX_BRANCHES + 1 + MAX_PROVISIONAL_BRANCHES
+    limit = 1 + MAX_BRANCHES
     assert len(node.core.feeds_of(FEED)) <= limit
     assert len(node.effects_of(Rename)) <= 2 * limit
     assert len(node.frames_sent(1)) + len(node.frames_sent(2)) <= 6 * limit
 
 
-def test_branch_over_the_fork_limit_is_not_fetched_again_until_a_slot_is_free() -> None:
-    chains = make_chains(shared=0, length=3, count=MAX_PROVISIONAL_BRANCHES + 1)
+def test_branch_over_the_fork_limit_is_not_fetched_again() -> None:
+    chains = make_chains(shared=0, length=3, count=MAX_BRANCHES + 1)
     *stored, refused = [batches[-1] for batches in chains]
     their_id = FeedId(FEED.author, 77)
     item = FeedRanges.of(their_id, ((3, 3),), tip=refused.tip[:8], signed=FEED.epoch)
@@ -305,13 +304,11 @@ def test_branch_over_the_fork_limit_is_not_fetched_again_until_a_slot_is_free() 
     node.receive(2, Have((item,)))
     assert take_wants(node) == []
 
-    deliver(node, chains[0])
-    assert want(3, 3, feed=their_id) in take_wants(node)
-
 
 def test_batches_that_waited_for_a_disk_read_are_compared_over_several_events() -> None:
     node = ReplicationHarness(1, cache_bytes=1)
-    deliver(node, LEFT)
+    evicts_the_others = next_batch(author(2))
+    deliver(node, LEFT, [evicts_the_others])
     duplicates = [LEFT[0], *[LEFT[-1]] * 200]
 
     node.receive_batches(1, *duplicates)

@@ -58,7 +58,6 @@ SMALL_LIMITS: dict[str, Any] = {
     "max_wanted_feeds": 2,
     "max_pending_bytes": 40_000,
     "max_authors": 3,
-    "max_feed_bytes": 6400,
 }
 MAX_FLUSH_BYTES = SMALL_LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
 

@@ -13,11 +13,12 @@ from gossipchat.effects import (
     BatchesNotPersisted,
     BatchesPersisted,
     Count,
+    Gap,
     Notify,
     Rename,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import MAX_BRANCHES, Feed, Segment, branch_of
+from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, Feed, Segment, branch_of
 from gossipchat.replication import events
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FloorRaised, ForkSeen, Load, Loaded
@@ -39,7 +40,6 @@ from tests.unit.replication.builders import (
 
 BATCHES = make_batches(1, 5)
 ONE_PER_AUTHOR = [next_batch(author(number)) for number in range(1, 6)]
-ONE_PER_EPOCH = [next_batch(author(1, epoch)) for epoch in range(5)]
 
 
 def node_with(batches: Iterable[Batch], **settings: Any) -> ReplicationHarness:
@@ -77,9 +77,10 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     ("batches", "settings", "reason"),
     [
         pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
-        pytest.param(ONE_PER_EPOCH, {"max_feed_bytes": 4000}, "feed_limit", id="feeds"),
         pytest.param(BATCHES, {"max_pending_bytes": 5_000}, "busy", id="pending"),
-        pytest.param(make_batches(1, 22)[::2], {}, "scattered", id="segments"),
+        pytest.param(
+            make_batches(1, 2 * (MAX_SEGMENTS + 3))[::2], {}, "scattered", id="segments"
+        ),
     ],
 )
 def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
@@ -217,46 +218,66 @@ def test_last_entry_is_requested_if_a_neighbor_has_a_different_hash_for_it() -> 
     assert node.frames_sent(1) == [want(6, 6)]
 
 
-def test_entries_of_an_author_with_too_many_forks_are_stored_but_not_forwarded() -> (
+def test_feed_with_too_many_branches_gets_no_new_ones_but_everything_else_flows() -> (
     None
 ):
-    _trunk, *branches = make_fork(0, *[1] * (MAX_BRANCHES + 3))
+    _trunk, *branches = make_fork(0, *[2] * (MAX_BRANCHES + 1))
     node = ReplicationHarness(1, 2)
+    node.receive_batches(1, *(first for first, _second in branches))
+    node.drain_all()
+    assert node.core.entries == 2 * MAX_BRANCHES
 
-    for branch in branches:
-        node.receive_batches(1, *branch)
-        node.drain(2)
-        is_over_limit = node.core.entries > 2 * MAX_BRANCHES
-        assert bool(node.core.blocked_authors) == is_over_limit
-    assert node.core.blocked_authors == [FEED.author]
-    assert node.core.entries == 2 * (MAX_BRANCHES + 1)
-    assert len(node.batches_sent(2)) == MAX_BRANCHES
+    later = [branches[0][1], next_batch(author(1, epoch=2))]
+    node.receive_batches(1, *later)
 
-    # A new neighbor learns nothing about the author from a digest exchange.
-    node.open_link(3)
-    node.receive(3, Digest(bytes(16)))
-    node.drain(3)
-    assert node.batches_sent(3) == []
-    assert not any(isinstance(frame, Have) for frame in node.frames_sent(3))
+    assert node.batches_sent(2) == later
 
-    # If it advertises the author, it gets the first batch of each branch as evidence.
-    node.receive(3, have(1, 2, fresh=True))
-    node.drain(3)
-    assert len(node.batches_sent(3)) == MAX_BRANCHES + 1
+
+def test_device_that_forks_in_each_of_its_feeds_loses_nothing() -> None:
+    """A snapshot is restored every month for ten years, and the user writes offline."""
+    batches = []
+    for epoch in range(120):
+        writer = author(1, epoch)
+        batches.append(next_batch(writer))
+        batches += [next_batch(copy(writer), size=size) for size in (1, 2)]
+
+    node = node_with(batches)
+
+    assert node.core.entries == len(batches)
+
+
+def test_newest_entries_of_a_feed_with_a_weekly_gap_for_ten_years_are_replicated() -> (
+    None
+):
+    *earlier, newest = make_batches(1, 2 * 520 + 1)[::2]
+    sender = ReplicationHarness(feeds=[Feed(FEED, map(Segment.of, earlier))])
+    sender.open_link(1)
+    sender.receive_batches(1, newest)
+    sender.open_link(2)
+    sender.drain_all()
+    receiver = ReplicationHarness(1, feeds=[Feed(FEED, map(Segment.of, earlier))])
+
+    sender.receive(2, Digest(bytes(16)))
+    for frame in sender.frames_sent(2):
+        receiver.receive(1, frame)
+
+    assert receiver.core.gaps() == [Gap(FEED, first=newest.first, last=newest.last)]
 
 
 def test_branch_limit_applies_when_each_fork_starts_earlier_than_the_last() -> None:
-    (trunk,) = make_fork(30)
+    (trunk,) = make_fork(MAX_BRANCHES)
     node = node_with(trunk)
     conflicting = []
-    for trunk_length in reversed(range(30)):
-        _trunk, branch = make_fork(trunk_length, 1)
-        conflicting += branch
+    for rival in reversed(trunk):
+        clone = author(1)
+        clone.next_seq = rival.first
+        clone.tip = rival.prev
+        conflicting.append(next_batch(clone, entries=2))
 
     node.receive_batches(1, *conflicting)
 
     _original, *branches = node.core.feeds_of(FEED)
-    assert len(branches) == MAX_BRANCHES + 1
+    assert len(branches) == MAX_BRANCHES
 
 
 @pytest.mark.parametrize("branch_index", [0, 1])

@@ -23,7 +23,6 @@ from tests.unit.replication.builders import (
 SMALL_LIMITS: dict[str, Any] = {
     "max_authors": 4,
     "max_unknown_authors": 3,
-    "max_feed_bytes": 6400,
     "max_link_ranges": 32,
     "max_register_bytes": 12_000,
     "max_pending_bytes": 40_000,
@@ -89,7 +88,8 @@ def test_state_stops_growing_when_a_neighbor_floods_frames_and_never_reads(
             node.receive(1, FLOODS[kind](number))
         sizes.append(count_items(node.core))
 
-    assert sizes[2] <= sizes[1] + 20, sizes
+    # A table that evicts many items at once can be nearly empty at one measurement.
+    assert sizes[2] <= max(sizes[:2]) + 20, sizes
 
 
 @pytest.mark.parametrize("kind", ["haves", "announcements", "wants"])
@@ -148,7 +148,7 @@ def test_replication_state_stays_bounded_when_many_members_join_and_die() -> Non
 
 
 def test_author_can_start_a_new_feed_after_another_has_flooded_the_index() -> None:
-    node = ReplicationHarness(1, max_feed_bytes=512_000)
+    node = ReplicationHarness(1)
     node.receive_batches(1, next_batch(author(1, epoch=1)))
     for epoch in range(FLOOD_SIZE):
         node.receive_batches(1, next_batch(author(2, epoch)))
@@ -157,6 +157,3 @@ def test_author_can_start_a_new_feed_after_another_has_flooded_the_index() -> No
     node.receive_batches(1, after_restart)
 
     assert node.core.contiguous_end(after_restart.feed) == 1
-    feeds, *_ = node.core.memory_usage()
-    assert feeds.is_exhausted
-    assert feeds.largest == author(2).feed.author
