@@ -40,7 +40,7 @@ MAX_IN_FLIGHT = 200
 
 TOTAL_BATCH_BYTES_QUERY = "SELECT sum(length(encoded)) FROM runs"
 IS_INDEXED_QUERY = (
-    "SELECT min(indexed_up_to) >= (SELECT max(n) FROM entries) FROM shards"
+    "SELECT max(indexed_up_to) >= (SELECT max(n) FROM entries) FROM shards"
 )
 """Whether the search index includes the newest entry."""
 

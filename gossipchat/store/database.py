@@ -37,28 +37,21 @@ LOCK_TIMEOUT = 2.0
 FILE_SUFFIXES = ("", "-wal", "-shm")
 """The file name suffixes of a database, its write-ahead log (WAL) and the WAL index."""
 
-SEARCH_INDEX = """fts5 (text, content = '', columnsize = 0,
+SEARCH_INDEX = """fts5 (text, filters, content = '', columnsize = 0,
     tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
 """The definition of a full-text index. Marks (category M) count as word characters,
-because many Asian scripts write their vowels with them."""
+because many Asian scripts write their vowels with them. ``filters`` has a word for
+a message's conversation and one for its sender."""
 
-SHARDS = range(8)
-"""The IDs of the shards of the search index. See ``search``."""
-
-SHARD_OF = f"({{n}} >> 12) % {len(SHARDS)}"
-"""An SQL expression for the shard of the entry with the arrival number ``{n}``. Blocks
-of consecutive entries share a shard, because they tend to be deleted together."""
-
-_SHARD_TABLES = "".join(
-    f"CREATE VIRTUAL TABLE words_{shard} USING {SEARCH_INDEX};"
-    f" INSERT INTO shards (id) VALUES ({shard});"
-    for shard in SHARDS
-)
+SHARD_SIZE = 1 << 14
+"""Number of consecutive arrival numbers that a shard of the search index covers.
+Deleting a message indexes its shard again, and a search for a rare word visits every
+shard. See ``search``."""
 
 _MARK_SHARD_STALE = f"""
     UPDATE shards SET stale_bytes = stale_bytes
         + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
-    WHERE id = {SHARD_OF.format(n="old.n")} AND old.n <= indexed_up_to;
+    WHERE id = old.n / {SHARD_SIZE} AND old.n <= indexed_up_to;
 """
 
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
@@ -66,6 +59,9 @@ PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 
 IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 """An SQL condition on ``entries`` for the messages that change a room's rules."""
+
+IS_SEARCHED = "kind IN ('say', 'emote', 'notice', 'topic', 'edit') AND NOT erased"
+"""An SQL condition on ``entries`` for the messages that a search can find."""
 
 MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
 """An SQL condition on ``entries`` that matches bodies with the msgpack key
@@ -186,14 +182,16 @@ SCHEMA = f"""
     CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)
         WHERE mentions IS NOT NULL;
 
+    -- Each shard's words are in a table named words_ID, which search creates.
     CREATE TABLE shards (
         id INTEGER PRIMARY KEY,
-        indexed_up_to INTEGER NOT NULL DEFAULT 0,  -- an arrival number
+        indexed_up_to INTEGER NOT NULL,  -- an arrival number
+        newest INTEGER NOT NULL,  -- the highest hlc of its indexed entries
         stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
     ) STRICT;
-    {_SHARD_TABLES}
-    CREATE VIEW searched (n, text) AS
-        SELECT n, coalesce(search_text, text) FROM entries WHERE entries.text != '';
+    CREATE VIEW searched (n, text, filters) AS
+        SELECT n, coalesce(search_text, text), 'in' || conversation || ' from' || sender
+        FROM entries WHERE {IS_SEARCHED};
     CREATE TRIGGER entry_deleted AFTER DELETE ON entries
         WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
@@ -324,6 +322,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unsettled``: set while messages in private rooms need to be decrypted again.
     - ``unerased``: set while deleted text may still be present in the files.
+    - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
     - ``traffic``: how much each author has sent recently, as MessagePack.
     - ``probe``: random bytes that are written to force a sync, or to test a disk
       that has failed.

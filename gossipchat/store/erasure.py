@@ -17,7 +17,8 @@ a batch in two situations:
   the writer works through the rest in the background.
 
 None of this requires decrypting anything. Afterward, the writer removes the copies that
-SQLite leaves in the search index, the write-ahead log and unused space (``scrub``).
+SQLite leaves in the search index and the write-ahead log. ``checkpoints`` ensures that
+there are no others.
 
 All functions that write must be called inside a transaction.
 """

@@ -9,8 +9,13 @@ entries return the same results, however far their indexing has progressed.
 Deleting a row from an FTS5 index does not remove its words. It adds them a second time,
 as tombstones, until SQLite happens to merge the two. Rows are therefore never deleted
 from the index, and a search ignores the matches whose entries are gone. Instead, the
-index is divided into *shards*. A shard that contains deleted words is emptied
-(``clear_stalest_shard``), and its remaining entries are indexed again.
+index is divided into *shards*, each of which covers a fixed range of arrival numbers. A
+shard that contains deleted words is emptied (``clear_shard``), and its remaining
+entries are indexed again.
+
+Backfill delivers old messages late, so a higher shard does not always have newer
+messages. Each shard records its highest timestamp. A search visits the shards in that
+order, and stops once the remaining shards are too old to change its results.
 """
 
 from __future__ import annotations
@@ -19,29 +24,31 @@ import json
 import re
 import sqlite3
 from collections.abc import Iterator, Sequence
-from itertools import islice, pairwise
 from typing import NamedTuple
 
-from gossipchat.chat.bodies import HISTORY_KINDS, Edit, MessageKind
+from gossipchat.chat.bodies import Edit
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.search_query import Term, mark_matches
+from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import (
+    IS_SEARCHED,
     SEARCH_INDEX,
-    SHARD_OF,
-    SHARDS,
+    SHARD_SIZE,
     fetch_value,
-    kind_in,
+    to_signed,
 )
 from gossipchat.store.reader import (
     NEWEST_FIRST,
+    ConversationScope,
     PageLimiter,
+    PartialRoom,
     Reader,
     Scope,
     in_display_order,
     scope_filter,
 )
-from gossipchat.types import EntryId
+from gossipchat.types import EntryId, batched
 
 INDEX_STEP = 1000
 """Maximum number of entries that are indexed in one transaction, which takes about 20
@@ -57,7 +64,7 @@ CANDIDATES_PER_PAGE = 256
 
 MAX_CANDIDATES = 10_000
 """Maximum number of matching entries that a search examines, newest first. A candidate
-is rejected only if its text has since been edited or deleted."""
+is rejected only if its text has since been edited, or its message has been hidden."""
 
 _UNSPACED_CHARACTER = (
     "([\u0e00-\u109f\u1100-\u11ff\u1780-\u17ff\u3005-\u3007\u3040-\u31ff"
@@ -70,25 +77,36 @@ to its words. Compiling the pattern takes 4 ms, so that is left until its first 
 _VOWEL_POINTS = re.compile("[\u0591-\u05bd\u05bf-\u05c7\u064b-\u065f\u0670]")
 """Matches the vowel marks of Hebrew and Arabic, which writers usually omit."""
 
-_SELECT_INDEXED_MATCHES = " UNION ALL ".join(
-    f"SELECT rowid FROM words_{shard}(:query)" for shard in SHARDS
-)
+_OLDEST_HLC = to_signed(0)
 
-_SHARD = SHARD_OF.format(n="n")
+_LAST_IN_SHARD = f"(id + 1) * {SHARD_SIZE} - 1"
 
 
 class _Backlog(NamedTuple):
-    """A range of entries, by arrival number, missing from some search index shards."""
+    """A range of entries, by arrival number, that is missing from one shard."""
 
-    shards: Sequence[int]
     after: int
     last: int
 
     @property
+    def shard(self) -> int:
+        """The ID of the shard."""
+        return self.last // SHARD_SIZE
+
+    @property
     def condition(self) -> str:
         """An SQL condition that selects the entries in this unindexed range."""
-        shards = ", ".join(map(str, self.shards))
-        return f"n > {self.after} AND n <= {self.last} AND {_SHARD} IN ({shards})"
+        return f"n > {self.after} AND n <= {self.last}"
+
+
+class _Candidate(NamedTuple):
+    """A matching entry. Candidates sort in display order."""
+
+    hlc: int
+    author: bytes
+    epoch: int
+    seq: int
+    n: int
 
 
 def search(
@@ -110,49 +128,97 @@ def search(
 
     Returns:
         The matching messages with their matches marked, oldest first.
+
+    Raises:
+        UsageError: Too many of the matches have been edited or hidden.
     """
     # Without a snapshot, a shard could be emptied between the two halves of the search.
     with reader.database:
         reader.database.execute("BEGIN")
-        candidates = _select_candidates(reader, terms, scope, sender)
-        limiter = PageLimiter()
-        results: dict[EntryId, ChatMessage] = {}
-        for message in _current_messages(reader, candidates):
-            if len(results) >= limit:
+        matches = _Matches(reader.database, terms, scope, sender)
+        # A few spare candidates nearly always make up for those that were edited.
+        for count in (2 * max(limit, 0), MAX_CANDIDATES):
+            candidates = matches.newest(count)
+            results = _read_results(reader, candidates, terms, limit)
+            if len(results) >= limit or len(candidates) < count:
+                return in_display_order(results)
+    raise UsageError(
+        f"more than {MAX_CANDIDATES:,} edited or hidden messages match this search: add"
+        " another word, from:NICK or in:ROOM"
+    )
+
+
+class _Matches:
+    """The messages and edits whose original text matches a search."""
+
+    def __init__(
+        self,
+        database: sqlite3.Connection,
+        terms: Sequence[Term],
+        scope: Scope,
+        sender: PersonId | None,
+    ) -> None:
+        self._database = database
+        self._condition, self._parameters = scope_filter(scope)
+        if sender is not None:
+            self._condition += " AND sender = :sender"
+            self._parameters["sender"] = sender
+        query = _build_fts_query(terms, _filter_words(database, scope, sender))
+        self._parameters["query"] = query
+        unindexed = list(_search_unindexed(database, query))
+        self._parameters["unindexed"] = json.dumps(unindexed)
+
+    def newest(self, count: int) -> list[_Candidate]:
+        """Return up to ``count`` of the matches, newest first."""
+        if not count:
+            return []
+        unindexed = "SELECT value AS number FROM json_each(:unindexed)"
+        found = self._select(unindexed, count, _OLDEST_HLC)
+        for shard, newest_hlc in self._database.execute(
+            "SELECT id, newest FROM shards ORDER BY newest DESC"
+        ).fetchall():
+            min_hlc = found[-1].hlc if len(found) == count else _OLDEST_HLC
+            if newest_hlc < min_hlc:
                 break
-            results[message.id] = limiter.fit(mark_matches(message, terms))
-    return in_display_order(list(results.values()))
+            indexed = f"SELECT rowid AS number FROM words_{shard}(:query)"
+            found += self._select(indexed, count, min_hlc)
+            found = sorted(found, reverse=True)[:count]
+        return found
 
-
-def _select_candidates(
-    reader: Reader, terms: Sequence[Term], scope: Scope, sender: PersonId | None
-) -> Iterator[ChatMessage]:
-    """
-    Yield the messages and edits whose original text matches a search, newest first.
-    """
-    in_scope, parameters = scope_filter(scope)
-    conditions = [in_scope, kind_in((*HISTORY_KINDS, MessageKind.EDIT))]
-    if sender is not None:
-        conditions.append("sender = :sender")
-        parameters["sender"] = sender
-    if terms:
-        query = _build_fts_query(terms)
-        unindexed_matches = list(_search_unindexed(reader.database, query))
-        conditions.append(
-            f"n IN ({_SELECT_INDEXED_MATCHES}"
-            " UNION ALL SELECT value FROM json_each(:unindexed))"
+    def _select(self, numbers: str, count: int, min_hlc: int) -> list[_Candidate]:
+        rows = self._database.execute(
+            f"""
+            SELECT hlc, author, epoch, seq, n FROM ({numbers})
+            CROSS JOIN entries ON n = number CROSS JOIN feeds ON feeds.id = feed
+            CROSS JOIN conversations ON conversations.id = conversation
+            WHERE hlc >= :min_hlc AND {IS_SEARCHED} AND {self._condition}
+            {NEWEST_FIRST} LIMIT :count
+            """,
+            {**self._parameters, "min_hlc": min_hlc, "count": count},
         )
-        parameters["query"] = query
-        parameters["unindexed"] = json.dumps(unindexed_matches)
-    where = f"{' AND '.join(conditions)} {NEWEST_FIRST}"
-    return reader.select(where, MAX_CANDIDATES, **parameters)
+        return [_Candidate._make(row) for row in rows]
+
+
+def _read_results(
+    reader: Reader, candidates: Sequence[_Candidate], terms: Sequence[Term], limit: int
+) -> list[ChatMessage]:
+    limiter = PageLimiter()
+    results: dict[EntryId, ChatMessage] = {}
+    for message in _current_messages(reader, candidates):
+        results[message.id] = limiter.fit(mark_matches(message, terms))
+        if len(results) >= limit:
+            break
+    return list(results.values())
 
 
 def _current_messages(
-    reader: Reader, candidates: Iterator[ChatMessage]
+    reader: Reader, candidates: Sequence[_Candidate]
 ) -> Iterator[ChatMessage]:
     """Yield the search matches whose text has not since been edited or deleted."""
-    while page := list(islice(candidates, CANDIDATES_PER_PAGE)):
+    where = f"n IN (SELECT value FROM json_each(:numbers)) {NEWEST_FIRST}"
+    for group in batched(candidates, CANDIDATES_PER_PAGE):
+        numbers = json.dumps([candidate.n for candidate in group])
+        page = list(reader.select(where, len(group), numbers=numbers))
         for original, amended in zip(page, reader.apply_amendments(page), strict=True):
             message = _message_showing(reader, original.text, amended)
             if message is not None:
@@ -173,31 +239,32 @@ def update_index(database: sqlite3.Connection) -> int | None:
         if backlog is None:
             return None
         step = _first_step(database, backlog)
-        # Most steps touch only one shard.
-        shards = fetch_value(
-            database,
-            f"SELECT json_group_array(DISTINCT {_SHARD}) FROM entries"
-            f" WHERE {step.condition}",
-        )
-        for shard in json.loads(shards):
-            _index_entries(database, f"words_{shard}", step._replace(shards=[shard]))
+        index = f"words_{step.shard}"
         database.execute(
-            "UPDATE shards SET indexed_up_to = ? WHERE indexed_up_to = ?",
-            (step.last, step.after),
+            f"CREATE VIRTUAL TABLE IF NOT EXISTS {index} USING {SEARCH_INDEX}"
+        )
+        _index_entries(database, index, step)
+        database.execute(
+            f"""
+            INSERT INTO shards (id, indexed_up_to, newest)
+            SELECT ?, ?, coalesce(max(hlc), ?) FROM entries WHERE {step.condition}
+            ON CONFLICT DO UPDATE SET indexed_up_to = excluded.indexed_up_to,
+                newest = max(newest, excluded.newest)
+            """,
+            (step.shard, step.last, _OLDEST_HLC),
         )
     return step.last
 
 
 def indexed_up_to(database: sqlite3.Connection) -> int:
     """Return the arrival number up to which the index is complete."""
-    lowest: int = fetch_value(database, "SELECT min(indexed_up_to) FROM shards")
-    return lowest
+    backlog = next(_backlogs(database), None)
+    return _last_entry(database) if backlog is None else backlog.after
 
 
 def stale_bytes(database: sqlite3.Connection) -> int:
     """Estimate the space that the words of deleted entries take up in the index."""
-    total: int = fetch_value(database, "SELECT sum(stale_bytes) FROM shards")
-    return total
+    return fetch_value(database, "SELECT sum(stale_bytes) FROM shards") or 0
 
 
 def clear_stalest_shard(database: sqlite3.Connection) -> bool:
@@ -229,8 +296,17 @@ def clear_shard(database: sqlite3.Connection, shard: int) -> None:
     Empty a search index shard so that it is rebuilt. Call this inside a transaction.
     """
     index = f"words_{shard}"
-    database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
-    database.execute("REPLACE INTO shards (id) VALUES (?)", (shard,))
+    first = shard * SHARD_SIZE
+    query = "SELECT 1 FROM entries WHERE n >= ? AND n < ?"
+    if fetch_value(database, query, first, first + SHARD_SIZE):
+        database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
+        database.execute(
+            "REPLACE INTO shards (id, indexed_up_to, newest) VALUES (?, ?, ?)",
+            (shard, first - 1, _OLDEST_HLC),
+        )
+    else:
+        database.execute(f"DROP TABLE IF EXISTS {index}")
+        database.execute("DELETE FROM shards WHERE id = ?", (shard,))
 
 
 def split_words(text: str) -> str:
@@ -258,13 +334,29 @@ def _message_showing(
     return None
 
 
-def _build_fts_query(terms: Sequence[Term]) -> str:
+def _filter_words(
+    database: sqlite3.Connection, scope: Scope, sender: PersonId | None
+) -> list[str]:
+    """Return the words that the ``filters`` column of a match must contain."""
+    words = [] if sender is None else [f"from{sender}"]
+    if isinstance(scope, ConversationScope):
+        conversation = scope.room if isinstance(scope, PartialRoom) else scope
+        query = "SELECT id FROM conversations WHERE name = ?"
+        words.append(f"in{fetch_value(database, query, conversation.id) or 0}")
+    return words
+
+
+def _build_fts_query(terms: Sequence[Term], filter_words: Sequence[str]) -> str:
     """Quote each search term as an FTS5 phrase, so that none acts as an operator."""
     phrases = []
     for term in terms:
         escaped = split_words(term.text).replace('"', '""')
         phrases.append(f'"{escaped}"*' if term.is_prefix else f'"{escaped}"')
-    return " ".join(phrases)
+    parts = [f'filters: "{word}"' for word in filter_words]
+    if phrases:
+        parts.append(f"text: ({' '.join(phrases)})")
+    # Every entry is in some conversation.
+    return " AND ".join(parts) or 'filters: "in"*'
 
 
 def _search_unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]:
@@ -285,16 +377,24 @@ def _search_unindexed(database: sqlite3.Connection, query: str) -> Iterator[int]
 
 def _backlogs(database: sqlite3.Connection) -> Iterator[_Backlog]:
     """Yield everything that is not indexed yet, in order of arrival."""
-    encoded, last_n = database.execute(
-        "SELECT json_group_object(CAST(id AS TEXT), indexed_up_to),"
-        " (SELECT max(n) FROM entries) FROM shards"
-    ).fetchone()
-    progress = {int(shard): n for shard, n in json.loads(encoded).items()}
-    boundaries = sorted({*progress.values(), last_n or 0})
-    for after, last in pairwise(boundaries):
-        shards = [shard for shard, n in progress.items() if n <= after]
-        if shards:
-            yield _Backlog(shards=shards, after=after, last=last)
+    last_n = _last_entry(database)
+    for after, last in database.execute(
+        f"SELECT indexed_up_to, min({_LAST_IN_SHARD}, ?) AS last FROM shards"
+        " WHERE indexed_up_to < last ORDER BY id",
+        (last_n,),
+    ).fetchall():
+        yield _Backlog(after=after, last=last)
+
+    # The remaining entries have no shards yet. Arrival numbers can jump past a shard.
+    query = f"SELECT {_LAST_IN_SHARD} FROM shards ORDER BY id DESC LIMIT 1"
+    last = fetch_value(database, query) or 0
+    while n := fetch_value(database, "SELECT min(n) FROM entries WHERE n > ?", last):
+        last = min((n // SHARD_SIZE + 1) * SHARD_SIZE - 1, last_n)
+        yield _Backlog(after=n - 1, last=last)
+
+
+def _last_entry(database: sqlite3.Connection) -> int:
+    return fetch_value(database, "SELECT max(n) FROM entries") or 0
 
 
 def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
@@ -316,6 +416,6 @@ def _first_step(database: sqlite3.Connection, backlog: _Backlog) -> _Backlog:
 
 def _index_entries(database: sqlite3.Connection, index: str, step: _Backlog) -> None:
     database.execute(
-        f"INSERT INTO {index} (rowid, text)"
+        f"INSERT INTO {index} (rowid, text, filters)"
         f" SELECT * FROM searched WHERE {step.condition}"
     )

@@ -32,6 +32,7 @@ from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
     get_mark,
+    stat_file,
     to_signed,
     to_unsigned,
 )
@@ -158,6 +159,16 @@ def resume_arrival_numbers(database: sqlite3.Connection) -> int:
     # jump.
     _save_arrival_number(database, last_n, boot_id=boot_id or "unknown")
     return last_n + 1
+
+
+def has_lost_wal(database: sqlite3.Connection, path: Path) -> bool:
+    """
+    Return whether the store was not closed cleanly, and yet has no write-ahead log.
+
+    Another program has then checkpointed the database after a crash, or has copied it
+    while it was open. Call this before writing anything.
+    """
+    return bool(get_mark(database, "boot")) and not stat_file(path, "-wal").st_size
 
 
 def record_clean_shutdown(database: sqlite3.Connection, last_n: int) -> None:

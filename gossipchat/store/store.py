@@ -44,10 +44,10 @@ from gossipchat.replication.events import BatchesErased, FloorRaised
 from gossipchat.store import database, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.branches import move_cost
+from gossipchat.store.checkpoints import Checkpointer
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import (
     error_code,
-    fetch_value,
     get_mark,
     set_mark,
     stat_file,
@@ -56,7 +56,6 @@ from gossipchat.store.database import (
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import load_keys, load_room
-from gossipchat.store.scrub import scrub
 from gossipchat.store.search import INDEX_STEP
 from gossipchat.store.size_limit import SizeLimit
 from gossipchat.store.startup import StoredState
@@ -182,7 +181,6 @@ class Store:
         self._threads: list[Thread] = []
         self._is_open = False
         self._open_lock = Lock()
-        self._checkpoint_lock = Lock()
         self._open_files = ExitStack()
 
         self._facts_since_trim = 0
@@ -192,7 +190,6 @@ class Store:
         # When the current round of erasing began, and what it still has to do.
         self._round_started_at: float | None = None
         self._shards_to_clear: list[int] = []
-        self._scrub_offset = 0
         self._is_wal_pinned = False
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
         self._syncs_every_commit: bool | None = None
@@ -238,9 +235,12 @@ class Store:
         try:
             state = self._open_or_replace(wall_ms, local_author)
             self.reader = Reader(database.connect(self.path, mode="ro"), self.path)
-            self._checkpoint_connection = database.connect(self.path)
             # Closing this before the connections would release their POSIX locks.
-            self._file = self._open_files.enter_context(self.path.open("r+b", 0))
+            file = self._open_files.enter_context(self.path.open("r+b", 0))
+            self._checkpointer = Checkpointer(self.path, file.fileno())
+            is_unscrubbed = get_mark(self._connection, "unscrubbed")
+            if is_unscrubbed and self._checkpointer.scrub_whole_file():
+                set_mark(self._connection, "unscrubbed", 0)
         except (sqlite3.Error, OSError) as exc:
             raise to_store_error(exc, self.path) from exc
         # Invalid UTF-8 in one corrupt row must not make a whole page unreadable.
@@ -264,12 +264,14 @@ class Store:
         for thread in self._threads:
             thread.join()
         # A failure here loses nothing, because acknowledged writes are in the WAL.
-        with suppress(sqlite3.Error):
-            startup.record_clean_shutdown(self._connection, self._last_n)
+        with suppress(sqlite3.Error, OSError):
             self._tables.retention.save_traffic()
-            self._checkpoint_and_truncate()
+            # Closing copies what is left of the WAL into the file without scrubbing it.
+            # The shutdown then counts as unclean, so the next start makes up for it.
+            if self._checkpointer.truncate(self._connection):
+                startup.record_clean_shutdown(self._connection, self._last_n)
         self.reader.database.close()
-        self._checkpoint_connection.close()
+        self._checkpointer.close()
         self._connection.close()
         self._open_files.close()
 
@@ -306,6 +308,8 @@ class Store:
         connection = self._connection
         database.prepare(connection, self.path)
         repair.check_file(connection, self.path)
+        if startup.has_lost_wal(connection, self.path):
+            set_mark(connection, "unscrubbed", 1)
         database.upgrade(connection, self.path)
         trim_members(connection, DiskBudget.of(max_bytes=0).members)
         next_n = startup.resume_arrival_numbers(connection)
@@ -569,7 +573,7 @@ class Store:
                 elif not self.failure:
                     self._erase()
                 self._checkpoint_if_due()
-            except sqlite3.Error as exc:
+            except (sqlite3.Error, OSError) as exc:
                 self._record_failure(exc)
 
     def _take_queued_writes(self) -> list[_Job | None]:
@@ -622,7 +626,7 @@ class Store:
             with suppress(sqlite3.Error):
                 self._connection.rollback()
             self._tables.roll_back()
-            if isinstance(exc, sqlite3.Error):
+            if isinstance(exc, sqlite3.Error | OSError):
                 self._record_failure(exc)
             if len(jobs) > 1:
                 for job in jobs:
@@ -645,7 +649,7 @@ class Store:
             # After a failed fsync, the kernel may treat unwritten pages as clean. A
             # later fsync would then succeed and leave a hole in the WAL. Copy the whole
             # WAL into the database before trusting it again.
-            if not self._checkpoint_and_truncate():
+            if not self._checkpointer.truncate(self._connection):
                 raise StoreError(f"{self.path} is locked by another program")
             self._had_io_error = False
 
@@ -689,7 +693,7 @@ class Store:
             self._connection.execute(f"PRAGMA synchronous = {level}")
             self._syncs_every_commit = every_commit
 
-    def _record_failure(self, exc: sqlite3.Error) -> None:
+    def _record_failure(self, exc: sqlite3.Error | OSError) -> None:
         self.failure = str(to_store_error(exc, self.path))
         if error_code(exc) == sqlite3.SQLITE_IOERR:
             self._had_io_error = True
@@ -756,7 +760,7 @@ class Store:
                     return True
                 if not self._free_space():
                     break
-        except sqlite3.Error as exc:
+        except (sqlite3.Error, OSError) as exc:
             self._record_failure(exc)
         return False
 
@@ -859,22 +863,9 @@ class Store:
             self._write([_Job(work=clear, done=_ignore)])
             self._rewind_index()
         elif self._try_to_truncate_wal():
-            self._scrub(self._round_started_at)
+            self._end_round(self._round_started_at)
 
-    def _scrub(self, round_started_at: float) -> None:
-        """
-        Zero the unused space in the next few pages, the last stage of erasing messages.
-        """
-        try:
-            offset = scrub(
-                self._connection, self.path, self._file.fileno(), self._scrub_offset
-            )
-        except OSError as exc:
-            self.failure = str(to_store_error(exc, self.path))
-            return
-        self._scrub_offset = offset or 0
-        if offset is not None:
-            return
+    def _end_round(self, round_started_at: float) -> None:
         self._round_started_at = None
         has_stale_words = self._indexed_up_to is not None and search.stale_bytes(
             self._connection
@@ -917,7 +908,7 @@ class Store:
         if self._is_wal_pinned:
             connection.execute("PRAGMA busy_timeout = 0")
         try:
-            self._is_wal_pinned = not self._checkpoint_and_truncate()
+            self._is_wal_pinned = not self._checkpointer.truncate(connection)
         finally:
             connection.execute(f"PRAGMA busy_timeout = {database.LOCK_TIMEOUT * 1000}")
         return not self._is_wal_pinned
@@ -936,30 +927,10 @@ class Store:
         """Run checkpoints on a separate connection, without blocking the writer."""
         while self._checkpoint_queue.get():
             try:
-                with self._checkpoint_lock:
-                    fetch_value(
-                        self._checkpoint_connection, "PRAGMA wal_checkpoint(PASSIVE)"
-                    )
-            except sqlite3.Error as exc:
+                self._checkpointer.run_in_background()
+            except (sqlite3.Error, OSError) as exc:
                 if error_code(exc) == sqlite3.SQLITE_IOERR:
                     self._had_io_error = True
-
-    def _checkpoint_and_truncate(self) -> bool:
-        """
-        Copy the whole WAL into the database, sync the database and truncate the WAL.
-
-        Returns:
-            False if another connection blocked the checkpoint.
-
-        Raises:
-            sqlite3.Error: The disk is full or failing.
-        """
-        # SQLite fails immediately if another checkpoint is running, instead of waiting.
-        with self._checkpoint_lock:
-            is_blocked = fetch_value(
-                self._connection, "PRAGMA wal_checkpoint(TRUNCATE)"
-            )
-        return not is_blocked
 
     # --- The reader thread ------------------------------------------------------------
 

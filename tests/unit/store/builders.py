@@ -33,7 +33,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import fetch_value
+from gossipchat.store.database import SHARD_SIZE, fetch_value
 from gossipchat.store.reader import Reader, Scope
 from gossipchat.store.rows import conversation_from_id
 from gossipchat.store.search import indexed_up_to, search
@@ -269,6 +269,10 @@ class BlockingStore:
         terms = parse_query(words).terms
         results = self.read(lambda reader: search(reader, terms, scope, limit))
         return [message.text for message in results]
+
+    def start_next_shard(self) -> None:
+        """Skip arrival numbers, so that later entries go into another search shard."""
+        self.restart(f"UPDATE marks SET value = value + {SHARD_SIZE} WHERE what = 'n'")
 
     def wait_for_index(self) -> None:
         """Wait until all entries are in the search index."""

@@ -479,6 +479,37 @@ def test_search_returns_the_newest_matches_in_chronological_order(
         store.wait_for_index()
 
 
+def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
+    store: BlockingStore,
+) -> None:
+    """The newest messages arrive first, and one old shard has a recent message too."""
+    bob = make_author(BOB)
+    for times in [(70, 80, 90), (10, 20, 85), (40, 50, 60), (1, 2, 3)]:
+        store.write(*(make_entry(f"word {hlc}", hlc=hlc) for hlc in times))
+        store.start_next_shard()
+    store.write(make_entry("word 5", hlc=5, room=GARDEN.id), by=bob)
+    everything = [
+        f"word {hlc}" for hlc in (1, 2, 3, 5, 10, 20, 40, 50, 60, 70, 80, 85, 90)
+    ]
+
+    for _ in range(2):
+        for limit in range(1, len(everything) + 1):
+            assert store.search("word", limit=limit) == everything[-limit:]
+        assert store.search("word", GARDEN) == ["word 5"]
+        from_bob = store.read(lambda reader: search(reader, (), None, 9, BOB_ID))
+        assert [message.text for message in from_bob] == ["word 5"]
+        assert store.search("in1") + store.search("from") == []
+        store.wait_for_index()
+
+
+def test_search_looks_past_matches_that_have_been_edited(store: BlockingStore) -> None:
+    store.write(*(make_entry(f"old {seq}", hlc=seq) for seq in range(1, 11)))
+    for seq in range(3, 11):
+        store.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
+
+    assert store.search("old", limit=1) == ["old 2"]
+
+
 def test_search_matches_the_current_text_of_edited_and_redacted_messages(
     store: BlockingStore,
 ) -> None:

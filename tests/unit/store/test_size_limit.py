@@ -35,7 +35,6 @@ from gossipchat.store.accounting import DiskBudget, UsageAccount
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import connect, get_mark
 from gossipchat.store.retention import DAY_MS, Retention
-from gossipchat.store.scrub import scrub
 from gossipchat.store.tables import read_room_records, read_rule_changes
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName, batched
 from tests.unit.store.builders import (
@@ -282,6 +281,8 @@ def files_containing(directory: Path, text: str) -> list[str]:
 
 def test_size_accounting_covers_every_database_table(store: BlockingStore) -> None:
     """A new table must be charged to authors, or its size must be bounded otherwise."""
+    store.write("The first message creates a shard of the search index.")
+    store.wait_for_index()
     query = "SELECT name FROM sqlite_schema WHERE type = 'table'"
     names = store.read(lambda reader: reader.database.execute(query).fetchall())
     tables = {re.sub(r"^words_\d+(_\w+)?$", "words", name) for (name,) in names}
@@ -793,21 +794,3 @@ def test_text_deleted_by_retention_is_erased_from_every_file(
     assert files_containing(store.path.parent, "zsecretz") == []
     assert store.fetch_value("PRAGMA integrity_check") == "ok"
     assert len(store.search("public", limit=9999)) == 3000
-
-
-def test_zeroing_of_unused_space_skips_a_database_page_with_a_corrupt_header(
-    tmp_path: Path,
-) -> None:
-    """The corrupt header marks rows as unused space, but they can still be salvaged."""
-    path = tmp_path / "corrupt.db"
-    with closing(sqlite3.connect(path, isolation_level=None)) as database:
-        database.execute("CREATE TABLE notes (text)")
-        database.executemany("INSERT INTO notes VALUES (?)", [("minutes",)] * 50)
-        with path.open("r+b", buffering=0) as file:
-            cells_offset_field = 4096 + 5
-            file.seek(cells_offset_field)
-            file.write((4090).to_bytes(2))
-
-            scrub(database, path, file.fileno(), offset=0)
-
-    assert path.read_bytes().count(b"minutes") == 50
