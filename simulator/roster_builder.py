@@ -8,7 +8,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.changes import (
-    TipsByDevice,
     sign_device_list,
     sign_grant,
     statements_to_review,
@@ -24,6 +23,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.log.chains import TipsByDevice
 from gossipchat.team.keys import SECRET_BYTES, ClusterKey
 from gossipchat.team.stored import StoredTeam
 from gossipchat.types import AuthorKey

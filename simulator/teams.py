@@ -18,9 +18,9 @@ from functools import cache, partial
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.identity.roster.changes import TipsByDevice
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank
+from gossipchat.log.chains import TipsByDevice
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.keys import ClusterKey
 from gossipchat.team.stored import StoredTeam

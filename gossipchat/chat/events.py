@@ -18,13 +18,12 @@ from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRo
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
-from gossipchat.chat.retained_messages import HashChain, HeldSpan
 from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import ValidRanges
+from gossipchat.log.chains import HashLookup, ValidRanges
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
@@ -479,20 +478,17 @@ class Reread(Struct, frozen=True):
     """
     Decode some stored batches of a feed again, starting at entry ``first``.
 
-    The store calls ``read`` with each batch, the batch's last hash and the hash chain
-    of each of ``spans``. It stores the resulting messages and responds with
-    ``RereadDone``.
+    The store calls ``read`` with the batches and a function that looks up stored
+    hashes. It stores the resulting messages and responds with ``RereadDone``.
     """
 
     feed: FeedId
     first: int
-    spans: tuple[HeldSpan, ...]
-    read: Callable[[Batch, bytes, Mapping[HeldSpan, HashChain]], Iterable[ChatMessage]]
+    read: Callable[[Iterable[Batch], HashLookup], Iterable[ChatMessage]]
     wall_ms: int
     last: int | None = None
-    chains: Mapping[HeldSpan, HashChain] | None = None
-    """The hash chain of each of ``spans``. The store fills in this field and ``last``
-    when it handles the first request for a feed."""
+    """Where the last batch to decode starts. The store fills this in when it handles
+    the first request for a feed."""
 
 
 class ApplyRemoval(Struct, frozen=True, kw_only=True):

@@ -52,9 +52,9 @@ MIN_STATEMENT_BYTES = 3072
 """Minimum size that a statement is counted as in memory budgets. This limits the number
 of statements, and so the time needed to compute a room's members."""
 
-SPAN_BYTES = 200
+TIP_BYTES = 200
 HASH_BYTES = 80
-"""Approximate memory for each decoded span or hash in a statement."""
+"""Approximate memory for each decoded cutoff tip or hash in a statement."""
 
 HASHES_PER_SNAPSHOT = 800
 """Maximum number of keys or statement IDs in one ``RoomSnapshot``, which must fit in a
@@ -337,7 +337,7 @@ def _size_of(statement: RoomStatement) -> int:
     size = (
         RECORD_OVERHEAD_BYTES
         + 4 * len(statement.signed.encoded)
-        + SPAN_BYTES * statement.terms.span_count
+        + TIP_BYTES * statement.terms.tip_count
         + HASH_BYTES * hash_count
     )
     return max(size, MIN_STATEMENT_BYTES)

@@ -45,8 +45,12 @@ from gossipchat.chat.known_room import (
     RoomSnapshot,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.retained_messages import spans_in
-from gossipchat.chat.room_decryption import ReadableKey, decrypt_entry, key_seq_of
+from gossipchat.chat.room_decryption import (
+    CutoffCheck,
+    ReadableKey,
+    decrypt_entry,
+    key_seq_of,
+)
 from gossipchat.chat.room_rereads import RereadQueue
 from gossipchat.chat.room_roster import RoomChange, RoomStatement, Standing
 from gossipchat.chat.state import ChatState
@@ -197,7 +201,9 @@ class PrivateRooms:
         self._effects: list[events.Effect] = []
         self._checks_left = inf
         self._admin_checks = Counter[AuthorKey]()
-        self._rereads = RereadQueue(self._readable_keys, state.people.sender_of)
+        self._rereads = RereadQueue(
+            self._readable_keys, state.people.sender_of, state.log.feeds_of
+        )
 
         self._restore(stored)
         self.unpersisted_names = [
@@ -983,9 +989,7 @@ class PrivateRooms:
         if is_unknown and self._key_budget.usage().overflows:
             self._wanted_keys.put(key, None)
         keys = self._readable_keys(key)
-        return decrypt_entry(
-            keys, self._people.sender_of, batch, tip=batch.tip, chains={}, seq=seq
-        )
+        return decrypt_entry(keys, self._people.sender_of, batch, CutoffCheck(), seq)
 
     def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
         if id not in self._key_cache:
@@ -1003,13 +1007,12 @@ class PrivateRooms:
             secret = self.secret_of(room, id, room_key)
             if secret:
                 standing = self._standing_of(room, room_key)
-                spans = standing.spans
                 yield ReadableKey(
                     room=PrivateRoom(room.name),
                     cipher=MessageCipher(secret, id, room_key),
                     person=standing.person,
                     was_admin=standing.was_admin,
-                    spans=None if spans is None else spans_in(spans, id.feed),
+                    cutoff=standing.cutoff_of(id.feed),
                 )
 
     def _standing_of(self, room: KnownRoom, room_key: RoomKey) -> Standing:
@@ -1051,8 +1054,8 @@ class PrivateRooms:
         """
         self._key_cache.pop(id, None)
         if room.name is not None and room_key.by in room.evaluated:
-            spans = self._standing_of(room, room_key).spans or {}
-            self._rereads.add(id, spans_in(spans, id.feed))
+            cutoff = self._standing_of(room, room_key).cutoff_of(id.feed)
+            self._rereads.add(id, cutoff or ())
 
     def _reread_keys(
         self, room: KnownRoom, is_affected: Callable[[RoomKey], bool]

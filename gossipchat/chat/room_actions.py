@@ -35,12 +35,10 @@ from gossipchat.chat.known_room import (
     RoomSnapshot,
 )
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.retained_messages import TIP_BYTES, HeldSpan, held_spans
 from gossipchat.chat.room_access import MAX_SNAPSHOT_RULES, RoomAccess
 from gossipchat.chat.room_roster import (
     MAX_MEMBERS,
     MAX_READERS,
-    MAX_RETAINED_SPANS,
     AccountHost,
     RoomChange,
     RoomRoster,
@@ -59,6 +57,7 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
+from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
@@ -717,7 +716,7 @@ class RoomActions:
         free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(ratified))
         terms = self._ending_terms(known, known.roster.decisions[person], free_bytes)
         if lapsed := known.roster.lapsed_removal_of(person):
-            terms = replace(terms, spans=lapsed.terms.spans)
+            terms = replace(terms, cutoffs=lapsed.terms.cutoffs)
         return _change_entry(self._sign(known, remover, person, None, terms))
 
     def _leave_entries(
@@ -798,62 +797,37 @@ class RoomActions:
         """
         Return the details for a statement that ends a person's membership of a room.
 
-        They list the ranges of the person's log whose messages stay valid. If the list
-        exceeds ``free_bytes``, the oldest ranges are omitted.
+        They list the cutoff tips of the person's feeds, as far as ``free_bytes`` allow.
         """
-        spans: dict[bytes, list[HeldSpan]] = {}
-        unique = dict.fromkeys(self._spans_to_retain(known, grant))
-        for device, span in islice(unique, MAX_RETAINED_SPANS):
+        cutoffs: dict[bytes, list[CutoffTip]] = {}
+        for device, tip in dict.fromkeys(self._cutoff_tips(known, grant)):
             free_bytes -= len(
-                msgpack.encode(span if device in spans else (device, span))
+                msgpack.encode(tip if device in cutoffs else (device, [tip]))
             )
             if free_bytes < 0:
                 break
-            spans.setdefault(device, []).append(span)
+            cutoffs.setdefault(device, []).append(tip)
         return replace(
             self._continued_terms(known, grant),
-            spans={device: tuple(held) for device, held in spans.items()},
+            cutoffs={device: tuple(tips) for device, tips in cutoffs.items()},
         )
 
-    def _spans_to_retain(
+    def _cutoff_tips(
         self, known: KnownRoom, grant: RoomStatement
-    ) -> Iterator[tuple[bytes, HeldSpan]]:
-        """
-        Yield the log ranges that may contain a member's room messages, newest first.
-        """
-        log = self._state.log
-        feeds = [
-            record.id.feed
-            for record, room_key in reversed(known.key_records.items())
-            if record.kind == EntryKind.ROOM_KEY
-            and known.statements[room_key.by].person == grant.person
-        ]
-        # Also list the member's feeds whose keys are not in memory, or the removal
-        # would invalidate the messages in them. Retention deletes the keys of empty
-        # feeds.
-        if any(person == grant.person for person, _ in known.accepted):
-            for device in grant.all_devices(self._people):
-                feeds += (
-                    feed.signed
-                    for feed in reversed(log.feeds_by(device))
-                    if known.has_evicted_keys or not feed.segments
-                )
-        for signed in dict.fromkeys(feeds):
-            yield from ((signed.author, span) for span in self._held_spans(signed))
+    ) -> Iterator[tuple[bytes, CutoffTip]]:
+        """Yield the cutoff tips that cover a member's messages, with their devices."""
+        author = self._author
+        for device in grant.all_devices(self._people):
+            # Replication may not know of our latest batch yet.
+            if device == self._local_key and author.next_seq > 1:
+                last = author.next_seq - 1
+                yield device, CutoffTip(author.feed.epoch, last, author.tip)
+            for tip in cutoff_tips(self._state.log.feeds_by(device)):
+                yield device, tip
         leave = known.roster.leaves.get(grant.membership)
         if leave is not None:
-            for key, spans in leave.terms.spans.items():
-                yield from ((key, span) for span in spans)
-
-    def _held_spans(self, signed: FeedId) -> Iterator[HeldSpan]:
-        # Replication may not know of our latest batch yet.
-        if signed == self._author.feed:
-            last = self._author.next_seq - 1
-            tip = self._author.tip[:TIP_BYTES]
-            yield HeldSpan(epoch=signed.epoch, first=1, last=last, tip=tip)
-            return
-        for feed in self._state.log.feeds_of(signed):
-            yield from held_spans(feed)
+            for key, tips in leave.terms.cutoffs.items():
+                yield from ((key, tip) for tip in tips)
 
 
 def _change_entry(statement: RosterStatement, *, is_copy: bool = False) -> EntryDraft:

@@ -13,12 +13,13 @@ from gossipchat.chat.decoding import build_message, decode_payload, postponed
 from gossipchat.chat.encryption import MessageCipher, key_seq
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.retained_messages import Chains, HeldSpan, is_in_spans
 from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import Anchor, ChainTrace, HashLookup, trace_chains
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
-from gossipchat.types import AuthorKey
+from gossipchat.log.feed import Feed
+from gossipchat.types import AuthorKey, EntryId
 
 OperatorBody = ModeChanges | Kick | Hide | Archive
 """The messages that are void unless their author is, or was, an operator."""
@@ -34,9 +35,39 @@ class ReadableKey(NamedTuple):
     cipher: MessageCipher
     person: PersonId
     was_admin: bool
-    spans: tuple[HeldSpan, ...] | None
-    """The ranges of the key author's feed that remain valid after their membership
-    ended, or None if they are still a member."""
+    cutoff: tuple[Anchor, ...] | None
+    """The cutoff tips of the key's feed if the membership has ended, or else None."""
+
+
+class CutoffCheck:
+    """
+    Decides which entries of a feed stay valid after their author left a private room.
+
+    Args:
+        feeds: The feed and its branches, which must not change afterward. Without
+            them, only the entries after the last cutoff tip can be decided.
+        hash_of: Looks up a hash in the middle of a segment.
+    """
+
+    def __init__(
+        self, feeds: Sequence[Feed] = (), hash_of: HashLookup = lambda feed, seq: None
+    ) -> None:
+        self._feeds = feeds
+        self._hash_of = hash_of
+        self._traces: dict[tuple[Anchor, ...], ChainTrace] = {}
+
+    def is_valid(self, entry: EntryId, cutoff: tuple[Anchor, ...]) -> bool | None:
+        """Return whether an entry is valid, or None until more of its feed arrives."""
+        if not cutoff or entry.seq > cutoff[0].seq:
+            return False
+        # A fork may have moved the entry to a branch that the store has yet to hear of.
+        if not any(
+            feed.id == entry.feed and feed.holds(entry.seq) for feed in self._feeds
+        ):
+            return None
+        if cutoff not in self._traces:
+            self._traces[cutoff] = trace_chains(cutoff, self._feeds, self._hash_of)
+        return self._traces[cutoff].verdict(entry)
 
 
 def key_seq_of(entry: Entry) -> int | None:
@@ -54,8 +85,7 @@ def decrypt_batch(
     sender_of: SenderOf,
     reference_ms: int,
     batch: Batch,
-    tip: bytes,
-    chains: Chains,
+    cutoffs: CutoffCheck,
 ) -> Iterator[ChatMessage]:
     """
     Yield the messages in a batch that the given keys can decrypt.
@@ -65,15 +95,13 @@ def decrypt_batch(
         sender_of: Identifies the senders.
         reference_ms: The time against which future-dated messages are judged.
         batch: The batch.
-        tip: The hash of the batch's last entry.
-        chains: The hash chains of the log ranges that stay valid after the author's
-            removal from a room.
+        cutoffs: Decides which entries of a former member are valid.
     """
     for seq, entry in enumerate(batch.entries(), batch.first):
         needed = key_seq_of(entry)
         if needed is None or needed not in keys:
             continue
-        message = decrypt_entry(keys[needed], sender_of, batch, tip, chains, seq)
+        message = decrypt_entry(keys[needed], sender_of, batch, cutoffs, seq)
         if message is not None:
             is_too_early = milliseconds(message.hlc) - reference_ms > MAX_FUTURE_MS
             yield postponed(message) if is_too_early else message
@@ -83,8 +111,7 @@ def decrypt_entry(
     keys: Iterable[ReadableKey],
     sender_of: SenderOf,
     batch: Batch,
-    tip: bytes,
-    chains: Chains,
+    cutoffs: CutoffCheck,
     seq: int,
 ) -> ChatMessage | None:
     """
@@ -103,14 +130,13 @@ def decrypt_entry(
         sender = sender_of(batch.feed.author, payload.account, payload.person)
         if sender is None:
             return None
-        is_retained = key.spans is None or is_in_spans(
-            batch, seq, tip, key.spans, chains
-        )
-        is_void = is_retained is False or not _may_send(key, sender, payload)
-        if not is_void and is_retained is None:
+        entry_id = batch.feed.entry(seq)
+        is_valid = key.cutoff is None or cutoffs.is_valid(entry_id, key.cutoff)
+        is_void = is_valid is False or not _may_send(key, sender, payload)
+        if not is_void and is_valid is None:
             continue
         message = build_message(
-            batch.feed.entry(seq),
+            entry_id,
             entry,
             payload,
             conversation=key.room,

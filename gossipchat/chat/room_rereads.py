@@ -6,17 +6,23 @@ author's invitation or removal does. The store then *rereads* that part of the f
 step at a time.
 """
 
-from collections.abc import Callable, Iterable, Sequence
-from functools import partial
-from itertools import chain
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from copy import copy
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
 from gossipchat.chat.events import Reread
-from gossipchat.chat.retained_messages import HeldSpan
-from gossipchat.chat.room_decryption import ReadableKey, SenderOf, decrypt_batch
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.room_decryption import (
+    CutoffCheck,
+    ReadableKey,
+    SenderOf,
+    decrypt_batch,
+)
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import Anchor, HashLookup
+from gossipchat.log.feed import Feed
 from gossipchat.types import EntryId, FeedId
 
 
@@ -50,13 +56,16 @@ class RereadQueue:
     Args:
         readable_keys: Returns the usable keys that were published with an ID.
         sender_of: Identifies the senders of the messages.
+        feeds_of: Returns a signed feed and its branches.
     """
 
     def __init__(
         self,
         readable_keys: Callable[[EntryId], Sequence[ReadableKey]],
         sender_of: SenderOf,
+        feeds_of: Callable[[FeedId], Sequence[Feed]],
     ) -> None:
+        self._feeds_of = feeds_of
         self._readable_keys = readable_keys
         self._sender_of = sender_of
         self._stale: dict[FeedId, _StaleFeed] = {}
@@ -68,15 +77,15 @@ class RereadQueue:
         """Whether all work of decoding stored messages again has finished."""
         return not self._stale and self._in_progress is None
 
-    def add(self, key: EntryId, retained: Iterable[HeldSpan]) -> None:
+    def add(self, key: EntryId, cutoff: Iterable[Anchor]) -> None:
         """
         Schedule a reread of the messages that were encrypted with a room key.
 
-        ``retained`` has the ranges that stay valid if the key's author has been
-        removed, and is otherwise empty.
+        ``cutoff`` has the feed's cutoff tips if the key's author has left the room, and
+        is otherwise empty.
         """
         self._restart(key.feed, [key.seq])
-        ends = [span.last for span in retained]
+        ends = [tip.seq for tip in cutoff]
         if ends:
             removed = self._removed.setdefault(key.feed, _RemovedFeed())
             removed.keys.add(key.seq)
@@ -122,20 +131,21 @@ class RereadQueue:
         stale = self._stale.pop(feed)
         self._in_progress = (feed, stale.keys)
         keys = {seq: self._readable_keys(feed.entry(seq)) for seq in sorted(stale.keys)}
-        read = partial(decrypt_batch, keys, self._sender_of, reference_ms)
+        # The store calls ``read`` in its own thread, while the feeds keep changing.
+        feeds = [copy(branch) for branch in self._feeds_of(feed)]
+
+        def read(
+            batches: Iterable[Batch], hash_of: HashLookup
+        ) -> Iterator[ChatMessage]:
+            cutoffs = CutoffCheck(feeds, hash_of)
+            for batch in batches:
+                yield from decrypt_batch(
+                    keys, self._sender_of, reference_ms, batch, cutoffs
+                )
+
         if stale.next_step is not None:
             return replace(stale.next_step, read=read, wall_ms=wall_ms)
-
-        spans: set[HeldSpan] = set()
-        for key in chain.from_iterable(keys.values()):
-            spans.update(key.spans or ())
-        return Reread(
-            feed=feed,
-            first=min(stale.keys),
-            spans=tuple(sorted(spans)),
-            read=read,
-            wall_ms=wall_ms,
-        )
+        return Reread(feed=feed, first=min(stale.keys), read=read, wall_ms=wall_ms)
 
     def handle_step_done(self, remaining: Reread | None) -> None:
         """

@@ -24,11 +24,9 @@ from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct, field
-from msgspec.structs import replace
 
 from gossipchat.chat.encryption import RoomId
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
-from gossipchat.chat.retained_messages import HeldSpan, SpansByDevice
 from gossipchat.errors import DecodeError
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
@@ -39,7 +37,8 @@ from gossipchat.identity.roster.statements import (
     Team,
     TeamRank,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.log.chains import Anchor, CutoffTip, anchors_by_feed
+from gossipchat.types import AuthorKey, FeedId
 
 MAX_MEMBERS = 100
 
@@ -51,16 +50,10 @@ MAX_CHANGE_BYTES = 32_000
 """Maximum size of an encoded membership statement. It is below the entry size limit, so
 that any member can republish the statement in an entry of their own."""
 
-MAX_RETAINED_SPANS = 500
-"""Maximum number of ranges of a departing member's log entries that one removal or
-leave can list as still valid."""
-
 _SHARED_KEY_CLUSTER = Team(
     id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
 )
 """Takes the place of the team when a room's ID is derived outside a team."""
-
-_UNPROVABLE_TIP = b"\0"
 
 MembershipId = tuple[PersonId, bytes]
 """A person and the ID of one of their invitations. The ID alone is not enough, because
@@ -114,16 +107,14 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     snapshots: tuple[Bytes32, ...] = field(default=(), name="welcomes")
     """In an invitation, the SHA-256 of each encrypted room snapshot, so that no
     snapshot can be added later."""
-    spans: dict[Bytes32, tuple[HeldSpan, ...]] = {}
-    """In a removal or a leave, the messages that remain valid, by device."""
+    cutoffs: dict[Bytes32, tuple[CutoffTip, ...]] = {}
+    """In a removal or a leave, the cutoff tips of each of the person's devices."""
     is_leave: bool = False
 
     @property
-    def span_count(self) -> int:
-        """
-        The number of entry ranges in ``spans``. A device with no ranges counts as one.
-        """
-        return sum(len(spans) or 1 for spans in self.spans.values())
+    def tip_count(self) -> int:
+        """The number of tips in ``cutoffs``. A device without tips counts as one."""
+        return sum(len(tips) or 1 for tips in self.cutoffs.values())
 
 
 class RoomStatement(Struct, frozen=True, kw_only=True):
@@ -154,10 +145,8 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
         if not isinstance(grant, RosterGrant):
             return None
         terms = try_decode(grant.terms, RoomTerms)
-        if terms is None or terms.span_count > MAX_RETAINED_SPANS:
+        if terms is None:
             return None
-        if terms.is_leave:
-            terms = replace(terms, spans=_require_proof(terms.spans))
         return cls(signed=signed, grant=grant, terms=terms)
 
     @property
@@ -232,9 +221,12 @@ class Standing(NamedTuple):
 
     person: PersonId
     was_admin: bool
-    spans: SpansByDevice | None
-    """The entry ranges that remain valid after the membership ended, or None if it has
-    not ended."""
+    cutoffs: Mapping[FeedId, tuple[Anchor, ...]] | None
+    """The cutoff tips of each feed if the membership has ended, or else None."""
+
+    def cutoff_of(self, signed: FeedId) -> tuple[Anchor, ...] | None:
+        """Return a feed's cutoff tips, or None if the membership has not ended."""
+        return None if self.cutoffs is None else self.cutoffs.get(signed, ())
 
 
 def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
@@ -325,6 +317,7 @@ class RoomRoster:
             if grant.grant.role is not TeamRank.MEMBER:
                 self.admin_devices.update(devices)
         self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
+        self._cutoffs: dict[bytes, dict[FeedId, tuple[Anchor, ...]]] = {}
         self._past_admins = {
             item.person
             for item in grants
@@ -415,7 +408,7 @@ class RoomRoster:
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
-            return Standing(person=person, was_admin=False, spans={})
+            return Standing(person=person, was_admin=False, cutoffs={})
         ending = self._ending_of(decision)
         if grant.invitation != decision.invitation:
             # Being invited back does not reveal what was sent after the removal.
@@ -423,7 +416,7 @@ class RoomRoster:
         return Standing(
             person=person,
             was_admin=person in self._past_admins,
-            spans=None if ending is None else ending.terms.spans,
+            cutoffs=None if ending is None else self._cutoffs_of(ending),
         )
 
     def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
@@ -441,6 +434,13 @@ class RoomRoster:
         """Yield the statements that another node needs to rebuild this member list."""
         yield from (self.statements[id] for id in self.roster.counting)
         yield from self.leaves.values()
+
+    def _cutoffs_of(self, ending: RoomStatement) -> dict[FeedId, tuple[Anchor, ...]]:
+        if ending.id not in self._cutoffs:
+            cutoffs = self._cutoffs[ending.id] = {}
+            for device, tips in ending.terms.cutoffs.items():
+                cutoffs.update(anchors_by_feed(AuthorKey(device), tips))
+        return self._cutoffs[ending.id]
 
     def _authority_of(self, statement: RoomStatement) -> RoomStatement:
         return self.statements.get(statement.grant.authority or b"", statement)
@@ -522,18 +522,3 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
         start = 0 if has_shared_keys else terms.history_start
         starts[grant.person] = min(start, starts.get(grant.person, start))
     return starts
-
-
-def _require_proof(spans: SpansByDevice) -> dict[bytes, tuple[HeldSpan, ...]]:
-    """
-    Stop a departing member from declaring future entries valid.
-
-    A member who leaves a room lists the ranges of their entries that remain valid, each
-    with its last hash. A range without a hash would let them keep writing, so it is
-    given a placeholder that matches no entry. Messages that are already shown then
-    remain, and no others are accepted.
-    """
-    return {
-        device: tuple(span._replace(tip=span.tip or _UNPROVABLE_TIP) for span in held)
-        for device, held in spans.items()
-    }

@@ -6,11 +6,11 @@ from gossipchat.identity.handles import suggest_handle
 from gossipchat.identity.person import OWNER, PersonId, Role, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
-    CutoffTip,
     DeviceList,
     RosterGrant,
     TeamRank,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey, EntryId
 
 _ROLES = {

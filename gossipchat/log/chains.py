@@ -1,19 +1,21 @@
 """
-Follow hash chains backward, to find the stored entries that lead to a given entry.
+Cutoffs, which say how much of an author's log stays valid.
 
-The hash of an entry covers all earlier entries in its feed. Knowing one hash is
-therefore enough to tell a device's real history from anything else that its key has
-signed, even with the same sequence numbers.
+A removed author could backdate new entries or reuse old sequence numbers, so neither a
+date nor a number would stop them. A removal from a team or from a private room instead
+lists *cutoff tips*, and an entry stays valid if the hash chain leads from it to one of
+them. The hash of a batch covers all earlier batches in its feed, so one hash tells a
+feed's real history from anything else that its key has signed.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Annotated, NamedTuple
 
-from msgspec import Struct
+from msgspec import Meta, Struct
 
-from gossipchat.log.feed import Feed, Root
+from gossipchat.log.feed import REGISTERS, Feed, Root
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.types import EntryId, FeedId
+from gossipchat.types import AuthorKey, EntryId, FeedId
 
 ValidRanges = Mapping[int, Ranges]
 """The sequence numbers of a removed device's entries that are still valid, by the epoch
@@ -21,6 +23,19 @@ of the feed that stores them."""
 
 HashLookup = Callable[[FeedId, int], bytes | None]
 """Returns the hash of a stored entry, or None if it cannot be read."""
+
+
+class CutoffTip(Struct, frozen=True, array_like=True, order=True):
+    """The last entry that stays valid in one feed, or in one branch of a feed."""
+
+    epoch: Annotated[int, Meta(ge=0)]
+    """The epoch that the entry was signed for."""
+    seq: Annotated[int, Meta(ge=1)]
+    hash: Annotated[bytes, Meta(min_length=32, max_length=32)]
+
+
+TipsByDevice = Mapping[AuthorKey, Sequence[CutoffTip]]
+"""The cutoff tips of some devices, with each device's most important tips first."""
 
 
 class Anchor(NamedTuple):
@@ -46,10 +61,51 @@ class ChainTrace(Struct, frozen=True, kw_only=True):
     """For each incomplete hash chain, the latest entry that is not stored, highest
     first. Earlier entries cannot be verified until that entry arrives."""
 
+    def verdict(self, entry: EntryId) -> bool | None:
+        """Return whether a stored entry is valid, or None if it cannot be checked."""
+        if self.verified.get(entry.feed, NO_RANGES).within(entry.seq, entry.seq):
+            return True
+        if self.frontier and entry.seq <= self.frontier[0].seq:
+            return None
+        return False
+
     def not_ruled_out(self, feed: FeedId) -> Ranges:
         """Return a feed's entries that are verified, or that cannot be checked yet."""
         undecided = span(1, self.frontier[0].seq) if self.frontier else NO_RANGES
         return self.verified.get(feed, NO_RANGES).union(undecided)
+
+
+def cutoff_tips(feeds: Iterable[Feed]) -> list[CutoffTip]:
+    """
+    Return the cutoff tips that keep everything valid that this node has received.
+
+    There is a tip for each segment of each feed and branch. Entries that retention has
+    deleted are covered too, because other nodes may still have them.
+
+    The tips that cover the most entries come first. A flood of small feeds therefore
+    cannot displace an author's real history if the list has to be shortened.
+    """
+    sizes: dict[CutoffTip, int] = {}
+    for feed in feeds:
+        epoch = feed.signed.epoch
+        for segment in feed.segments:
+            tip = CutoffTip(epoch=epoch, seq=segment.last, hash=segment.tip)
+            sizes[tip] = segment.last - segment.first + 1
+        if feed.floor and feed.floor_tip and not feed.holds(feed.floor + 1):
+            sizes[CutoffTip(epoch=epoch, seq=feed.floor, hash=feed.floor_tip)] = 0
+    return sorted(sizes, key=lambda tip: (-sizes[tip], tip))
+
+
+def anchors_by_feed(
+    author: AuthorKey, tips: Iterable[CutoffTip]
+) -> dict[FeedId, tuple[Anchor, ...]]:
+    """Group an author's cutoff tips by their signed feed, highest first."""
+    grouped: dict[FeedId, list[Anchor]] = {}
+    for tip in sorted(set(tips), reverse=True):
+        if tip.epoch not in REGISTERS:
+            anchor = Anchor(seq=tip.seq, hash=tip.hash)
+            grouped.setdefault(FeedId(author, tip.epoch), []).append(anchor)
+    return {feed: tuple(anchors) for feed, anchors in grouped.items()}
 
 
 def trace_chains(

@@ -28,12 +28,12 @@ from gossipchat.identity.roster.edits import (
 )
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
-    CutoffTip,
     DeviceList,
     RosterStatement,
     TeamRank,
     public_key_of,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.node.async_utils import Unsubscribe, Watchers, call_in_worker, deferred
 from gossipchat.node.data_dir import read_json, write_json
 from gossipchat.node.member import RunningMember

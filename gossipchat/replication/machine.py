@@ -27,8 +27,8 @@ from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
-from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.log.batch import Batch, claimed_author
+from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, MemoryCap, MemoryUsage
@@ -221,17 +221,8 @@ class Replication:
         return self._inventory.feeds_by(author)
 
     def cutoff_tips(self, device: AuthorKey) -> list[CutoffTip]:
-        """
-        Return the cutoff points to record when a device is removed from the team.
-
-        They mark where the device's valid history ends. Each one is the last entry of a
-        stored segment of the device's log. The most recently added feed comes first.
-        """
-        return [
-            CutoffTip(epoch=feed.signed.epoch, seq=segment.last, hash=segment.tip)
-            for feed in reversed(self.feeds_by(device))
-            for segment in reversed(feed.segments)
-        ]
+        """Return the cutoff tips that cover everything received from a device."""
+        return cutoff_tips(self.feeds_by(device))
 
     def registers_of(self, author: AuthorKey) -> list[Batch]:
         """Return the current value of each of an author's registers."""

@@ -12,8 +12,7 @@ from collections.abc import Iterable
 
 from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import Anchor, ChainTrace
-from gossipchat.log.feed import REGISTERS
+from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed
 from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.memory import MIB, Budget
 from gossipchat.types import AuthorKey, FeedId
@@ -111,13 +110,10 @@ class RestrictedLogs:
         """
         for epoch in self.feeds.pop(author, {}):
             self.mark_stale(FeedId(author, epoch))
-        anchors: dict[int, list[Anchor]] = {}
-        for tip in self.limits.tips.get(author, ()):
-            if tip.epoch not in REGISTERS:
-                anchors.setdefault(tip.epoch, []).append(Anchor(tip.seq, tip.hash))
-        for epoch in sorted(anchors):
-            self.feeds.setdefault(author, {})[epoch] = RestrictedFeed(anchors[epoch])
-            self.mark_stale(FeedId(author, epoch))
+        tips = self.limits.tips.get(author, ())
+        for signed, anchors in anchors_by_feed(author, tips).items():
+            self.feeds.setdefault(author, {})[signed.epoch] = RestrictedFeed(anchors)
+            self.mark_stale(signed)
         # Chat needs a result even for an author without any feeds.
         self.stale.setdefault(author, {})
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
@@ -33,7 +33,6 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import room_of
-from gossipchat.chat.retained_messages import HashChain, HeldSpan, chain_of
 from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS
 from gossipchat.chat.spans import Spans, plain_text
@@ -55,7 +54,6 @@ from gossipchat.store.branches import (
     move_entries,
 )
 from gossipchat.store.database import (
-    PREV_HASH,
     fetch_value,
     pack_reference,
     set_mark,
@@ -501,15 +499,13 @@ class LogTables:
         """
         first = request.first
         last = request.last
-        chains = request.chains
-        if last is None or chains is None:  # This is the first step.
+        if last is None:  # This is the first step.
             first, last = self._reread_range(request.feed, first)
-            chains = self._read_chains(request)
         step_end = self._reread_step_end(request.feed, first, last)
 
         changed: list[tuple[int, ChatMessage]] = []
         rules: dict[PrivateRoom, list[ChatMessage]] = {}
-        for feed_row, message in self._decode_again(request, first, step_end, chains):
+        for feed_row, message in self._decode_again(request, first, step_end):
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
                 continue
@@ -535,9 +531,7 @@ class LogTables:
                     rules[room].append(rule_change)
         return events.RereadDone(
             messages=shown,
-            remaining=self._next_reread(
-                replace(request, last=last, chains=chains), step_end
-            ),
+            remaining=self._next_reread(replace(request, last=last), step_end),
             rules=tuple(rules.items()),
             next_due_ms=next_due_ms(self.database),
             has_held_replies=self._held.exist(),
@@ -647,45 +641,39 @@ class LogTables:
             (messages_cost([message]), feed_row, message.id.seq),
         )
 
-    def _read_chains(self, request: events.Reread) -> dict[HeldSpan, HashChain]:
-        """
-        Rebuild the hash chain for each sequence range in the request, newest first.
-        """
-        return {
-            held: chain_of(held, self._links_in(request.feed, held))
-            for held in request.spans
-        }
-
-    def _links_in(
-        self, signed: FeedId, held: HeldSpan
-    ) -> Iterator[tuple[int, bytes, bytes]]:
-        """Yield the first sequence number, prev and tip of each batch in a range."""
-        yield from self._select_signed_batches(
-            f"first, {PREV_HASH}, tip",
-            signed,
-            held.first - MAX_BATCH_ENTRIES + 1,
-            held.last,
-            f"AND last BETWEEN {held.first} AND {held.last} ORDER BY first DESC",
-        )
-
     def _decode_again(
-        self,
-        request: events.Reread,
-        first: int,
-        last: int,
-        chains: Mapping[HeldSpan, HashChain],
+        self, request: events.Reread, first: int, last: int
     ) -> Iterator[tuple[int, ChatMessage]]:
         """Yield each message in a range of batches, with the row ID of its feed."""
         rows = self._select_signed_batches(
-            "feed, epoch, tip, encoded", request.feed, first, last, "ORDER BY first"
+            "feed, epoch, encoded", request.feed, first, last, "ORDER BY first"
         ).fetchall()
-        for feed_row, epoch, tip, encoded in rows:
+        feed_rows = {}
+        batches = []
+        for feed_row, epoch, encoded in rows:
             feed_id = request.feed._replace(epoch=to_unsigned(epoch))
+            feed_rows[feed_id] = feed_row
             # A corrupt batch can be skipped, because it will be fetched again.
             with suppress(DecodeError):
                 batch = Batch.parse(encoded).with_feed(feed_id)
-                for message in request.read(batch, tip, chains):
-                    yield feed_row, message
+                batch.entries()
+                batches.append(batch)
+        for message in request.read(batches, self._stored_tip):
+            yield feed_rows[message.id.feed], message
+
+    def _stored_tip(self, feed: FeedId, last: int) -> bytes | None:
+        """Return the hash of the stored batch that ends at entry ``last``, if any."""
+        tip: bytes | None = fetch_value(
+            self.database,
+            "SELECT tip FROM feeds CROSS JOIN runs ON feed = feeds.id"
+            " WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ? AND last = ?",
+            feed.author,
+            to_signed(feed.epoch),
+            last - MAX_BATCH_ENTRIES,
+            last,
+            last,
+        )
+        return tip
 
     def _stored_kind(self, feed_row: int, message: ChatMessage) -> str | None:
         """

@@ -1,6 +1,6 @@
 """Build the signed statements that change a roster's people, roles and devices."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
@@ -17,7 +17,6 @@ from gossipchat.identity.roster.statements import (
     MAX_FORMER_DEVICES,
     MAX_NUMBER,
     MAX_RATIFIED,
-    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
@@ -26,11 +25,7 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
-from gossipchat.types import AuthorKey
-
-TipsByDevice = Mapping[AuthorKey, Sequence[CutoffTip]]
-"""For each device being removed, the last log entry that stays valid in each of its
-feeds, most important feed first."""
+from gossipchat.log.chains import CutoffTip, TipsByDevice
 
 
 def statements_to_review(

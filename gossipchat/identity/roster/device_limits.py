@@ -2,7 +2,8 @@
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.statements import CutoffTip, RosterGrant, TeamRank
+from gossipchat.identity.roster.statements import RosterGrant, TeamRank
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 
 

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.changes import (
-    TipsByDevice,
     approved_roster,
     sign_device_list,
     sign_grant,
@@ -31,6 +30,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     public_key_of,
 )
+from gossipchat.log.chains import TipsByDevice
 from gossipchat.types import AuthorKey
 
 

@@ -15,6 +15,7 @@ from msgspec import Meta, Struct, msgpack
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import OWNER, CheckedPersonId, PersonId, person_id
 from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 
 MAX_STATEMENT_BYTES = 262144
@@ -135,14 +136,6 @@ class DeviceProof(Struct, frozen=True, array_like=True):
     def device(self) -> AuthorKey:
         """The device's public key."""
         return self.endorsements[-1].device if self.endorsements else self.first
-
-
-class CutoffTip(Struct, frozen=True, array_like=True, order=True):
-    """The last log entry that stays valid in one feed of a removed device."""
-
-    epoch: Annotated[int, Meta(ge=0)]
-    seq: Annotated[int, Meta(ge=1)]
-    hash: Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):

@@ -41,13 +41,13 @@ from gossipchat.chat.entries import (
 )
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile, SessionState
-from gossipchat.chat.retained_messages import HeldSpan
-from gossipchat.chat.room_roster import MAX_RETAINED_SPANS, RoomStatement
+from gossipchat.chat.room_roster import RoomStatement
 from gossipchat.files.reference import MAX_FILE_BYTES
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import (
     DELETION_KEY_BYTES,
@@ -394,7 +394,7 @@ class Attacker:
         if self.rng.random() < 0.5:
             holder = create_room(self.signing_key, self.rng.randbytes(16))
         # A span takes much more space in memory than on the wire.
-        span = HeldSpan(epoch=1, first=1, last=1, tip=bytes(size // 600))
+        tip = CutoffTip(epoch=1, seq=1, hash=bytes(32))
         statement = sign_under(
             self.signing_key,
             holder,
@@ -402,7 +402,7 @@ class Attacker:
             self.rng.choice([TeamRank.MEMBER, TeamRank.ADMIN, None]),
             grant_fields={"admission": self.rng.getrandbits(30)},
             hlc=_current_hlc(),
-            spans={self.key: (span,) * min(size // 6, MAX_RETAINED_SPANS)},
+            cutoffs={self.key: (tip,) * min(size // 37, 800)},
         )
         return entry_of(statement).body
 

@@ -5,7 +5,6 @@ from collections.abc import Iterable, Sequence
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.identity.roster.statements import (
-    CutoffTip,
     DeviceList,
     FormerDevice,
     RosterStatement,
@@ -13,6 +12,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.net.connections import team_key
 from gossipchat.types import NodeName
 from gossipchat.wire import frames

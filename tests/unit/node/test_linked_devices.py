@@ -20,8 +20,8 @@ from gossipchat.chat.presence_types import Presence
 from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonKind
-from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.log.batch import Batch
+from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
 from gossipchat.store.read_positions import ReadPosition

@@ -15,8 +15,8 @@ from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import MessagesHidden, RoomRecord
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.identity.person import PersonKind
-from gossipchat.identity.roster.statements import CutoffTip
 from gossipchat.identity.statements import NameStatement
+from gossipchat.log.chains import CutoffTip
 from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, Author, Segment
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.replication.inventory import RESTRICTED_ENTRIES_PER_REQUEST

@@ -29,7 +29,6 @@ from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayloa
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.presence_types import Profile, SessionState
-from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.effects import (
     HandlingFailed,
     Moment,
@@ -41,6 +40,7 @@ from gossipchat.effects import (
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
+from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.membership.config import MembershipConfig
@@ -266,8 +266,8 @@ def private_rooms(*, invites_us: bool) -> Flood:
         sign = partial(sign_under, writer.signing_key, created)
         listed = (sha256(envelope.box).digest(),)
         invitation = sign(invitee, TeamRank.MEMBER, snapshots=listed)
-        spans = tuple(HeldSpan(epoch, 1000, 2000, b"tip") for epoch in range(300, 350))
-        removal = sign(AuthorKey(bytes(32)), None, spans={key: spans})
+        tips = tuple(CutoffTip(epoch, 2000, bytes(32)) for epoch in range(300, 350))
+        removal = sign(AuthorKey(bytes(32)), None, cutoffs={key: tips})
         yield signed(
             writer,
             *map(entry_of, (invitation, removal, created)),

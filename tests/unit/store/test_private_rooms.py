@@ -28,12 +28,10 @@ from gossipchat.chat.private_rooms import (
     MAX_ROOM_BYTES,
     records_in,
 )
-from gossipchat.chat.retained_messages import HeldSpan
 from gossipchat.chat.room_actions import MAX_RATIFIED_GRANTS
 from gossipchat.chat.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
-    MAX_RETAINED_SPANS,
     RoomStatement,
 )
 from gossipchat.chat.room_view import RoomState
@@ -42,6 +40,7 @@ from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch, sign_batch
+from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
@@ -410,12 +409,11 @@ def test_operators_can_invite_and_kick_but_not_promote_after_founder_leaves() ->
 
 def test_member_cannot_keep_writing_after_leaving() -> None:
     """
-    Bob forges a leave statement that covers entries which he has not written yet, by
-    claiming that retention has deleted them.
+    Bob forges a leave statement whose cutoff is an entry that he has not written yet.
     """
     ann, bob, *_ = family()
-    spans = {bob.key: (HeldSpan(bob.author.feed.epoch, 1, 999, b""),)}
-    ann.receive([bob.forge(bob.change(bob, None, is_leave=True, spans=spans))])
+    cutoffs = {bob.key: (CutoffTip(bob.author.feed.epoch, 999, bytes(32)),)}
+    ann.receive([bob.forge(bob.change(bob, None, is_leave=True, cutoffs=cutoffs))])
     ann.receive([bob.forge(*bob.encrypted("and more"))])
     assert ann.members() == "ann cat"
     assert ann.texts() == []
@@ -708,10 +706,10 @@ def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     ann, bob, cat, _, puppet = family(f"ann mode {role} bob; sync")
     own_grant = bob.access.known(ROOM).roster.members[bob.owner]
     hidden = bob.statement(puppet, MEMBER)
-    spans = {bob.key: (HeldSpan(1, 1, 1, bytes(40)),) * MAX_RETAINED_SPANS}
+    cutoffs = {bob.key: (CutoffTip(1, 1, bytes(32)),) * 800}
 
     def leave(node: Node, grant: RoomStatement, hlc: int) -> EntryDraft:
-        terms: dict[str, Any] = {"invitation": grant.invitation, "spans": spans}
+        terms: dict[str, Any] = {"invitation": grant.invitation, "cutoffs": cutoffs}
         key = node.signing_key
         return entry_of(
             sign_under(key, grant, node.key, None, hlc=hlc, is_leave=True, **terms)
@@ -875,11 +873,11 @@ def roles_and_removals(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
     ]
 
 
-def keys_and_spans(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
+def keys_and_cutoffs(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
     grant = ann.statement(ann, MEMBER, hlc=number)
     ann.chat.room_actions.handle_write_failed()
     key = replace(msgpack.decode(ann.encrypted("")[0].body, type=RoomKey), by=grant.id)
-    spans = {ann.key: (HeldSpan(ann.author.feed.epoch, 1, 1, b"tip"),) * 5}
+    cutoffs = {ann.key: (CutoffTip(ann.author.feed.epoch, 1, bytes(32)),) * 5}
     leave = sign_under(
         ann.signing_key,
         grant,
@@ -887,13 +885,13 @@ def keys_and_spans(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
         None,
         invitation=grant.id,
         is_leave=True,
-        spans=spans,
+        cutoffs=cutoffs,
     )
     key_entry = EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(key))
     return [entry_of(grant), key_entry, entry_of(leave)]
 
 
-@pytest.mark.parametrize("attack", [roles_and_removals, keys_and_spans])
+@pytest.mark.parametrize("attack", [roles_and_removals, keys_and_cutoffs])
 def test_startup_work_grows_linearly_with_the_number_of_changes(
     attack: Callable[[Node, Node, int], list[EntryDraft]],
 ) -> None:
@@ -963,9 +961,11 @@ def bytes_in_memory(node: Node) -> int:
 
 def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
     """Sign a removal from a private room that takes about 200 kB in memory."""
-    spans = {signer.key: (HeldSpan(1, 1, 1, bytes(50)),) * MAX_RETAINED_SPANS}
+    cutoffs = {signer.key: (CutoffTip(1, 1, bytes(32)),) * 800}
     stranger = AuthorKey(os.urandom(32))
-    return entry_of(sign_under(signer.signing_key, holder, stranger, None, spans=spans))
+    return entry_of(
+        sign_under(signer.signing_key, holder, stranger, None, cutoffs=cutoffs)
+    )
 
 
 def flood(target: Node, signer: Node, holder: RoomStatement, count: int) -> None:

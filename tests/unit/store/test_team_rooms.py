@@ -10,8 +10,8 @@ from gossipchat.chat.entries import EntryDraft, EntryKind
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.room_view import RoomState
 from gossipchat.errors import RefusedError
-from gossipchat.identity.roster.changes import TipsByDevice
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.log.chains import TipsByDevice
 from tests.room_statements import entry_of
 from tests.teams import TeamBuilder
 from tests.unit.store.room_nodes import ROOM, Node, play, sync

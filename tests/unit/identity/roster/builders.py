@@ -13,7 +13,6 @@ from gossipchat.identity.roster.changes import (
 )
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
 from gossipchat.identity.roster.statements import (
-    CutoffTip,
     DeviceList,
     DeviceProof,
     RosterGrant,
@@ -26,6 +25,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
     sign_consent,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 
 

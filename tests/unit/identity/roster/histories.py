@@ -14,7 +14,6 @@ from gossipchat.identity.roster.evaluation import (
 )
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
-    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
@@ -23,6 +22,7 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 from tests.unit.identity.roster.builders import FakeTeam
 

@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import (
-    CutoffTip,
     DeviceList,
     RosterGrant,
     RosterStatement,
     StatementId,
     Team,
 )
+from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 
 MEMBER, ADMIN, OWNER, ROOT = range(1, 5)

@@ -18,7 +18,6 @@ from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
-    CutoffTip,
     DeviceList,
     DeviceProof,
     FormerDevice,
@@ -29,6 +28,7 @@ from gossipchat.identity.roster.statements import (
     endorse_device,
     sign_consent,
 )
+from gossipchat.log.chains import CutoffTip
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.identity.roster.histories import PADDING
