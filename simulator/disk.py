@@ -511,6 +511,9 @@ class SimulatedDisk:
 
     def feeds(self) -> dict[FeedId, Feed]:
         """Return a snapshot of the stored feeds, which later commits do not affect."""
+        for feed in self._feeds.values():
+            if batches := self._batches.get(feed.id):
+                feed.last_hlc = batches[max(batches)].entries()[-1].hlc
         return {
             feed.id: copy(feed)
             for feed in self._feeds.values()

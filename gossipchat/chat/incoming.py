@@ -41,7 +41,7 @@ from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
+from gossipchat.log.feed import PAGE_ENTRIES
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, room_name
 
 MICROSECONDS_PER_TURN = 4000
@@ -405,7 +405,7 @@ def _arrived_out_of_order(log: LogView, batch: Batch) -> bool:
     The missing entries before it were then probably requested on another link.
     """
     contiguous_end = log.contiguous_end(batch.feed)
-    beyond = batch.feed.entry(contiguous_end + NEWEST_FIRST_ENTRIES + 1)
+    beyond = batch.feed.entry(contiguous_end + PAGE_ENTRIES + 1)
     return contiguous_end < batch.first < beyond.seq and not log.holds(beyond)
 
 

@@ -39,8 +39,9 @@ MAX_SEGMENTS = 1024
 batches that would start another range. A gap is permanent if the other nodes deleted
 its entries while this node was away, and a weekly gap makes 520 in ten years."""
 
-NEWEST_FIRST_ENTRIES = 64
-"""Number of recent entries in each feed that are fetched before any older ones."""
+PAGE_ENTRIES = 64
+"""Number of entries in the pages into which backfill divides a feed. The newest page
+comes first, and the entries of a page arrive in ascending order."""
 
 MAX_BRANCHES = 128
 """Number of branches of one feed at which a node accepts no new ones. An honest device
@@ -122,6 +123,8 @@ class Feed:
             from another branch cannot replace them.
         ranges: The sequence numbers that can be sent to other nodes: all segments,
             minus the corrupt batches.
+        last_hlc: The timestamp of the highest stored entry, or 0 if it is unknown. It
+            only decides the order in which nodes fetch feeds.
     """
 
     def __init__(
@@ -133,6 +136,7 @@ class Feed:
         *,
         floor_tip: bytes | None = None,
         root: Root | None = None,
+        last_hlc: int = 0,
     ) -> None:
         """
         Create a feed from segments in any order. Adjacent segments are merged.
@@ -147,6 +151,9 @@ class Feed:
         self.ranges = NO_RANGES
         self.floor_tip = floor_tip
         self.root = FEED_START
+        self.last_hlc = last_hlc
+        self._sample: tuple[int, int] | None = None
+        """The sequence number and timestamp at the start of the latest fetched page."""
         if self.signed != id:
             segments = list(segments)
             starts = [segment.root for segment in segments]
@@ -206,6 +213,29 @@ class Feed:
         if seq == 0:
             return GENESIS
         return self.floor_tip if seq == self.floor else None
+
+    def estimate_hlc(self, seq: int) -> float | None:
+        """
+        Estimate the timestamp of a missing entry, assuming a steady pace of writing.
+
+        Returns:
+            None if the entry is newer than all stored entries, or the pace is unknown.
+        """
+        last = self.ranges.highest
+        if self._sample is None or seq > last:
+            return None
+        sample_seq, sample_hlc = self._sample
+        if sample_seq >= last:
+            return None
+        pace = max(0, self.last_hlc - sample_hlc) / (last - sample_seq)
+        return self.last_hlc - pace * (last - seq)
+
+    def note_timestamps(self, first: Batch, last: Batch) -> None:
+        """Learn the feed's pace from the two ends of a range that was just added."""
+        if last.last == self.ranges.highest:
+            self.last_hlc = last.entries()[-1].hlc
+        if not self.holds(first.first - 1):
+            self._sample = (first.first, first.entries()[0].hlc)
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """

@@ -75,6 +75,10 @@ class Ranges(tuple[tuple[int, int], ...]):
             count -= length
         return self
 
+    def take_last(self, count: int) -> Ranges:
+        """Return the highest ``count`` numbers in the set."""
+        return self.minus(self.take(max(0, self.size - count)))
+
 
 NO_RANGES = Ranges()
 

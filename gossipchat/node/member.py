@@ -877,7 +877,6 @@ class RunningMember:
         """
         replication = self.peer.replication
         missing: Counter[AuthorKey] = Counter()
-        received = replication.backfilled_entries
         remaining = 0
         # Right after a join there can be thousands of feeds, so yield between chunks.
         feeds = replication.offered_feeds()
@@ -887,8 +886,7 @@ class RunningMember:
             chunk = feeds[start : start + FEEDS_PER_TURN]
             missing.update(replication.behind(chunk))
             remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
-        backfill = BackfillProgress(received=received, remaining=remaining)
-        return dict(missing), backfill if remaining else None
+        return dict(missing), replication.backfill_progress(remaining)
 
     def _file_usage(self) -> FileUsage:
         """

@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from math import ceil, log2
 
-from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
+from gossipchat.log.feed import PAGE_ENTRIES
 from gossipchat.memory import MIB
 
 FEEDS_PER_FRAME = 256
@@ -50,8 +50,8 @@ class ReplicationConfig:
     """Size in bytes of the in-memory cache of recent log entries. Neighbors that are
     nearly up to date are served from this cache instead of from disk."""
 
-    newest_first: int = NEWEST_FIRST_ENTRIES
-    """Number of recent entries in each feed that are fetched before any older ones."""
+    page_entries: int = PAGE_ENTRIES
+    """Number of entries in the pages into which backfill divides a feed."""
 
     max_wanted_feeds: int = 64
     """Maximum number of feeds requested from one neighbor at a time."""

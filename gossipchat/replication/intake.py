@@ -29,7 +29,7 @@ from gossipchat.log.feed import (
     Feed,
     Segment,
 )
-from gossipchat.replication import progress, pull, push
+from gossipchat.replication import pull, push
 from gossipchat.replication.comparison import (
     Divergence,
     Duplicate,
@@ -462,7 +462,9 @@ class _Intake:
         if is_live and sender is not None:
             push.make_parent(self._state, sender, self._offered.feed.author, self._now)
         elif sender is not None and not _is_register(self._offered.feed):
-            progress.record_backfill(self._state, sender, batches, self._now)
+            sender.last_backfill_at = self._now
+            entries = sum(batch.span.size for batch in batches)
+            self._state.backfill.record(entries, self._now)
         effects: list[Effect] = []
         for batch in batches:
             if sender is not None and batch.feed != self._offered.feed:

@@ -150,12 +150,14 @@ class Inventory:
 
     def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
         """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
-        if self.is_restricted(feed_id.author):
-            return FeedRanges.of(feed_id, ranges)
         feed = self[feed_id]
+        if self.is_restricted(feed_id.author):
+            return FeedRanges.of(feed_id, ranges, hlc=feed.last_hlc)
         tip = feed.tip_at(ranges.highest) or b""
         signed = feed.signed.epoch if feed.signed in self._forked else None
-        return FeedRanges.of(feed_id, ranges, feed.floor, tip=tip[:8], signed=signed)
+        return FeedRanges.of(
+            feed_id, ranges, feed.floor, tip=tip[:8], signed=signed, hlc=feed.last_hlc
+        )
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the whole inventory."""
@@ -222,6 +224,7 @@ class Inventory:
             feed.repair(segment)
         else:
             feed.add(segment)
+        feed.note_timestamps(batch, batch)
         self.entries += batch.count
         self._update_digest(feed)
         return self.cache.add(batch)
@@ -466,6 +469,7 @@ class Inventory:
         target = self.feeds[change.new]
         source.move(change.part, to=target)
         target.root = min(target.root, change.part.root)
+        target.last_hlc = max(target.last_hlc, source.last_hlc)
         self.cache.rename(source.id, target.id, change.part)
         self._recent_moves.append(change)
         if self.restricted is not None:

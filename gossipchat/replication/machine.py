@@ -32,12 +32,13 @@ from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, MemoryCap, MemoryUsage
-from gossipchat.replication import events, intake, progress, pull, push
+from gossipchat.replication import events, intake, pull, push
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
+from gossipchat.replication.progress import STALL_TIMEOUT, BackfillProgress
 from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
@@ -178,7 +179,7 @@ class Replication:
     @property
     def last_backfill_at(self) -> float:
         """The monotonic time at which the latest backfilled entry arrived."""
-        return self.state.last_backfill_at
+        return self.state.backfill.last_arrival_at
 
     def holds(self, entry: EntryId) -> bool:
         """
@@ -253,21 +254,25 @@ class Replication:
             feeds = self.offered_feeds()
         counts: Counter[AuthorKey] = Counter()
         for feed in feeds:
-            counts[feed.author] += self._missing(feed).size
+            counts[feed.author] += self._missing(feed, self.state.neighbors).size
         return {author: count for author, count in counts.items() if count}
-
-    @property
-    def backfilled_entries(self) -> int:
-        """The number of entries that the latest backfill has delivered."""
-        return self.state.backfilled_entries
 
     def backfill_remaining(self, feeds: Iterable[FeedId], now: float) -> int:
         """
-        Estimate how many entries of some feeds backfill has yet to deliver.
+        Count the entries of some feeds that backfill has yet to deliver.
 
-        Unlike ``behind``, this does not trust the neighbors' claims (see ``progress``).
+        Unlike ``behind``, this ignores neighbors that advertise but do not deliver.
         """
-        return progress.count_remaining(self.state, feeds, now)
+        sources = [
+            neighbor
+            for neighbor in self.state.neighbors
+            if now - neighbor.last_backfill_at <= STALL_TIMEOUT
+        ]
+        return sum(self._missing(feed, sources).size for feed in feeds)
+
+    def backfill_progress(self, remaining: int) -> BackfillProgress | None:
+        """Return the progress, given ``backfill_remaining`` for all offered feeds."""
+        return self.state.backfill.report(remaining)
 
     def offered_feeds(self) -> list[FeedId]:
         """Return the feeds in which a neighbor may have entries that we lack."""
@@ -281,13 +286,13 @@ class Replication:
         gaps = (
             Gap(feed=feed, first=first, last=last)
             for feed in dict.fromkeys(chain.from_iterable(offers))
-            for first, last in self._missing(feed)
+            for first, last in self._missing(feed, neighbors)
         )
         return list(islice(gaps, MAX_GAPS))
 
-    def _missing(self, feed: FeedId) -> Ranges:
+    def _missing(self, feed: FeedId, sources: Iterable[Neighbor]) -> Ranges:
         offered = NO_RANGES
-        for neighbor in self.state.neighbors:
+        for neighbor in sources:
             offered = offered.union(neighbor.offered_ranges(feed))
         return self._inventory.missing(feed, offered)
 

@@ -1,32 +1,21 @@
 """
-Estimate how far backfill has progressed, for display to users.
+Track how far backfill has progressed, for display to users.
 
-A ``Have`` frame is only a claim, so a progress bar that added up the neighbors' claims
-could be held at 0% forever by one liar. Two rules tie the estimate to signed entries:
+The amount of missing history is only known from what the neighbors advertise, and it
+grows when a neighbor advertises more. The progress is therefore not a plain ratio. Each
+report advances it by the part of the remaining history that has arrived since the last
+report, so new offers slow it down but never set it back.
 
-- A neighbor's offers count only while it keeps delivering new, verified entries.
-- A verified entry proves that its author has signed that sequence number. The newest
-  entries of each feed are fetched first, so the true length is known early. Beyond the
-  highest verified entry, a claim counts for only that first request.
-
-A malicious member can still inflate the estimate, by inventing feeds or by skipping
-sequence numbers in its own, but only for as long as it keeps sending history. No
-protocol decision depends on the estimate.
+No protocol decision depends on the progress.
 """
 
-from collections.abc import Iterable
 from typing import NamedTuple
 
-from gossipchat.log.ranges import NO_RANGES
-from gossipchat.replication.inventory import EncodedBatch
-from gossipchat.replication.pull import WANT_TIMEOUT
-from gossipchat.replication.state import Neighbor, ReplicationState
-from gossipchat.types import FeedId
+from gossipchat.replication.config import LONG_AGO
 
-STALL_TIMEOUT = 2 * WANT_TIMEOUT
-"""Seconds without a backfilled entry after which a neighbor's advertised entries are
-left out of the progress estimate. This allows for one request that times out and is
-repeated."""
+STALL_TIMEOUT = 10.0
+"""Seconds without a backfilled entry after which a neighbor's offers are left out of
+the progress. This allows for one request that times out and is repeated."""
 
 
 class BackfillProgress(NamedTuple):
@@ -34,40 +23,44 @@ class BackfillProgress(NamedTuple):
 
     received: int
     remaining: int
-    """An estimate, which can grow as the node learns the length of more feeds."""
+    """An estimate, which grows if the neighbors advertise more."""
+    percent: int
+    """A number from 0 to 99 that never decreases during a backfill."""
 
 
-def record_backfill(
-    state: ReplicationState,
-    sender: Neighbor,
-    batches: Iterable[EncodedBatch],
-    now: float,
-) -> None:
-    """Count new, verified batches that a neighbor has sent as backfill."""
-    if now - state.last_backfill_at > STALL_TIMEOUT:
-        state.backfilled_entries = 0  # The previous backfill is over.
-    state.backfilled_entries += sum(batch.span.size for batch in batches)
-    state.last_backfill_at = now
-    sender.last_backfill_at = now
+class Backfill:
+    """
+    The latest backfill, which lasts through any stalls and broken links.
 
+    Attributes:
+        last_arrival_at: When a neighbor last delivered new entries as backfill.
+        is_complete: Whether everything that the neighbors offered has arrived.
+    """
 
-def count_remaining(
-    state: ReplicationState, feeds: Iterable[FeedId], now: float
-) -> int:
-    """Estimate how many entries of the given feeds backfill has yet to deliver."""
-    sources = [
-        neighbor
-        for neighbor in state.neighbors
-        if now - neighbor.last_backfill_at <= STALL_TIMEOUT
-    ]
-    if not sources:
-        return 0
-    remaining = 0
-    for feed in feeds:
-        offered = NO_RANGES
-        for source in sources:
-            offered = offered.union(source.offered_ranges(feed))
-        missing = state.inventory.missing(feed, offered)
-        proven = missing.within(1, state.inventory[feed].ranges.highest).size
-        remaining += proven + min(missing.size - proven, state.config.newest_first)
-    return remaining
+    def __init__(self) -> None:
+        self.last_arrival_at = LONG_AGO
+        self.is_complete = False
+        self._received = 0
+        self._reported = 0
+        self._fraction = 0.0
+
+    def record(self, entries: int, now: float) -> None:
+        """Count new, verified entries that a neighbor has sent as backfill."""
+        # More offers can be in transit when the known ones are complete.
+        if self.is_complete and now - self.last_arrival_at > STALL_TIMEOUT:
+            self._received = 0
+            self._reported = 0
+            self._fraction = 0.0
+        self.is_complete = False
+        self.last_arrival_at = now
+        self._received += entries
+
+    def report(self, remaining: int) -> BackfillProgress | None:
+        """Return the progress, or None if no entries remain to be fetched."""
+        if not remaining:
+            return None
+        arrived = self._received - self._reported
+        self._reported = self._received
+        self._fraction += (1 - self._fraction) * arrived / (arrived + remaining)
+        percent = min(99, round(100 * self._fraction))
+        return BackfillProgress(self._received, remaining, percent)

@@ -6,14 +6,22 @@ link is ready for more data, we request part of what the neighbor offers, up to 
 of outstanding entries. Each missing range is requested from one neighbor at a time. If
 that request times out or the link closes, we try another neighbor.
 
+People read the latest messages first, so each feed is fetched backward, in *pages* of
+consecutive entries, and the window is filled with the newest pages of all feeds. Their
+age is estimated from timestamps that may be wrong, which can only change that order.
+
 Some entries are requested without an offer: to compare them with ours, to search for a
 fork point or to replace a corrupt copy. These are *doubted*, and their requests time
 out and are repeated like any other. A neighbor responds to every request, either with
 the batches or with a ``Lack`` frame.
 """
 
-from collections.abc import Iterable
+import heapq
+from collections.abc import Iterable, Iterator
 from itertools import islice
+from math import inf
+from operator import attrgetter
+from typing import NamedTuple
 
 from gossipchat.effects import Gap
 from gossipchat.log.batch import Batch
@@ -102,6 +110,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
     elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
         sender.doubt(feed_id, span(ranges.highest, ranges.highest))
     sender.learn(feed_id, ranges)
+    sender.last_hlcs[feed_id] = item.hlc
     if item.floor:
         sender.unlearn(feed_id, span(1, item.floor))
     return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
@@ -285,7 +294,7 @@ def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -
     moves them to its urgent queue.
     """
     for feed, first, last in gaps:
-        first = max(first, last - state.config.newest_first + 1)
+        first = max(first, last - state.config.page_entries + 1)
         newest = state.inventory.missing(feed, span(first, last))
         for neighbor in state.neighbors:
             available = newest.intersection(neighbor.offered_ranges(feed))
@@ -323,7 +332,7 @@ def _request_doubted(state: ReplicationState, neighbor: Neighbor, now: float) ->
 
 def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
     """
-    Request more entries from a neighbor if half of its request window is free.
+    Request the newest pages that a neighbor offers, if half of its window is free.
 
     Nothing is requested while disk writes are falling behind.
     """
@@ -339,65 +348,73 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     if free_entries < window / 2 or free_feeds < config.max_wanted_feeds / 2:
         return
 
-    wanted, urgent = _choose_requests(state, neighbor, free_feeds)
-    for feed, ranges in wanted.items():
-        if state.inventory.is_restricted(feed.author):
-            # Request the end of the range, because its last entry is needed to verify
-            # the others.
-            ranges = ranges.within(ranges.highest - free_entries + 1, ranges.highest)
-        chosen = Ranges(ranges[:MAX_RANGES_PER_FEED]).take(free_entries)
-        if chosen:
-            _request(neighbor, feed, chosen, now, urgent=urgent)
-            free_entries -= chosen.size
+    chosen: dict[FeedId, Ranges] = {}
+    page_size = min(config.page_entries, free_entries)
+    feeds = [_pages_of(state, neighbor, feed, page_size) for feed in neighbor.offers]
+    for page in heapq.merge(*feeds, key=attrgetter("hlc"), reverse=True):
+        if not page.entries:
+            continue
+        free_entries -= page.entries.size
+        if free_entries < 0 or (page.feed not in chosen and len(chosen) == free_feeds):
+            break
+        chosen[page.feed] = chosen.get(page.feed, NO_RANGES).union(page.entries)
+    for feed, ranges in chosen.items():
+        _request(neighbor, feed, ranges, now, urgent=False)
 
 
-def _choose_requests(
-    state: ReplicationState, neighbor: Neighbor, max_feeds: int
-) -> tuple[dict[FeedId, Ranges], bool]:
+class _Page(NamedTuple):
+    """Some missing entries of a feed, which could be requested together."""
+
+    feed: FeedId
+    entries: Ranges
+    hlc: float
+    """The estimated timestamp of the newest of the entries."""
+
+
+def _pages_of(
+    state: ReplicationState, neighbor: Neighbor, feed: FeedId, page_size: int
+) -> Iterator[_Page]:
     """
-    Choose which of a neighbor's offers to request next.
+    Divide a neighbor's offer of a feed into pages, in the order to request them.
 
-    The newest entries of every feed come first, because people read those first. Older
-    entries follow in ascending order. A forked feed is fetched strictly in order,
-    because a batch that arrives before its predecessor needs a provisional branch.
-
-    Returns:
-        The entries to request from each feed, and whether the request is urgent.
+    The offer is withdrawn if nothing in it is missing anymore.
     """
     inventory = state.inventory
-    newest: dict[FeedId, Ranges] = {}
-    older: dict[FeedId, Ranges] = {}
-    completed = []
-    urgent = False
+    stored = inventory[feed]
+    is_fresh = neighbor.offers[feed]
+    newest = inf if is_fresh else max(neighbor.last_hlcs.get(feed, 0), stored.last_hlc)
+    # There can be thousands of offers. An empty page puts off the examination of this
+    # one until all newer pages have been taken.
+    yield _Page(feed, NO_RANGES, hlc=newest)
 
-    for feed, fresh in neighbor.offers.items():
-        if len(newest) == max_feeds or len(older) == max_feeds:
-            break
-        missing = inventory.missing(feed, neighbor.offered_ranges(feed))
-        if not missing:
-            completed.append(feed)
-            continue
-        requestable = _requestable(state, neighbor, feed, missing)
-        if not requestable:
-            continue
-
-        last = max(missing.highest, inventory[feed].ranges.highest)
-        first_recent = 1 if fresh else last - state.config.newest_first + 1
-        recent = requestable.within(first_recent, last)
-        if inventory.has_forked(feed):
-            older[feed] = requestable
-        elif recent:
-            newest[feed] = recent
-            # Priority only matters if there are older entries to overtake.
-            urgent = urgent or missing.lowest < first_recent
-        elif not missing.within(first_recent, last):
-            # Older entries wait until the recent ones have arrived. Otherwise the batch
-            # that straddles the boundary would be sent twice.
-            older[feed] = requestable
-
-    for feed in completed:
+    missing = inventory.missing(feed, neighbor.offered_ranges(feed))
+    if not missing:
         del neighbor.offers[feed]
-    return newest or older, urgent
+        state.backfill.is_complete = not any(each.offers for each in state.neighbors)
+        return
+    if feed in neighbor.requests and not is_fresh:
+        # A neighbor sends the lowest entries first, so an older page would interrupt
+        # the one that it is sending.
+        return
+
+    remaining = _requestable(state, neighbor, feed, missing)
+    # Live entries are fetched in ascending order, and so is a forked feed, in which a
+    # batch that arrives before its predecessor needs a provisional branch.
+    is_forked = inventory.has_forked(feed) and not inventory.is_restricted(feed.author)
+    if is_fresh or is_forked:
+        remaining = Ranges(remaining[:MAX_RANGES_PER_FEED])
+        while page := remaining.take(page_size):
+            yield _Page(feed, page, hlc=newest)
+            remaining = remaining.minus(page)
+        return
+
+    remaining = Ranges(remaining[-MAX_RANGES_PER_FEED:])
+    while page := remaining.take_last(page_size):
+        hlc = stored.estimate_hlc(page.highest)
+        if hlc is None and page.highest != missing.highest:
+            return  # The first page has yet to show how old the others are.
+        yield _Page(feed, page, hlc=newest if hlc is None else hlc)
+        remaining = remaining.minus(page)
 
 
 def _requestable(

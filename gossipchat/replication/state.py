@@ -34,6 +34,7 @@ from gossipchat.replication.digests import DigestExchange
 from gossipchat.replication.events import Effect, Link
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.outbox import Outbox
+from gossipchat.replication.progress import Backfill
 from gossipchat.types import Address, AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import MAX_FEEDS_PER_FRAME, MAX_RANGES
 
@@ -138,10 +139,7 @@ class ReplicationState(Struct):
     backfill_pause: float = 0.0
     """Seconds for which backfill was last paused after a failed disk write. The pause
     doubles with each failure."""
-    last_backfill_at: float = LONG_AGO
-    """When any neighbor last delivered new entries as backfill."""
-    backfilled_entries: int = 0
-    """The number of entries that the latest backfill has delivered."""
+    backfill: Backfill = field(default_factory=Backfill)
 
     def advertise_to_all(self, feed: FeedId) -> None:
         """Schedule a ``Have`` frame about a feed for every neighbor."""
@@ -211,6 +209,8 @@ class Neighbor(Struct, eq=False):
     to it, so an underestimate is safe but an overestimate is not."""
     known_range_count: int = 0
     """The total number of ranges in ``known``. A feed without any counts as one."""
+    last_hlcs: dict[FeedId, int] = {}
+    """For feeds in ``known``, the last entry's timestamp according to the peer."""
     offers: dict[FeedId, bool] = {}
     """Feeds in which the peer may have entries that we lack, and whether those entries
     are live."""
@@ -408,20 +408,23 @@ class Neighbor(Struct, eq=False):
                 break
             self.known_range_count -= len(self.known.pop(feed)) or 1
             self.offer_table(feed).pop(feed, None)
+            self.last_hlcs.pop(feed, None)
 
-    def _value(self, feed_id: FeedId, inventory: Inventory) -> int:
+    def _value(self, feed_id: FeedId, inventory: Inventory) -> tuple[int, int]:
         """
         Score how useful it is to remember which entries of a feed the peer has.
 
-        The feeds with the lowest score are evicted from ``known`` first.
+        The feeds with the lowest score are evicted from ``known`` first. Among equals,
+        those are the feeds that would be fetched last.
         """
         feed = inventory.feeds.get(feed_id)
+        hlc = self.last_hlcs.get(feed_id, 0)
         if feed is not None and not self.known[feed_id].minus(feed.ranges):
-            return 0  # The peer has nothing that we lack.
+            return 0, hlc  # The peer has nothing that we lack.
         author = feed_id.author
         if author not in inventory.authors and author not in inventory.members:
-            return 1  # The peer may have invented this author.
-        return 2
+            return 1, hlc  # The peer may have invented this author.
+        return 2, hlc
 
     def _set_known(self, feed: FeedId, ranges: Ranges) -> None:
         ranges = Ranges(ranges[-MAX_RANGES:])

@@ -203,8 +203,20 @@ def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:
             signed_id = FeedId(author, to_unsigned(signed_epoch))
             root = Root(first=first, prev=prev) if first else None
             yield Feed(
-                feed_id, segments, floor, signed_id, floor_tip=floor_tip, root=root
+                feed_id,
+                segments,
+                floor,
+                signed_id,
+                floor_tip=floor_tip,
+                root=root,
+                last_hlc=_read_last_hlc(database, feed_row),
             )
+
+
+def _read_last_hlc(database: sqlite3.Connection, feed_row: int) -> int:
+    query = "SELECT hlc FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
+    hlc = fetch_value(database, query, feed_row)
+    return 0 if hlc is None else to_unsigned(hlc)
 
 
 def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:

@@ -200,6 +200,9 @@ class FeedRanges(ArrayMessage, frozen=True):
     """The first 8 bytes of the hash of the highest entry, or empty if unknown."""
     signed: _Epoch | None = None
     """If the feed is a branch, the epoch that its batches were signed for."""
+    hlc: Annotated[int, Meta(ge=0)] = 0
+    """In a ``Have`` frame, the timestamp of the feed's last entry, or 0 if unknown. The
+    receiver fetches the feeds with the newest entries first."""
 
     @classmethod
     def of(
@@ -209,6 +212,7 @@ class FeedRanges(ArrayMessage, frozen=True):
         floor: int = 0,
         tip: bytes = b"",
         signed: int | None = None,
+        hlc: int = 0,
     ) -> Self:
         """Build an instance from a feed ID and ``(low, high)`` pairs."""
         return cls(
@@ -218,6 +222,7 @@ class FeedRanges(ArrayMessage, frozen=True):
             bounds=tuple(chain.from_iterable(ranges)),
             tip=tip,
             signed=signed,
+            hlc=hlc,
         )
 
     @property

@@ -27,7 +27,9 @@ NAME = NodeName("anna")
 OTHER_NAME = NodeName("bert")
 ADDRESS = Address("192.0.2.1", 7946)
 FEED = FeedId(ANNA, 7)
-RANGES = frames.FeedRanges.of(FEED, ((3, 5), (8, 9)), floor=2, tip=b"t" * 8, signed=6)
+RANGES = frames.FeedRanges.of(
+    FEED, ((3, 5), (8, 9)), floor=2, tip=b"t" * 8, signed=6, hlc=7
+)
 SUSPECT = memberlist.Suspect(incarnation=3, node=NAME, by=OTHER_NAME)
 FILE = FileRef(uploader=ANNA, size=70_000, digest=b"d" * 32)
 

@@ -266,11 +266,10 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
         )
     backfill = None
     if status.backfill is not None:
-        received, remaining = status.backfill
         backfill = schema.BackfillInfo(
-            received=received,
-            remaining=remaining,
-            percent=100 * received // (received + remaining),
+            received=status.backfill.received,
+            remaining=status.backfill.remaining,
+            percent=status.backfill.percent,
         )
     return schema.StatusInfo(
         name=node.name,

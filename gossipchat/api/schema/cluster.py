@@ -125,7 +125,7 @@ class BackfillInfo(Result, frozen=True, kw_only=True):
     remaining: int
     """An estimate, which can grow as the node learns the length of more logs."""
     percent: int
-    """The share that has been received, rounded down."""
+    """The progress from 0 to 99, which never decreases during a backfill."""
 
 
 class StatusInfo(Result, frozen=True, kw_only=True):

@@ -66,7 +66,7 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     then fetches the newest replies first, over a link so slow that their parents arrive
     long after the causal buffer has stopped waiting.
     """
-    config = ReplicationConfig(flush_bytes=2048, newest_first=4)
+    config = ReplicationConfig(flush_bytes=2048, page_entries=4)
     cluster = start_cluster(1, size=2, replication_config=config)
     thread = [f"message {number}".ljust(900, ".") for number in range(40)]
     cluster.say("n0", thread[0])

@@ -116,9 +116,9 @@ def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> Non
 def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> None:
     """A user scrolls up while the node is still backfilling over a slow link."""
     page_size = 32
-    config = ReplicationConfig(flush_bytes=8192, newest_first=page_size)
+    config = ReplicationConfig(flush_bytes=8192, page_entries=page_size)
     cluster = start_cluster(seed, size=2, replication_config=config)
-    send_messages(cluster, ["n0", "n1"], 400, interval=0.002, length=150)
+    send_messages(cluster, ["n0", "n1"], 600, interval=0.002, length=150)
     cluster.run(3)
     cluster.links.bandwidth_limits["joiner"] = 30_000
     joiner = cluster.start("joiner", seeds=["n0"])

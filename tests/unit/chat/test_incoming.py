@@ -15,7 +15,7 @@ from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
 from gossipchat.effects import BatchesPersisted
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import lock_of
-from gossipchat.log.feed import NEWEST_FIRST_ENTRIES, Author
+from gossipchat.log.feed import PAGE_ENTRIES, Author
 from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
@@ -377,13 +377,13 @@ def test_message_waits_a_limited_time_for_its_dependencies(
     assert [message.n for message in ann.messages] == list(range(1, ann.next_n))
 
 
-@pytest.mark.parametrize("count", [NEWEST_FIRST_ENTRIES + 1, 1000])
+@pytest.mark.parametrize("count", [PAGE_ENTRIES + 1, 1000])
 def test_newest_backfilled_messages_do_not_wait_for_older_history(count: int) -> None:
     ann = FakeChatNode()
     bob = Author(BOB, 9)
     ann.receive(BATCHES["new"])
-    ann.receive(*[next_batch(bob, "old") for _ in range(count)][-NEWEST_FIRST_ENTRIES:])
-    assert shown_texts(ann) == "new" + " old" * NEWEST_FIRST_ENTRIES
+    ann.receive(*[next_batch(bob, "old") for _ in range(count)][-PAGE_ENTRIES:])
+    assert shown_texts(ann) == "new" + " old" * PAGE_ENTRIES
 
 
 @pytest.mark.parametrize(

@@ -203,7 +203,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     replication.offered_feeds.return_value = feeds
     replication.behind.side_effect = lambda chunk: {FEED.author: len(chunk)}
     replication.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
-    replication.backfilled_entries = 7
+    replication.backfill_progress.side_effect = lambda remaining: (7, remaining)
 
     results = outcome(node.status())
     assert replication.behind.call_count == 1

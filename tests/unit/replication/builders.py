@@ -167,8 +167,8 @@ class ReplicationHarness:
         Drain every link until nothing is left to send, then clear ``effects``.
 
         Returns:
-            Each frame sent since ``effects`` was last cleared, with its link. Tips are
-            removed from ``Have`` frames, so that they can be compared with ``have``.
+            Each frame sent since ``effects`` was last cleared, with its link. Tips and
+            timestamps are removed from ``Have`` frames, for comparison with ``have``.
         """
         sent = []
         # Draining a link can append more effects, which this loop then reaches.
@@ -212,4 +212,6 @@ class ReplicationHarness:
 def _strip_tips(frame: Frame) -> Frame:
     if not isinstance(frame, Have):
         return frame
-    return replace(frame, feeds=tuple(replace(item, tip=b"") for item in frame.feeds))
+    return replace(
+        frame, feeds=tuple(replace(item, tip=b"", hlc=0) for item in frame.feeds)
+    )

@@ -89,7 +89,7 @@ class Node:
         self.sent = {}
         feeds = read_state(self.database, WALL, last_n=0, local_author=None).feeds
         self.harness = ReplicationHarness(
-            feeds=feeds.values(), cache_bytes=self._cache_bytes, newest_first=4
+            feeds=feeds.values(), cache_bytes=self._cache_bytes, page_entries=4
         )
 
     def open_link(self, link: int) -> None:

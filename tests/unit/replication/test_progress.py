@@ -1,19 +1,19 @@
-"""Tests for the estimate of backfill's progress, with honest and lying neighbors."""
+"""Tests for the progress of backfill."""
 
-from gossipchat.log.feed import NEWEST_FIRST_ENTRIES
-from gossipchat.replication.progress import STALL_TIMEOUT
+from gossipchat.replication.events import LinkEnded
+from gossipchat.replication.progress import STALL_TIMEOUT, BackfillProgress
 from tests.unit.replication.builders import ReplicationHarness, have, make_batches
 
 BATCHES = make_batches(1, 100, entries=10)
+OTHER_BATCHES = make_batches(2, 10, entries=100)
+OTHER_FEED = OTHER_BATCHES[0].feed
 HONEST = 1
 LIAR = 2
-INVENTED_LENGTH = 10**9
 
 
-def progress_of(node: ReplicationHarness) -> tuple[int, int]:
-    """Return the numbers of received and remaining entries."""
+def progress_of(node: ReplicationHarness) -> BackfillProgress | None:
     remaining = node.core.backfill_remaining(node.core.offered_feeds(), node.now)
-    return node.core.backfilled_entries, remaining
+    return node.core.backfill_progress(remaining)
 
 
 def deliver(node: ReplicationHarness, link: int, start: int, stop: int) -> None:
@@ -35,14 +35,14 @@ def node_with_newest_entries() -> ReplicationHarness:
 
 def test_backfill_progress_advances_as_entries_arrive() -> None:
     node = node_with_newest_entries()
-    assert progress_of(node) == (70, 930)
+    assert progress_of(node) == (70, 930, 7)
 
     deliver(node, HONEST, 0, 50)
     deliver(node, HONEST, 0, 5)  # Duplicates
-    assert progress_of(node) == (570, 430)
+    assert progress_of(node) == (570, 430, 57)
 
     deliver(node, HONEST, 50, 93)
-    assert progress_of(node) == (1000, 0)
+    assert progress_of(node) is None
 
 
 def test_backfill_progress_ignores_entries_offered_by_a_peer_that_delivers_none() -> (
@@ -50,34 +50,48 @@ def test_backfill_progress_ignores_entries_offered_by_a_peer_that_delivers_none(
 ):
     node = node_with_newest_entries()
 
-    node.receive(LIAR, have(1, INVENTED_LENGTH))
+    node.receive(LIAR, have(1, 10**9))
     deliver(node, LIAR, 99, 100)  # Replaying a batch does not earn any trust.
 
-    assert sum(node.core.behind().values()) == INVENTED_LENGTH - 70
-    assert progress_of(node) == (70, 930)
+    assert sum(node.core.behind().values()) == 10**9 - 70
+    assert progress_of(node) == (70, 930, 7)
 
 
-def test_backfill_estimate_includes_only_a_limited_number_of_unverified_entries() -> (
-    None
-):
-    """
-    A lying neighbor delivers real entries, so that the estimate trusts it. It then
-    advertises a huge range beyond the highest entry that the node has verified.
-    """
-    node = ReplicationHarness(LIAR)
-    node.receive(LIAR, have(1, 1000))
-    deliver(node, LIAR, 93, 100)
-
-    node.receive(LIAR, have(1, INVENTED_LENGTH))
-
-    assert progress_of(node) == (70, 930 + NEWEST_FIRST_ENTRIES)
-
-
-def test_progress_is_hidden_when_backfill_stalls_and_then_restarts_from_zero() -> None:
+def test_backfill_progress_slows_down_but_does_not_fall_when_more_is_offered() -> None:
     node = node_with_newest_entries()
+    deliver(node, HONEST, 0, 43)
+    assert progress_of(node) == (500, 500, 50)
+
+    node.receive(HONEST, have(1, 1000, feed=OTHER_FEED))
+    assert progress_of(node) == (500, 1500, 50)
+
+    deliver(node, HONEST, 43, 73)
+    assert progress_of(node) == (800, 1200, 60)
+
+
+def test_backfill_progress_continues_after_its_only_source_was_away() -> None:
+    node = node_with_newest_entries()
+    assert progress_of(node) == (70, 930, 7)
+
+    node.handle(LinkEnded(HONEST, reason=None))
+    node.now += 10 * STALL_TIMEOUT
+    assert progress_of(node) is None
+
+    node.open_link(3)
+    node.receive(3, have(1, 1000))
+    deliver(node, 3, 0, 1)
+    assert progress_of(node) == (80, 920, 8)
+
+
+def test_progress_of_a_later_backfill_starts_from_zero() -> None:
+    node = node_with_newest_entries()
+    deliver(node, HONEST, 0, 90)
+    assert progress_of(node) == (970, 30, 97)
+    deliver(node, HONEST, 90, 93)
+    node.drain_all()
 
     node.now += STALL_TIMEOUT + 1
-    assert progress_of(node)[1] == 0
+    node.receive(HONEST, have(1, 1000, feed=OTHER_FEED))
+    node.receive_batches(HONEST, OTHER_BATCHES[-1])
 
-    deliver(node, HONEST, 0, 1)
-    assert progress_of(node) == (10, 920)
+    assert progress_of(node) == (100, 900, 10)

@@ -1,5 +1,6 @@
 """Tests for requesting missing entries: what is requested, from which link and when."""
 
+from itertools import pairwise
 from typing import Any
 
 from gossipchat.effects import (
@@ -34,7 +35,7 @@ ASSUMED_ENTRY_BYTES = 512
 
 def node_with_offers(last: int, links: int = 2, **settings: Any) -> ReplicationHarness:
     """Start a node whose neighbors, numbered from 1, all offer FEED up to ``last``."""
-    settings.setdefault("newest_first", 10**9)
+    settings.setdefault("page_entries", 10**9)
     link_numbers = range(1, links + 1)
     node = ReplicationHarness(*link_numbers, **settings)
     for link in link_numbers:
@@ -63,19 +64,20 @@ def test_missing_range_is_requested_from_one_neighbor_at_a_time() -> None:
     assert node.core.behind() == {FEED.author: 15}
 
     node.handle(LinkEnded(1, reason=None))
+    node.receive_batches(2, BATCHES[1])
     assert take_wants(node) == [(2, want(1, 10))]
 
 
 def test_newest_entries_are_requested_before_older_ones() -> None:
-    node = node_with_offers(100, newest_first=5)
-    assert take_wants(node) == [(1, want(96, 100, urgent=True))]
+    node = node_with_offers(100, page_entries=5)
+    assert take_wants(node) == [(1, want(96, 100))]
 
     node.receive_batches(1, BATCHES[-1])
     assert take_wants(node) == [(1, want(1, 90))]
 
 
 def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() -> None:
-    node = node_with_offers(100, newest_first=5)
+    node = node_with_offers(100, page_entries=5)
     node.receive_batches(1, BATCHES[-1])
     node.drain_all()
     assert node.core.gaps() == [Gap(FEED, first=1, last=90)]
@@ -89,7 +91,7 @@ def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() ->
 
 def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
     """A batch that arrives before its predecessor could belong to any branch."""
-    node = node_with_offers(10, newest_first=5)
+    node = node_with_offers(10, page_entries=5)
     conflicting = next_batch(author(1), entries=2, size=1)
     node.receive_batches(1, BATCHES[0], conflicting)
     node.drain_all()
@@ -102,16 +104,22 @@ def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
 
 
 def test_long_history_is_split_across_a_limited_number_of_neighbors() -> None:
-    node = node_with_offers(10_000, links=6, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
+    node = node_with_offers(100, links=6, page_entries=10, max_wanted_bytes=1000)
+    assert [link for link, _want in take_wants(node)] == [1]
 
-    assert take_wants(node) == [
-        (link, want(100 * link - 99, 100 * link))
-        for link in range(1, MAX_LINKS_PER_FEED + 1)
-    ]
+    node.receive_batches(1, BATCHES[-1])
+    node.handle(BatchesPersisted((BATCHES[-1],)))
+
+    requested = [frame.feeds[0].ranges[0] for _link, frame in take_wants(node)]
+    assert len(requested) == MAX_LINKS_PER_FEED
+    assert requested[0][1] == 90
+    for newer, older in pairwise(requested):
+        assert older[1] == newer[0] - 1
 
 
 def test_more_entries_are_requested_once_half_of_the_request_window_is_free() -> None:
-    node = node_with_offers(1000, links=1, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
+    node = node_with_offers(100, links=1, max_wanted_bytes=100 * ASSUMED_ENTRY_BYTES)
+    node.receive(1, have(1, 1000, feed=feed_of(2)))
     node.drain_all()
 
     node.receive_batches(1, *BATCHES[:2])
@@ -119,15 +127,15 @@ def test_more_entries_are_requested_once_half_of_the_request_window_is_free() ->
 
     node.receive_batches(1, *BATCHES[2:6])
     ((_link, next_want),) = take_wants(node)
-    assert next_want.feeds[0].ranges[0][0] == 101
+    assert next_want.feeds[0].feed == feed_of(2)
 
 
 def test_request_window_shrinks_when_entries_are_large() -> None:
-    node = node_with_offers(1000, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
-    assert take_wants(node) == [(1, want(1, 20))]
+    node = node_with_offers(40, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
+    assert take_wants(node) == [(1, want(21, 40))]
 
-    node.receive_batches(1, *make_batches(1, 20, size=30_000))
-    assert take_wants(node) == [(1, want(21, 21))]
+    node.receive_batches(1, *make_batches(1, 40, size=30_000)[20:])
+    assert take_wants(node) == [(1, want(20, 20))]
 
 
 def test_timed_out_request_is_retried_with_another_neighbor() -> None:

@@ -178,7 +178,8 @@ function Notes({ message }) {
   const notes = [
     message.edited && "(edited)",
     message.late && `Arrived ${formatTime(message.arrived)}`,
-    message.gap && "An earlier message is missing",
+    // History arrives newest first, so much of it was ahead of earlier messages for a moment.
+    message.gap && !message.late && "An earlier message is missing",
     message.fork && "Sent by a copy of this device",
   ];
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);
