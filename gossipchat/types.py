@@ -194,7 +194,8 @@ class FeedId(NamedTuple):
     """
     The ID of a feed, which is the log that one author writes during one epoch.
 
-    The epoch is a random 64-bit number that a node chooses each time it starts.
+    The epoch is a random 64-bit number. A node keeps it across restarts, and chooses a
+    new one if it finds that it was restored from a backup or cloned.
     """
 
     author: AuthorKey

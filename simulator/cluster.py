@@ -11,7 +11,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
-from copy import deepcopy
 from dataclasses import dataclass
 from functools import partial
 from hashlib import sha256
@@ -309,7 +308,7 @@ class SimulatedCluster:
     def start_clone(self, name: str, hostname: str) -> SimulatedNode:
         """Start a node on a new host with a copy of another node's key and disk."""
         clone = self.add_node(name, hostname)
-        clone.disk = deepcopy(self.nodes[name].disk)
+        clone.disk = self.nodes[name].disk.copy_files()
         return self.start(hostname)
 
     def start_all(self, count: int) -> list[str]:
@@ -578,8 +577,6 @@ class SimulatedNode(Process):
         clock_offset_ms: How far the host's wall clock is ahead of the true time.
         peer: The state machines, or None if the node is not running.
         author: The writer of the current process's feed.
-        cloned_author: If set, the next process continues this writer's feed instead of
-            starting a new epoch, as a restored VM snapshot would. This causes a fork.
         has_left: Whether the current process has finished leaving the cluster.
         delivered: Every message that the node has delivered to its users.
         sent_ids: The entry ID of each acknowledged message, by request ID.
@@ -619,7 +616,6 @@ class SimulatedNode(Process):
         self.packets = cluster.packets
         self.peer: Peer | None = None
         self.author: Author | None = None
-        self.cloned_author: Author | None = None
         self.has_left = False
 
         self.delivered: list[ChatMessage] = []
@@ -825,11 +821,9 @@ class SimulatedNode(Process):
             )
             return Peer(create_membership(), replicator, None, routing, team)
 
-        author = self.cloned_author
-        if author is None:
-            author = components.author(self.signing_key, rng.getrandbits(64))
+        epoch = rng.getrandbits(64)
+        author = components.author(self.signing_key, epoch, resume=self.disk.local_end)
         self.author = author
-        self.cloned_author = None
         feeds = self.disk.feeds()
         replicator = components.replication(
             self.key, config, rng, feeds, author, roster=roster
@@ -882,11 +876,7 @@ class SimulatedNode(Process):
         silent: bool,
     ) -> Chat:
         disk = self.disk
-        introduction = AuthorIntroduction(
-            name=self.name,
-            last=disk.last_entry_by(self.key),
-            program="sim",
-        )
+        introduction = AuthorIntroduction(name=self.name, program="sim")
         stored = chat.StoredChat(
             conversations=disk.newest,
             highest_hlc=disk.highest_hlc,

@@ -8,8 +8,9 @@ crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power fa
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from copy import copy
+from copy import copy, deepcopy
 from random import Random
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -44,7 +45,7 @@ from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import is_still_valid
 from gossipchat.log.entry import content_hash, lock_of
-from gossipchat.log.feed import Feed, Segment
+from gossipchat.log.feed import Feed, FeedEnd, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
@@ -100,6 +101,7 @@ class SimulatedDisk:
         self.erased_batches: list[bytes] = []
         self._deletion_keys: dict[AuthorKey, dict[bytes, bytes]] = {}
         self._next_arrival_number = 1
+        self._last_written: FeedEnd | None = None
         self._deferred_renames: list[Rename] = []
         self._feeds: dict[FeedId, Feed] = {}
         # The inner key is the sequence number of the batch's first entry.
@@ -150,17 +152,9 @@ class SimulatedDisk:
                 if message.due_ms is not None:
                     self.future_messages[entry_id] = message
 
-        shown = []
-        held = set()
-        for message in arrivals:
-            parent = message.reply_to
-            is_exempt = parent is not None and parent.id in request.hidden_parents
-            if request.is_local or is_exempt or not self._lacks_parent(message):
-                self._show(message)
-                shown.append(message)
-            else:
-                self.held_replies[message.id] = message
-                held.add(message.n)
+        if request.is_local:
+            self._last_written = FeedEnd.of(batches[-1].batch)
+        shown, held = self._show_or_hold(arrivals, request)
         return Persisted(
             number=request.number,
             first_n=first_arrival_number,
@@ -361,6 +355,23 @@ class SimulatedDisk:
         feed.add(Segment.of(batch))
         self._batches.setdefault(batch.feed, {})[batch.first] = batch
 
+    def _show_or_hold(
+        self, arrivals: Sequence[ChatMessage], request: Persist
+    ) -> tuple[list[ChatMessage], set[int]]:
+        """Return the shown messages, and the arrival numbers of the held replies."""
+        shown = []
+        held = set()
+        for message in arrivals:
+            parent = message.reply_to
+            is_exempt = parent is not None and parent.id in request.hidden_parents
+            if request.is_local or is_exempt or not self._lacks_parent(message):
+                self._show(message)
+                shown.append(message)
+            else:
+                self.held_replies[message.id] = message
+                held.add(message.n)
+        return shown, held
+
     def _show(self, message: ChatMessage) -> None:
         self.messages.append(message)
         self._index(message.id, message)
@@ -520,13 +531,26 @@ class SimulatedDisk:
             if feed.segments or feed.floor
         }
 
-    def last_entry_by(self, author: AuthorKey) -> tuple[int, int, bytes] | None:
-        """Return the epoch, sequence number and hash of an author's latest entry."""
-        for feed in reversed(self._feeds.values()):
-            if feed.id.author == author and feed.segments:
-                segment = feed.segments[-1]
-                return feed.id.epoch, segment.last, segment.tip
-        return None
+    @property
+    def local_end(self) -> FeedEnd | None:
+        """Where to continue the local feed, or None if a new feed is needed."""
+        end = self._last_written
+        return end if end is not None and end.is_current(self.feeds()) else None
+
+    # --- Copies -----------------------------------------------------------------------
+
+    def snapshot(self) -> Self:
+        """Copy the whole disk, as a hypervisor does. A node cannot detect this."""
+        return deepcopy(self)
+
+    def copy_files(self) -> Self:
+        """Copy the data directory, as a backup does. The marker file reveals this."""
+        copied = deepcopy(self)
+        copied._abandon_local_feed()
+        return copied
+
+    def _abandon_local_feed(self) -> None:
+        self._last_written = None
 
     # --- Losing data ------------------------------------------------------------------
 
@@ -636,6 +660,11 @@ class WriteBackDisk(SimulatedDisk):
 
     def _sync(self) -> None:
         self._synced_count = len(self._journal)
+
+    def _abandon_local_feed(self) -> None:
+        super()._abandon_local_feed()
+        self._journal.append(lambda disk: disk._abandon_local_feed())
+        self._sync()
 
     def _skip_to_arrival_number(self, number: int) -> None:
         self._next_arrival_number = number

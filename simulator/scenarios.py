@@ -15,7 +15,6 @@ which faults a seed injects.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from copy import deepcopy
 from functools import partial
 from hashlib import sha256
 from itertools import count
@@ -593,7 +592,7 @@ def back_up(scenario: FaultScenario) -> None:
     """Back up a node's disk if it is readable."""
     node = scenario.random_node()
     if not node.disk.is_failing:
-        scenario.backups[node.hostname] = deepcopy(node.disk)
+        scenario.backups[node.hostname] = node.disk.snapshot()
 
 
 def restore(scenario: FaultScenario) -> None:
@@ -602,7 +601,7 @@ def restore(scenario: FaultScenario) -> None:
         node = scenario.cluster.nodes[hostname]
         if node.is_running and scenario.can_stop_a_node():
             scenario.kill(node)
-            scenario.replace_disk(node, deepcopy(backup))
+            scenario.replace_disk(node, backup.copy_files())
             scenario.start(node)
             return
 

@@ -234,7 +234,7 @@ class FakeNode(ChatNode):
         return FileService(self, self.clock, self._read, InlineExecutor)
 
     def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
-        author = Author(identity_of(self.name), EPOCH)
+        author = Author(identity_of(self.name), EPOCH, resume=stored.local_end)
         introduction = AuthorIntroduction(self.name)
         self._log = CompleteLog()
         chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)

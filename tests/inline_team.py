@@ -161,7 +161,8 @@ class TeamNode(FakeNode):
         team = self._inline_team
         transport: Any = self.transport
         transport.links = self
-        self.author = Author(team.builder.identities[self.name], next(team.epochs))
+        identity = team.builder.identities[self.name]
+        self.author = Author(identity, next(team.epochs), resume=stored.local_end)
         replication = Replication(
             self.key,
             ReplicationConfig(),

@@ -90,12 +90,10 @@ class BroadcastPayload(Struct, frozen=True, kw_only=True):
 
 
 class AuthorIntroduction(Struct, frozen=True):
-    """The body of the entry that starts each epoch and describes its author."""
+    """The body of the entry that starts each feed and describes its author."""
 
     name: Annotated[str, Meta(max_length=512)]
     """The name of the author's node."""
-    last: tuple[int, int, bytes] | None = None
-    """The epoch, sequence number and hash of the author's last known previous entry."""
     program: str = ""
 
 

@@ -122,7 +122,7 @@ class _NextBatch(Struct):
 
 class LocalFeed:
     """
-    The feed that this process writes, and the queue of entries waiting to enter it.
+    The feed that this node writes, and the queue of entries waiting to enter it.
 
     Attributes:
         signing_limiter: Limits how often a batch is signed.
@@ -142,9 +142,9 @@ class LocalFeed:
         self.signing_limiter = TokenBucket(
             burst=state.config.signing_burst, interval=state.config.signing_interval
         )
-        self._needs_introduction = state.introduction.last is None
+        self._needs_introduction = not state.log.feeds_by(state.local_key)
         """Whether to write the feed's first entry, which announces this node's name,
-        even if there is nothing else to send."""
+        even if there is nothing else to send. Only a node's first start needs this."""
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []

@@ -70,7 +70,7 @@ class ChatState:
     The state that the parts of the chat state machine share.
 
     Args:
-        author: Writes the feed of this process, in a new epoch.
+        author: Writes the local feed.
         introduction: The body of that feed's first entry.
         config: The chat settings.
         stored: The state that was loaded from disk.

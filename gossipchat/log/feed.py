@@ -1,9 +1,12 @@
 """
-Feeds: the log that an author writes between one start of its process and the next.
+Feeds: the signed, append-only logs that devices write.
+
+A device continues its feed after a restart. It begins a new one, with a new random
+*epoch*, only on evidence that it was restored from a backup or cloned.
 
 ``Feed`` tracks which parts of a feed a node has. ``Author`` appends to the local feed.
 
-If an author's process is cloned or its key is stolen, two different entries can be
+If that goes unnoticed, or if the device's key is stolen, two different entries can be
 signed with the same ID. The feed has then *forked*. Entries before the fork keep their
 IDs, and each continuation becomes a separate feed, called a *branch*. The ID of a
 branch is derived from its first batch (``branch_of``), so it is the same on every node
@@ -20,7 +23,7 @@ from __future__ import annotations
 import hmac
 import struct
 from bisect import bisect_left
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from hashlib import sha256, sha512
 from operator import attrgetter
 from typing import NamedTuple
@@ -308,6 +311,30 @@ class Feed:
             self.ranges = self.ranges.minus(_ranges_of(self.corrupt))
 
 
+class FeedEnd(NamedTuple):
+    """The last entry that a node has written to its own feed."""
+
+    feed: FeedId
+    last: int
+    tip: bytes
+
+    @classmethod
+    def of(cls, batch: Batch) -> FeedEnd:
+        """Return the end of a local batch."""
+        return cls(feed=batch.signed, last=batch.last, tip=batch.tip)
+
+    def is_current(self, feeds: Mapping[FeedId, Feed]) -> bool:
+        """
+        Return whether the stored feed ends with this entry and has not forked.
+
+        Otherwise entries were lost, or another process has written to the feed.
+        """
+        ends = {
+            feed.id: feed.end for feed in feeds.values() if feed.signed == self.feed
+        }
+        return ends == {self.feed: Root(first=self.last + 1, prev=self.tip)}
+
+
 class Author:
     """
     The writer of a local feed.
@@ -318,15 +345,18 @@ class Author:
         tip: The hash of the last entry, to which the next one is chained.
     """
 
-    def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
+    def __init__(
+        self, key: Ed25519PrivateKey, epoch: int, resume: FeedEnd | None = None
+    ) -> None:
         """
-        Start an empty feed.
+        Continue the node's feed, or start an empty one.
 
         Args:
             key: The node's identity key.
             epoch: A random 64-bit number that is new for each start of the process.
-                This ensures that entry IDs are never reused, even if the disk is
-                restored from a backup.
+                It becomes the feed's epoch unless an existing feed is continued.
+            resume: The end of the feed to continue, from ``StoredState.local_end``. It
+                is ignored if the node's identity has changed since.
         """
         self._key = key
         self._deletion_secret = hmac.digest(
@@ -335,6 +365,11 @@ class Author:
         self.feed = FeedId(AuthorKey(key.public_key().public_bytes_raw()), epoch)
         self.next_seq = 1
         self.tip = GENESIS
+        self._salt = epoch.to_bytes(8)
+        if resume is not None and resume.feed.author == self.feed.author:
+            self.feed = resume.feed
+            self.next_seq = resume.last + 1
+            self.tip = resume.tip
 
     def compose(self, entries: Sequence[Entry]) -> Batch:
         """
@@ -394,10 +429,11 @@ class Author:
         Switch to a new feed because another process is writing to the current one.
 
         The new epoch is derived from our tip and the other writer's tip. A random epoch
-        would not work, because a cloned process generates the same random numbers.
+        would not work, because a cloned process generates the same random numbers. The
+        salt keeps a disk snapshot that is restored twice from choosing one epoch twice.
         """
         seed = _EPOCH_DOMAIN + self.feed.epoch.to_bytes(8) + self.tip + other_tip
-        self.feed = FeedId(self.feed.author, _derive_epoch(seed))
+        self.feed = FeedId(self.feed.author, _derive_epoch(seed + self._salt))
         self.next_seq = 1
         self.tip = GENESIS
 

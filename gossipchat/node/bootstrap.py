@@ -109,9 +109,7 @@ def make_peer(
     # A member without chat never loads this package.
     from gossipchat.chat.machine import Chat
 
-    # A new random epoch on every start guarantees that an entry ID is never reused,
-    # even if the database was lost or restored from a backup.
-    author = Author(transport.identity, epoch=secrets.randbits(64))
+    author = Author(transport.identity, secrets.randbits(64), resume=stored.local_end)
     replication = Replication(
         transport.key,
         replication_config,
@@ -120,11 +118,7 @@ def make_peer(
         author=author,
         roster=roster,
     )
-    introduction = AuthorIntroduction(
-        name=local_node.name,
-        last=_end_of_previous_feed(transport.key, stored),
-        program=__version__,
-    )
+    introduction = AuthorIntroduction(name=local_node.name, program=__version__)
     chat = Chat(
         author,
         introduction,
@@ -186,15 +180,3 @@ def _default_name(key: AuthorKey) -> str:
     hostname = socket.gethostname().partition(".")[0]
     sanitized = re.sub("[^A-Za-z0-9]", "-", hostname).strip("-")
     return f"{sanitized or 'node'}-{key.hex()[:4]}"
-
-
-def _end_of_previous_feed(
-    key: AuthorKey, stored: StoredState
-) -> tuple[int, int, bytes] | None:
-    """Return the epoch, last sequence number and hash of our last non-empty feed."""
-    end = None
-    for feed_id, feed in stored.feeds.items():
-        if feed_id.author == key and feed.segments:
-            last_segment = feed.segments[-1]
-            end = (feed_id.epoch, last_segment.last, last_segment.tip)
-    return end

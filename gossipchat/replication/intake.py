@@ -397,7 +397,7 @@ class _Intake:
         self._add(batch)
         for neighbor in self._state.neighbors:
             neighbor.forget_examined(batch.feed.author)
-        return self._finish()
+        return self._finish(is_repair=True)
 
     def _add_to_branch(self, batch: Batch, divergence: Divergence | None) -> None:
         """Add a new batch of a forked feed to the branch where it belongs."""
@@ -440,7 +440,7 @@ class _Intake:
             )
             self._effects.append(rename)
 
-    def _finish(self) -> list[Effect]:
+    def _finish(self, *, is_repair: bool = False) -> list[Effect]:
         """Forward the added batches, and emit ``BatchesArrived`` to persist them."""
         if not self._stored:
             return self._effects
@@ -449,8 +449,9 @@ class _Intake:
             return self._effects
         batch = self._accepted[0]
         author = self._state.author
-        if author is not None and author.feed == batch.signed:
-            # Another process is writing to our feed: a clone, or a thief with our key.
+        if author is not None and author.feed == batch.signed and not is_repair:
+            # Another process has written to our feed: this node before a snapshot was
+            # restored, a clone, or a thief with our key.
             self._report_fork(batch.signed, batch.first, batch.tip)
         arrived = BatchesArrived(batches=tuple(self._accepted))
         return [*self._effects, Count("batches.accepted"), arrived]

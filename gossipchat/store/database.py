@@ -318,6 +318,8 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
 
     - ``n``: an arrival number that may have been used, even if its entry is gone.
     - ``boot``: the kernel's boot ID while the store is open.
+    - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
+    - ``marker``: the inode number and change time of the marker file.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unsettled``: set while messages in private rooms need to be decrypted again.

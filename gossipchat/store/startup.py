@@ -24,7 +24,7 @@ from gossipchat.log.clock import (
     SKEW_MARGIN_MS,
 )
 from gossipchat.log.entry import MAX_HLC
-from gossipchat.log.feed import Feed, Root, Segment
+from gossipchat.log.feed import Feed, FeedEnd, Root, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
@@ -39,6 +39,7 @@ from gossipchat.store.database import (
 from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
+from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
@@ -74,6 +75,8 @@ class StoredState(StoredChat, frozen=True):
     """The most recent value of each ``PersistCounter``."""
     last_n: int
     """The highest arrival number that may have been used."""
+    local_end: FeedEnd | None = None
+    """Where to continue the local feed, or None if a new feed is needed."""
     recovery_notice: str = ""
     """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None
@@ -112,8 +115,10 @@ def read_state(
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     private_rooms, records = read_private_rooms(database, local_author)
+    feeds = {feed.id: feed for feed in _read_feeds(database)}
     return StoredState(
-        feeds={feed.id: feed for feed in _read_feeds(database)},
+        feeds=feeds,
+        local_end=read_local_end(database, feeds),
         conversations=_read_recent_order_keys(database),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},

@@ -41,7 +41,7 @@ from gossipchat.errors import (
 from gossipchat.membership.events import PersistMember
 from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import BatchesErased, FloorRaised
-from gossipchat.store import database, repair, search, startup
+from gossipchat.store import database, local_feed, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.branches import move_cost
 from gossipchat.store.checkpoints import Checkpointer
@@ -265,6 +265,7 @@ class Store:
             thread.join()
         # A failure here loses nothing, because acknowledged writes are in the WAL.
         with suppress(sqlite3.Error, OSError):
+            local_feed.renew_marker(self._connection, self.path)
             self._tables.retention.save_traffic()
             # Closing copies what is left of the WAL into the file without scrubbing it.
             # The shutdown then counts as unclean, so the next start makes up for it.
@@ -312,6 +313,7 @@ class Store:
             set_mark(connection, "unscrubbed", 1)
         database.upgrade(connection, self.path)
         trim_members(connection, DiskBudget.of(max_bytes=0).members)
+        local_feed.check_marker(connection, self.path)
         next_n = startup.resume_arrival_numbers(connection)
         state = startup.read_state(
             connection, wall_ms, last_n=next_n - 1, local_author=local_author

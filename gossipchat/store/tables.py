@@ -69,6 +69,7 @@ from gossipchat.store.file_records import (
 )
 from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.held_replies import HeldReplies
+from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
 from gossipchat.store.retention import Retention
@@ -271,6 +272,8 @@ class LogTables:
         shown = (arrival.message for arrival in arrivals if arrival.n not in held)
         placeholders = self.eraser.take_placeholders()
         has_due_replies = self._wake_replies(chain(shown, placeholders))
+        if request.is_local and batches:
+            record_local_end(self.database, batches[-1].batch)
         if request.needs_reread:
             set_mark(self.database, "unsettled", 1)
         return events.Persisted(

@@ -1,12 +1,11 @@
 """
 Test two nodes that share one identity.
 
-Restoring a VM snapshot clones a node's memory, which forks its feed. Copying a data
-directory does not, because each process starts a new epoch.
+Restoring a VM snapshot can fork a node's feed. Copying a data directory does not,
+because the copy notices and starts a new feed.
 """
 
 from collections.abc import Callable
-from copy import copy, deepcopy
 from pathlib import Path
 
 import pytest
@@ -69,8 +68,7 @@ def fork_feed(
     assert cluster.run_until(cluster.histories_match, timeout=10)
     cluster.run(1)
     node = cluster.nodes["n0"]
-    disk_snapshot = deepcopy(node.disk)
-    author_snapshot = copy(node.author)
+    disk_snapshot = node.disk.snapshot()
 
     cluster.partition(["n0", "n1"], ["n2", "n3"])
     cluster.run(15)
@@ -81,7 +79,6 @@ def fork_feed(
 
     cluster.crash("n0")
     node.disk = disk_snapshot
-    node.cloned_author = author_snapshot
     cluster.heal()
     cluster.partition(["n1"], ["n0", "n2", "n3"])
     cluster.start("n0")

@@ -29,7 +29,7 @@ from gossipchat.effects import (
     RequestCompleted,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author, Feed, FeedEnd
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.machine import Membership
@@ -320,11 +320,11 @@ class _LogThatHoldsEverything:
 
 
 class ReusesEpoch(Author):
-    """
-    A mutant that reuses its feed's epoch, and thus its entry IDs, after a restart.
-    """
+    """A mutant that writes its feed from the beginning again after a restart."""
 
-    def __init__(self, key: Ed25519PrivateKey, epoch: int) -> None:
+    def __init__(
+        self, key: Ed25519PrivateKey, epoch: int, resume: FeedEnd | None = None
+    ) -> None:
         super().__init__(key, 7)
 
 

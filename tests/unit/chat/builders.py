@@ -136,7 +136,7 @@ class FakeChatNode:
 
     Args:
         key: The node's identity.
-        stored: The fields of ``StoredChat``, and ``last`` for the introduction.
+        stored: The fields of ``StoredChat``.
         name: The node's name, which is also its owner's default handle.
         **settings: The fields of ``ChatConfig``.
     """
@@ -161,12 +161,11 @@ class FakeChatNode:
         self.next_n = 1
         self.is_busy = False
 
-        stored_fields = dict(stored or {})
         self.chat = Chat(
             author=Author(key, 7),
-            introduction=AuthorIntroduction(name, last=stored_fields.pop("last", None)),
+            introduction=AuthorIntroduction(name),
             config=ChatConfig(**{"speaker_linger": 0} | settings),
-            stored=events.StoredChat(**stored_fields),
+            stored=events.StoredChat(**(stored or {})),
             random_bytes=os.urandom,
             log=log,
         )

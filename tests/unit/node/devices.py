@@ -60,7 +60,7 @@ class Device(FakeNode):
         self.store = InlineStore(self.settings.data / "messages.db")
         stored = self.store.open(next(_MILLISECONDS), self.key)
         chat = Chat(
-            Author(identity, next(_EPOCHS)),
+            Author(identity, next(_EPOCHS), resume=stored.local_end),
             AuthorIntroduction(self.name),
             config,
             stored,

@@ -121,7 +121,7 @@ class Node:
         """Restart as if after a crash, keeping nothing but the database."""
         self.runs_rereads = True
         state = startup.read_state(self.database, WALL, 0, self.key)
-        self.author = Author(self.signing_key, next(TICKS))
+        self.author = Author(self.signing_key, next(TICKS), resume=state.local_end)
         self.log = Replication(
             self.key,
             ReplicationConfig(),

@@ -165,7 +165,7 @@ def test_database_of_a_development_version_is_refused_and_left_unchanged(
     with pytest.raises(StoreError, match=r"development version.*left unchanged"):
         store.restart(f"PRAGMA user_version = {FIRST_VERSION - 1}")
 
-    assert list(store.path.parent.glob("chat.db*")) == [store.path]
+    assert not list(store.path.parent.glob("chat.db.damaged-*"))
     store.restart(f"PRAGMA user_version = {SCHEMA_VERSION}")
     assert store.texts() == ["1"]
 

@@ -188,7 +188,7 @@ def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
 
     assert results == [Persisted(number=1, first_n=n) for n in range(1, 201)]
     # The final checkpoint has removed the WAL.
-    assert list(store.path.parent.iterdir()) == [store.path]
+    assert not Path(f"{store.path}-wal").exists()
     for late_call in (store.put, store.remember, lambda: store.search("word")):
         with pytest.raises(StoreError, match="closed"):
             late_call()

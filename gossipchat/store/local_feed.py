@@ -1,0 +1,111 @@
+"""
+Decide whether the node can continue its feed after a restart.
+
+A local batch is synced before it is sent, so after a crash or a power failure the
+database has every entry of ours that any other node has. A database that was restored
+from a backup may not, and a copy on another machine shares its feed with the original.
+Continuing the feed would then reuse entry IDs.
+
+To notice this, the store recreates an empty *marker file* whenever it opens or closes
+the database, and records the file's inode number and change time in the database. No
+program that copies files can reproduce those. A snapshot of a whole disk does, and is
+left to ``gossipchat.replication.forks``.
+"""
+
+import sqlite3
+from collections.abc import Mapping
+from pathlib import Path
+
+from msgspec import msgpack
+
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import Batch
+from gossipchat.log.feed import Feed, FeedEnd
+from gossipchat.platforms import sync_directory
+from gossipchat.store.database import fetch_value, get_mark, set_mark, to_signed
+from gossipchat.types import FeedId
+
+MARKER_SUFFIX = ".marker"
+
+
+def record_local_end(database: sqlite3.Connection, batch: Batch) -> None:
+    """Record the end of the local feed, in the transaction that stores its batch."""
+    set_mark(database, "written", msgpack.encode(FeedEnd.of(batch)))
+
+
+def read_local_end(
+    database: sqlite3.Connection, feeds: Mapping[FeedId, Feed]
+) -> FeedEnd | None:
+    """Return where to continue the local feed, or None if a new feed is needed."""
+    encoded = get_mark(database, "written")
+    if not encoded:
+        return None
+    end = msgpack.decode(encoded, type=FeedEnd)
+    if not end.is_current(feeds) or _ends_with_corrupt_batch(database, end):
+        return None
+    return end
+
+
+def is_marker_intact(database: sqlite3.Connection, path: Path) -> bool:
+    """Return False if the database is new, or may have been copied or restored."""
+    return bool(get_mark(database, "marker") == _identify(_marker_path(path)))
+
+
+def check_marker(database: sqlite3.Connection, path: Path) -> None:
+    """Abandon the local feed if the database is a copy, and renew the marker file."""
+    if not is_marker_intact(database, path):
+        # This comes first, so that a crash cannot leave the old feed with a new marker.
+        set_mark(database, "written", 0)
+    renew_marker(database, path)
+
+
+def renew_marker(database: sqlite3.Connection, path: Path) -> None:
+    """
+    Recreate the marker file, so that no earlier copy of the database matches it.
+
+    If this fails or is interrupted, the next start merely begins a new feed.
+    """
+    marker = _marker_path(path)
+    try:
+        marker.unlink(missing_ok=True)
+        marker.touch(0o600)
+        sync_directory(path.parent)
+    except OSError:
+        set_mark(database, "marker", 0)
+    else:
+        set_mark(database, "marker", _identify(marker) or 0)
+
+
+def _marker_path(database_path: Path) -> Path:
+    return Path(f"{database_path}{MARKER_SUFFIX}")
+
+
+def _identify(marker: Path) -> str | None:
+    # The device number is left out, because it can change with every reboot.
+    try:
+        status = marker.stat()
+    except OSError:
+        return None
+    return f"{status.st_ino} {status.st_ctime_ns}"
+
+
+def _ends_with_corrupt_batch(database: sqlite3.Connection, end: FeedEnd) -> bool:
+    """
+    Return whether a feed's last batch is corrupt.
+
+    It may be the only copy, and a feed that continued after it would never be complete.
+    """
+    encoded = fetch_value(
+        database,
+        "SELECT encoded FROM runs"
+        " WHERE feed = (SELECT id FROM feeds WHERE author = ? AND epoch = ?)"
+        " ORDER BY first DESC LIMIT 1",
+        end.feed.author,
+        to_signed(end.feed.epoch),
+    )
+    if encoded is None:
+        return False  # Retention has deleted it, and has kept its hash.
+    try:
+        return Batch.parse(encoded).tip != end.tip
+    except DecodeError:
+        return True
