@@ -215,6 +215,7 @@ class MemoryCap(Generic[Key]):
         self.used = 0
         self._sizes: dict[Key, int] = {}
         self._overflows = 0
+        self._largest: Key | None = None
 
     def size_of(self, key: Key) -> int:
         """Return the size of an item, which is zero if it is not charged."""
@@ -224,12 +225,22 @@ class MemoryCap(Generic[Key]):
         """Return whether ``growth`` more bytes fit. A refusal counts as an overflow."""
         if self.used + growth <= self.limit:
             return True
-        self.record_overflow()
+        self._overflows += 1
         return False
 
-    def record_overflow(self) -> None:
-        """Count an item that was refused or evicted for lack of room."""
+    def admits_from(self, author: Key, growth: int) -> bool:
+        """
+        Like ``admits``, for a table whose items are the totals of its authors.
+
+        An author may use only as much as remains free. A flood from one author thus
+        stops at half of the limit, and leaves the rest for others. Network switches
+        share their buffers in this way (Choudhury and Hahne, 1998).
+        """
+        if growth <= 0 or self.size_of(author) + growth <= self.limit - self.used:
+            return True
         self._overflows += 1
+        self._largest = author
+        return False
 
     def charge(self, key: Key, size: int) -> None:
         """Set the estimated memory that an item keeps alive, even beyond the cap."""
@@ -256,13 +267,17 @@ class MemoryCap(Generic[Key]):
         while self.used > self.limit:
             largest = max(self._sizes, key=self.size_of)
             self.release(largest)
-            self.record_overflow()
+            self._overflows += 1
             yield largest
 
     def usage(self) -> MemoryUsage:
         """Return a snapshot for the status and the metrics."""
         return MemoryUsage(
-            name=self.name, used=self.used, limit=self.limit, overflows=self._overflows
+            name=self.name,
+            used=self.used,
+            limit=self.limit,
+            overflows=self._overflows,
+            largest=self._largest,
         )
 
 

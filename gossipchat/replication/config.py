@@ -71,8 +71,8 @@ class ReplicationConfig:
     """Maximum seconds to wait for an announced batch before requesting it."""
 
     max_pending_bytes: int = 16 * MIB
-    """Memory for batches that are waiting to be written to disk. Once half of it is in
-    use, batches from the busiest authors are dropped and fetched again later."""
+    """Memory for batches that are waiting to be written to disk. When it runs short,
+    batches from the busiest authors are dropped and fetched again later."""
 
     max_authors: int = field(default=4096, metadata={"least": 1})
     """Maximum number of authors (nodes) whose messages this node stores."""

@@ -22,7 +22,7 @@ from gossipchat.log.feed import (
     Segment,
 )
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.memory import KIB, LruCache, MemoryCap, MemoryUsage
+from gossipchat.memory import LruCache, MemoryCap, MemoryUsage
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
@@ -32,10 +32,6 @@ from gossipchat.wire.frames import FeedRanges
 
 CACHED_BATCH_BYTES = 640
 """Approximate memory for a cached batch, in addition to its encoding."""
-
-QUIET_AUTHOR_BYTES = 64 * KIB
-"""Pending batches that an author may have once the buffer is half full. The other half
-is thus left for people who chat while someone else floods the node."""
 
 REGISTER_ENTRY_OVERHEAD = 1280
 REGISTER_EXPANSION = 12
@@ -408,8 +404,7 @@ class Inventory:
         Count a register's new value toward the memory limit, if it fits.
 
         A live member's value can evict the registers of authors that are not live
-        members. No author can use more than half of the limit, so one member cannot
-        keep the others from appearing online.
+        members.
 
         Returns:
             Whether the value fits, and the registers that were evicted.
@@ -418,15 +413,12 @@ class Inventory:
         author = batch.feed.author
         size = register_size(batch)
         growth = size - self._register_sizes.get(batch.feed, 0)
-        if memory.size_of(author) + growth > memory.limit // 2:
-            memory.record_overflow()
-            return False, []
-
+        needed = memory.size_of(author) + growth
         is_live = author in self._live_members
         evicted: list[FeedId] = []
-        while is_live and self._absent_authors and memory.used + growth > memory.limit:
+        while is_live and self._absent_authors and needed > memory.limit - memory.used:
             evicted += self.drop_registers(next(iter(self._absent_authors)))
-        if not memory.admits(growth):
+        if not memory.admits_from(author, growth):
             return False, evicted
 
         self._register_sizes[batch.feed] = size
@@ -615,13 +607,7 @@ class BatchCache:
         # A batch that is larger than the limit must still get through eventually.
         if not self.pending:
             return True
-        memory = self._pending
-        size = batch.footprint
-        is_quiet = memory.size_of(batch.feed.author) + size <= QUIET_AUTHOR_BYTES
-        if not is_quiet and memory.used + size > memory.limit // 2:
-            memory.record_overflow()
-            return False
-        return memory.admits(size)
+        return self._pending.admits_from(batch.feed.author, batch.footprint)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the memory usage of the pending and the persisted batches."""

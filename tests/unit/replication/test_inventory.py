@@ -77,7 +77,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     ("batches", "settings", "reason"),
     [
         pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
-        pytest.param(BATCHES, {"max_pending_bytes": 5_000}, "busy", id="pending"),
+        pytest.param(BATCHES, {"max_pending_bytes": 10_000}, "busy", id="pending"),
         pytest.param(
             make_batches(1, 2 * (MAX_SEGMENTS + 3))[::2], {}, "scattered", id="segments"
         ),
