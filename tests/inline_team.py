@@ -165,11 +165,12 @@ class TeamNode(FakeNode):
         self.author = Author(identity, next(team.epochs), resume=stored.local_end)
         replication = Replication(
             self.key,
-            ReplicationConfig(),
+            team.replication_config,
             Random(self.name),
             stored.feeds,
             self.author,
             roster=self.roster,
+            received=stored.received,
         )
         chat = Chat(
             self.author,
@@ -194,10 +195,16 @@ class InlineTeam:
         frame_counts: The number of frames of each type that have been sent.
     """
 
-    def __init__(self, builder: TeamBuilder, config: ChatConfig = CHAT_CONFIG) -> None:
+    def __init__(
+        self,
+        builder: TeamBuilder,
+        config: ChatConfig = CHAT_CONFIG,
+        replication_config: ReplicationConfig | None = None,
+    ) -> None:
         """Start all devices, and link each of them to all others."""
         self.builder = builder
         self.config = config
+        self.replication_config = replication_config or ReplicationConfig()
         self.epochs = count(1)
         self.nodes: dict[str, TeamNode] = {}
         self.frame_counts: Counter[type] = Counter()

@@ -605,6 +605,8 @@ def format_health_problems(status: schema.StatusInfo) -> str:
         problems.append(f"missing entries: {missing_count}")
     if not status.store.ok:
         problems.append("cannot write to disk")
+    else:
+        problems += map(escape_controls, status.refusals)
     return "; ".join(problems)
 
 

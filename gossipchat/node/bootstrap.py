@@ -117,6 +117,7 @@ def make_peer(
         feeds=stored.feeds,
         author=author,
         roster=roster,
+        received=stored.received,
     )
     introduction = AuthorIntroduction(name=local_node.name, program=__version__)
     chat = Chat(

@@ -15,12 +15,14 @@ from twisted.logger import Logger
 from gossipchat.errors import GossipChatError
 from gossipchat.log.batch import Batch
 from gossipchat.log.ranges import Ranges, span
+from gossipchat.membership.events import PersistCounter
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.node.retention_clock import RetentionClock
 from gossipchat.peer import Event
 from gossipchat.platforms import open_unless_symlink
-from gossipchat.replication.events import CorruptionFound, Salvaged
+from gossipchat.replication.allowance import UPTIME_COUNTER
+from gossipchat.replication.events import CorruptionFound, Salvaged, UptimeCounted
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage, verify_batches
 from gossipchat.store.store import Store
@@ -35,6 +37,9 @@ messages also happens within this time."""
 STEP_PAUSE = 0.25
 """Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
 CPU core."""
+
+UPTIME_INTERVAL = 600
+"""Seconds between the steps in which uptime is counted, and allowances grow."""
 
 LOG_CHECK_INTERVAL = 60.0
 """Seconds between checks of the size of the log file in the data directory."""
@@ -89,7 +94,7 @@ class StoreMaintenance(Struct):
             log.error("cannot verify the database: {error}", error=str(exc))
 
     async def trim(self, config: StoreConfig) -> None:
-        """Periodically delete the entries that exceed ``max_age`` or a quota."""
+        """Periodically delete the entries that are older than ``max_age``."""
         clock = RetentionClock(wall_ms, self.reactor.seconds)
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
@@ -102,7 +107,14 @@ class StoreMaintenance(Struct):
                 )
             # One step deletes only a little, so continue soon if it found anything.
             delay = STEP_PAUSE if has_deleted else config.trim_interval
-            self._update_quota_warning(config.author_bytes_per_day)
+
+    async def count_uptime(self, seconds: int) -> None:
+        """Add to the uptime of earlier runs, and report the total to replication."""
+        while True:
+            self.feed(UptimeCounted(seconds))
+            await deferLater(self.reactor, UPTIME_INTERVAL)
+            seconds += UPTIME_INTERVAL
+            self.store.remember([PersistCounter(what=UPTIME_COUNTER, value=seconds)])
 
     async def limit_log(self, path: Path) -> None:
         """
@@ -136,16 +148,6 @@ class StoreMaintenance(Struct):
                 break
             await deferLater(self.reactor, SALVAGE_ROUND_PAUSE)
         self.store.end_salvage()
-
-    def _update_quota_warning(self, daily_quota: int) -> None:
-        self.warnings.pop("quota", None)
-        written = self.store.local_bytes_today
-        if 0 < daily_quota < written:
-            self.warnings["quota"] = (
-                f"this node has sent {written / 2**20:.0f} MiB today; other nodes"
-                f" retain only the newest {daily_quota / 2**20:.0f} MiB unless their"
-                " author_bytes_per_day setting is higher"
-            )
 
     async def _salvage_round(
         self, corrupt_path: Path, holds: Callable[[EntryId], bool]

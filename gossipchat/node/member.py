@@ -78,9 +78,11 @@ from gossipchat.node.status import (
     StatusWarning,
     StatusWatch,
     TeamStatus,
+    limit_warnings,
     local_network_warnings,
     memory_warnings,
     name_contributor,
+    refusal_warnings,
     retention_warnings,
     team_warnings,
 )
@@ -88,6 +90,7 @@ from gossipchat.node.team_files import TeamFile
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.platforms import shell_command
+from gossipchat.replication.allowance import UPTIME_COUNTER, device_owners
 from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
@@ -777,11 +780,16 @@ class RunningMember:
             for source in self.warning_sources
             for text in source()
         )
+        refusals = tuple(
+            StatusWarning(member=None, text=text, is_refusal=True)
+            for text in self._refusals()
+        )
         return NodeStatus(
             members=membership.count_by_status(),
             unreachable=tuple(membership.dead_names()),
             linked=tuple(sorted(name for name in linked if name)),
-            warnings=self._warnings.list(
+            warnings=refusals
+            + self._warnings.list(
                 *team_warnings(team),
                 *local_network_warnings(
                     is_lan_unroutable=self.transport.is_lan_unroutable
@@ -900,21 +908,38 @@ class RunningMember:
             budgets.append(source())
         return tuple(name_contributor(usage, self.peer.name_of) for usage in budgets)
 
-    def _storage_warnings(self) -> Iterator[str]:
+    def _storage_warnings(self) -> list[str]:
+        if not self.has_chat:
+            return []
         replication = self.peer.replication
-        if self.has_chat:
-            yield from retention_warnings(self.store.counts, self.store.excess_bytes)
-        if self.has_chat and self.store.failure:
+        return retention_warnings(
+            is_nearly_full=self.store.is_nearly_full,
+            excess_bytes=self.store.excess_bytes,
+        ) + limit_warnings(
+            feed_limit_used=replication.feed_limit_used,
+            own_allowance_used=replication.own_allowance_used,
+        )
+
+    def _refusals(self) -> Iterator[str]:
+        """Describe every reason for which the node is refusing messages."""
+        if not self.has_chat:
+            return
+        if self.store.failure:
             yield (
                 f"{self.store.failure}; until this is fixed, the node cannot send or"
                 " store messages"
             )
-        if replication.limit_reached:
-            yield (
-                "the limit on authors has been reached, so messages from new ones are"
-                " dropped; raise max_authors and max_unknown_authors under"
-                " [replication] in the node's --config FILE"
-            )
+        if self.store.refusal:
+            yield f"incoming messages are paused, because {self.store.refusal}"
+        yield from refusal_warnings(self.peer.replication.refusals(), self._name_author)
+
+    def _name_author(self, author: AuthorKey) -> str:
+        """Return the nick of a device's owner, or else the best name for the device."""
+        people = self.peer.chat.people
+        person = people.person_on(author)
+        if person in people:
+            return people.get(person).nick
+        return self.peer.name_of(author) or f"node {author.hex()[:8]}"
 
     # --- Opening ----------------------------------------------------------------------
 
@@ -1107,8 +1132,12 @@ class RunningMember:
         self._add_job(maintenance.check, stored.last_n)
         store_config = self.settings.config_for("store")
         self.store.on_erased = self.driver.feed_from_thread
+        self.store.on_paused = self.driver.feed_from_thread
+        if self.peer.team is not None:
+            self.store.set_owners(device_owners(self.peer.team.roster))
         self.store.enforce(store_config, on_floor=self._floor_raised)
         self._add_job(maintenance.trim, store_config)
+        self._add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
         self._add_job(maintenance.limit_log, self.settings.data / "node.log")
         if stored.salvage_from is not None:
             holds = self.peer.replication.holds
@@ -1215,6 +1244,8 @@ class RunningMember:
                 self.transport.name = name
             case RosterChanged():
                 self._log_own_admission(event)
+                if self.has_chat:
+                    self.store.set_owners(device_owners(event.roster))
             case events.LeaveDone():
                 self.left.fire(None)
 

@@ -233,17 +233,13 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "reason",
             {
                 reason: self._count(f"store.deleted.{reason}")
-                for reason in ("age", "quota", "size")
+                for reason in ("age", "size")
             },
         )
-        yield _labeled(
+        yield _single(
             "store_refused_total",
-            "Access statements and writes that did not fit into the storage limits.",
-            "kind",
-            {
-                kind: self._count(f"store.refused.{kind}")
-                for kind in ("statements", "writes")
-            },
+            "Writes that were refused in order to stay within max_bytes.",
+            self._count("store.refused.writes"),
         )
         files = status.files
         yield _single("files", "Attachments and thumbnails on disk.", files.files)

@@ -1,7 +1,7 @@
 """A node's status, the warnings that it contains, and subscriptions to it."""
 
 import sys
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from math import ceil
 
 from msgspec import Struct, field
@@ -22,6 +22,7 @@ from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY_WARNING, UDP_BLOCKED_WARNING
+from gossipchat.replication.allowance import Refusal, RefusalReason
 from gossipchat.replication.events import (
     ForkSeen,
     FrameReceived,
@@ -42,6 +43,12 @@ warnings about hosts that send undecodable packets."""
 MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
+LIMIT_WARNING_FRACTION = 0.8
+"""The part of ``max_feeds``, or of its own allowance, at which a node warns."""
+
+MAX_NAMED_AUTHORS = 5
+"""Maximum number of people who are named in one warning about refused messages."""
+
 REMOVED_WARNING = (
     "this device has been removed from the team, so it no longer exchanges messages"
     " with the others; its history is still available. To rejoin, ask for a new invite"
@@ -52,6 +59,31 @@ LOCAL_NETWORK_WARNING = (
     " the likely cause is a missing permission: allow your terminal or Python in System"
     " Settings > Privacy & Security > Local Network, then restart the node"
 )
+
+REFUSAL_WARNINGS = {
+    RefusalReason.ALLOWANCE: (
+        "messages from {names} are paused, because they have sent more than the"
+        " allowance for one person; they resume slowly by themselves. If this is abuse,"
+        " remove the sender; if not, raise replication.allowance_bytes and restart"
+    ),
+    RefusalReason.MAX_BYTES: (
+        "messages from {names} are paused, because their room keys and other data that"
+        " is never deleted take up too much of store.max_bytes; raise it and restart,"
+        " or remove the sender if this is abuse"
+    ),
+    RefusalReason.MAX_FEEDS: (
+        "messages from {names} are refused, because this node has no room for more"
+        " feeds; raise replication.max_feeds and restart"
+    ),
+    RefusalReason.BRANCHES: (
+        "some messages from {names} are refused, because too many copies of their"
+        " device have run at the same time; give that device a new identity"
+    ),
+    RefusalReason.GAPS: (
+        "some messages from {names} are refused, because too many earlier ones are"
+        " missing; connect a node that has those, or give the device a new identity"
+    ),
+}
 
 UNDECODABLE_WARNING_TTL = 60.0
 """Seconds after a host's last undecodable packet until its warning is cleared. A node
@@ -94,6 +126,8 @@ class StatusWarning(Struct, frozen=True):
     text: str
     is_for_owner: bool = False
     """Whether the node's accounts and guests must not see the warning."""
+    is_refusal: bool = False
+    """Whether the problem makes the node refuse messages, so that it is not healthy."""
 
 
 class TeamStatus(Struct, frozen=True, kw_only=True):
@@ -168,10 +202,17 @@ class NodeStatus(Struct, frozen=True):
         return [item for item in self.warnings if is_owner or not item.is_for_owner]
 
     @property
+    def refusals(self) -> tuple[str, ...]:
+        """The texts of the warnings that say why the node is refusing messages."""
+        return tuple(warning.text for warning in self.warnings if warning.is_refusal)
+
+    @property
     def healthy(self) -> bool:
         """
-        Whether the node is in contact with all members and is missing no log entries.
+        Whether the node reaches all members, and neither lacks nor refuses log entries.
         """
+        if self.refusals:
+            return False
         has_problem = self.unreachable or self.behind or self.silent_seeds
         if self.team is not None and self.team.is_removed:
             return False
@@ -238,37 +279,55 @@ def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
     return warnings
 
 
-def retention_warnings(counts: Mapping[str, int], excess_bytes: int) -> list[str]:
-    """
-    Return a warning for each storage limit that has been reached since startup.
+def refusal_warnings(
+    refusals: Iterable[Refusal], name_of: Callable[[AuthorKey], str]
+) -> list[str]:
+    """Return one warning for each reason for which authors' entries are refused."""
+    names_by_reason: dict[RefusalReason, set[str]] = {}
+    for author, reason in refusals:
+        names_by_reason.setdefault(reason, set()).add(name_of(author))
+    warnings = []
+    for reason, names in names_by_reason.items():
+        listed = ", ".join(map(escape_invisible, sorted(names)[:MAX_NAMED_AUTHORS]))
+        if len(names) > MAX_NAMED_AUTHORS:
+            listed += " and others"
+        warnings.append(REFUSAL_WARNINGS[reason].format(names=listed))
+    return warnings
 
-    The arguments are the attributes of the same names in ``Store``. The texts contain
-    no counts, so that a flood does not change the status with every deletion.
+
+def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list[str]:
+    """Return a warning for each of replication's limits that is close."""
+    warnings = []
+    if feed_limit_used >= LIMIT_WARNING_FRACTION:
+        warnings.append(
+            "the number of feeds is close to replication.max_feeds; raise it and"
+            " restart, or this node will refuse the messages of new devices"
+        )
+    if own_allowance_used >= LIMIT_WARNING_FRACTION:
+        warnings.append(
+            "you have used most of your allowance, beyond which other nodes pause your"
+            " messages; send less, or raise replication.allowance_bytes on every node"
+        )
+    return warnings
+
+
+def retention_warnings(*, is_nearly_full: bool, excess_bytes: int) -> list[str]:
     """
-    texts = {
-        "deleted.size": (
-            "the data directory has reached max_bytes, so the oldest messages of the"
-            " authors that send or store the most are being deleted"
-        ),
-        "deleted.quota": (
-            "an author has exceeded author_bytes_per_day, so that author's oldest"
-            " messages were deleted"
-        ),
-        "refused.statements": (
-            "some changes to room rules or to the members of private rooms exceeded the"
-            " space reserved for them, and were deleted with their author's messages"
-        ),
-        "refused.writes": (
-            "some incoming messages had to be fetched again, because the database had"
-            " reached max_bytes and could not shrink while it was being read"
-        ),
-    }
-    warnings = [text for name, text in texts.items() if counts.get(name)]
+    Return the warnings about ``max_bytes``.
+
+    The arguments are the attributes of the same names in ``Store``.
+    """
+    warnings = []
+    if is_nearly_full:
+        warnings.append(
+            "the data directory is close to max_bytes; to stay below it, this node"
+            " deletes the oldest messages of the people who store the most"
+        )
     if excess_bytes:
         warnings.append(
             f"the data directory can exceed max_bytes by {ceil(excess_bytes / MIB)} MiB"
             " of data that the node does not delete, such as backups, replaced"
-            " databases and people's names; move any such files elsewhere, or raise"
+            " databases and room keys; move any such files elsewhere, or raise"
             " max_bytes"
         )
     return warnings

@@ -74,12 +74,16 @@ class ReplicationConfig:
     """Memory for batches that are waiting to be written to disk. When it runs short,
     batches from the busiest authors are dropped and fetched again later."""
 
-    max_authors: int = field(default=4096, metadata={"least": 1})
-    """Maximum number of authors (nodes) whose messages this node stores."""
+    allowance_bytes: int = field(default=8192 * MIB, metadata={"least": 1})
+    """Bytes of history that this node accepts from one person, across all of their
+    devices. The default is about seven million messages. The allowance grows by a tenth
+    for each year that the node runs. Beyond it, the node pauses fetching that person's
+    messages, and `status` names them."""
 
-    max_unknown_authors: int = field(default=3072, metadata={"least": 1})
-    """Number of stored authors at which this node stops accepting new authors that it
-    has never seen as members. The rest of `max_authors` is reserved for members."""
+    max_feeds: int = field(default=50_000, metadata={"least": 1})
+    """Maximum number of feeds that this node stores, at about 1 kB of memory each. Each
+    device that has ever written normally has one. `status` warns before the limit is
+    reached."""
 
     max_link_ranges: int = 16384
     """Maximum number of ranges that the node tracks for all neighbors together, at

@@ -145,9 +145,26 @@ class BatchesErased(Struct, frozen=True):
     originals: tuple[bytes, ...]
 
 
+class AuthorsPaused(Struct, frozen=True):
+    """
+    The store refuses these authors' batches, to stay within ``max_bytes``.
+
+    Each event replaces the previous one.
+    """
+
+    authors: frozenset[AuthorKey]
+
+
+class UptimeCounted(Struct, frozen=True):
+    """The node has run for this many seconds since its database was created."""
+
+    seconds: int
+
+
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
 StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
+LimitEvent = AuthorsPaused | UptimeCounted
 ChatEvent = (
     shared.Publish
     | shared.BatchesPersisted
@@ -163,6 +180,7 @@ Event = (
     LinkEvent
     | NetworkInput
     | StoreEvent
+    | LimitEvent
     | ChatEvent
     | MembershipEvent
     | RoutingEvent

@@ -30,6 +30,7 @@ from gossipchat.log.feed import (
     Segment,
 )
 from gossipchat.replication import pull, push
+from gossipchat.replication.allowance import RefusalReason
 from gossipchat.replication.comparison import (
     Divergence,
     Duplicate,
@@ -106,9 +107,9 @@ def receive(
 
     # Check the limits first, to avoid verifying a batch that will be dropped.
     if not inventory.has_room_for(batch.feed):
-        return [Count("dropped.feed_limit")]
+        return intake.drop_for_now("dropped.refused")
     if not inventory.cache.admits(batch):
-        return intake.drop_for_now()
+        return intake.drop_for_now("dropped.busy")
 
     verify_batch(batch)
     return _insert(state, Arrival(batch, link, offered), now)
@@ -343,6 +344,7 @@ class _Intake:
         try:
             self._add_to_branch(batch, outcome.divergence)
         except BranchLimitError:
+            self._inventory.record_refusal(batch.signed, RefusalReason.BRANCHES)
             effects = [*self._effects, *self.reject("dropped.branches")]
         else:
             effects = self._finish()
@@ -369,10 +371,10 @@ class _Intake:
             )
         return [Count("batches.duplicate")]
 
-    def drop_for_now(self) -> list[Effect]:
-        """Drop a batch because disk writes are backlogged, and refetch it later."""
+    def drop_for_now(self, counter: str) -> list[Effect]:
+        """Drop a batch for which there is no room yet, and fetch it again later."""
         self._record_arrival()
-        return [Count("dropped.busy")]
+        return [Count(counter)]
 
     def drop_uncompared(self) -> list[Effect]:
         """

@@ -23,12 +23,22 @@ from gossipchat.log.feed import (
 )
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import LruCache, MemoryCap, MemoryUsage
+from gossipchat.replication.allowance import (
+    FEED_COST,
+    Allowances,
+    Refusal,
+    RefusalReason,
+    batch_cost,
+)
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
 from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.types import AuthorKey, BoundedDict, FeedId
 from gossipchat.wire.frames import FeedRanges
+
+MAX_REFUSED_AUTHORS = 256
+"""Maximum number of authors for which a refusal is remembered and reported."""
 
 CACHED_BATCH_BYTES = 640
 """Approximate memory for a cached batch, in addition to its encoding."""
@@ -66,10 +76,12 @@ class Inventory:
         cache: The batches that are in memory.
         entries: The total number of entries, excluding registers.
         authors: The IDs of each author's feeds and branches, excluding registers.
-        members: The keys most recently seen as members of the cluster.
+        index_size: The number of feeds and branches, excluding registers. Each gap in a
+            feed counts as half, because its extra segment takes half as much memory.
+        allowances: How much each person has had stored.
+        paused_by_store: The authors whose batches the store currently refuses.
         hints: Feeds that neighbors describe as branches, mapped to the original feed.
             These claims are unverified and only influence what we request.
-        limit_reached: Whether the limit on authors has been hit since startup.
         lacks_registers: Whether a register has been rejected or evicted since startup.
         restricted: In a team, the state of removed devices' logs. Otherwise None.
     """
@@ -80,8 +92,9 @@ class Inventory:
         config: ReplicationConfig,
         feeds: Mapping[FeedId, Feed],
         restricted: RestrictedLogs | None = None,
+        received: Mapping[AuthorKey, int] | None = None,
     ) -> None:
-        """Build the inventory from the feeds that are on disk."""
+        """Build the inventory from the stored feeds and each author's past usage."""
         self._local_key = local_key
         self._config = config
         self.restricted = restricted
@@ -90,10 +103,16 @@ class Inventory:
         self.cache = BatchCache(config.cache_bytes, config.max_pending_bytes)
         self.entries = sum(feed.ranges.size for feed in feeds.values())
         self.authors: dict[AuthorKey, list[FeedId]] = {}
+        self.index_size = 0.0
+        self.allowances = Allowances(config.allowance_bytes, received or {})
+        self.paused_by_store: frozenset[AuthorKey] = frozenset()
+        # For each author, the latest feed in which entries were refused, and why.
+        self._refused = BoundedDict[AuthorKey, tuple[FeedId, RefusalReason]](
+            MAX_REFUSED_AUTHORS
+        )
+        self._gap_counts: dict[FeedId, int] = {}
         for feed_id in feeds:
-            self.authors.setdefault(feed_id.author, []).append(feed_id)
-        self.members = BoundedDict[AuthorKey, None](config.max_authors)
-        self.limit_reached = False
+            self._count_feed(feed_id)
 
         max_hints = 1 + config.max_link_ranges // RANGES_PER_HINT
         self.hints = BoundedDict[FeedId, FeedId](max_hints)
@@ -165,7 +184,9 @@ class Inventory:
             return self._missing_restricted(self.restricted, feed_id, offered)
         feed = self.feeds.get(feed_id)
         missing = offered.minus(feed.ranges) if feed else offered
-        if not missing or not self.has_room_for(feed_id):
+        if not missing or missing.highest <= (feed.floor if feed else 0):
+            return NO_RANGES
+        if not self.has_room_for(feed_id):
             return NO_RANGES
         if feed_id.epoch in REGISTERS:
             return span(missing.highest, missing.highest)
@@ -173,38 +194,45 @@ class Inventory:
 
     def has_room_for(self, feed_id: FeedId) -> bool:
         """
-        Return whether a feed is already known or can be added within the limits.
+        Return whether the limits allow this node to store more entries of a feed.
 
-        A negative result is recorded in ``limit_reached`` or ``lacks_registers``.
+        A negative result is recorded in ``refusals`` or ``lacks_registers``.
         """
-        if feed_id in self.feeds:
-            return True
         if feed_id.epoch in REGISTERS:
+            if feed_id in self.feeds:
+                return True
             # A live member may be able to evict other registers.
             is_live = feed_id.author in self._live_members
             if is_live or self._register_memory.admits(REGISTER_ENTRY_OVERHEAD):
                 return True
             self.lacks_registers = True
             return False
-        if not self._has_room_for_author(feed_id.author):
-            self.limit_reached = True
-            return False
-        return True
+        return self._check_limits(
+            feed_id,
+            RefusalReason.ALLOWANCE,
+            RefusalReason.MAX_BYTES,
+            RefusalReason.MAX_FEEDS,
+        )
 
     def has_room_for_branch(self, signed: FeedId) -> bool:
         """Return whether a feed may get another branch."""
         branches = self._forked.get(signed, [])[1:]
-        return len(branches) < self.limit_for(signed.author, MAX_BRANCHES)
+        if len(branches) >= self.limit_for(signed.author, MAX_BRANCHES):
+            return False
+        return not self._is_index_full
 
     def has_room_for_segment(self, feed: Feed) -> bool:
         """Return whether the limits allow a feed to have one more separate segment."""
-        return len(feed.segments) < self.limit_for(feed.id.author, MAX_SEGMENTS)
+        return self._check_limits(feed.id, RefusalReason.GAPS)
+
+    def knows(self, author: AuthorKey) -> bool:
+        """Return whether an author has stored feeds or is a live member."""
+        return author in self.authors or author in self._live_members
 
     def member_up(self, member: AuthorKey) -> None:
         """Record that a member is alive, so it has priority when space runs low."""
         self._live_members.add(member)
         self._absent_authors.pop(member, None)
-        self.members.put(member, None)
 
     def member_down(self, member: AuthorKey) -> None:
         """Record that a member is gone, which allows its registers to be evicted."""
@@ -222,6 +250,7 @@ class Inventory:
             feed.add(segment)
         feed.note_timestamps(batch, batch)
         self.entries += batch.count
+        self.allowances.charge(batch.feed.author, batch_cost(batch))
         self._update_digest(feed)
         return self.cache.add(batch)
 
@@ -229,6 +258,7 @@ class Inventory:
         """Remove a batch that could not be written to disk."""
         if batch.encoded in self.cache.pending:
             self.cache.remove(batch.encoded)
+            self.allowances.charge(batch.feed.author, -batch_cost(batch))
             with self.removing(batch.feed, batch.first, batch.last) as feed:
                 feed.remove(Segment.of(batch))
             self._remove_if_unused(feed)
@@ -249,24 +279,30 @@ class Inventory:
             self.restricted.forget_hashes(feed.signed)
         self._update_digest(feed)
 
-    def _has_room_for_author(self, author: AuthorKey) -> bool:
-        config = self._config
-        if author in self.authors:
-            return True
-        author_limit = config.max_authors
-        # In a team, only the roster's devices get this far.
-        is_known = self.restricted is not None or author in self.members
-        if not is_known and author != self._local_key:
-            author_limit = min(author_limit, config.max_unknown_authors)
-        return len(self.authors) < author_limit
-
     def _get_or_create(self, feed_id: FeedId, signed: FeedId) -> Feed:
         if feed_id not in self.feeds:
             self.feeds[feed_id] = Feed(feed_id, signed=signed)
-            self.authors.setdefault(feed_id.author, []).append(feed_id)
+            self._count_feed(feed_id)
         return self.feeds[feed_id]
 
+    def _count_feed(self, feed_id: FeedId) -> None:
+        self.authors.setdefault(feed_id.author, []).append(feed_id)
+        self._grow_index(feed_id.author, feeds=1)
+
+    def _count_gaps(self, feed: Feed) -> None:
+        gaps = max(len(feed.segments) - 1, 0)
+        growth = gaps - self._gap_counts.pop(feed.id, 0)
+        if gaps:
+            self._gap_counts[feed.id] = gaps
+        if growth:
+            self._grow_index(feed.id.author, feeds=growth / 2)
+
+    def _grow_index(self, author: AuthorKey, feeds: float) -> None:
+        self.index_size += feeds
+        self.allowances.charge(author, int(feeds * FEED_COST))
+
     def _update_digest(self, feed: Feed) -> None:
+        self._count_gaps(feed)
         if self.restricted is not None and self.is_restricted(feed.id.author):
             self.restricted.mark_stale(feed.signed)
         else:
@@ -280,6 +316,60 @@ class Inventory:
             first = 1 if segment.first == feed.floor + 1 else segment.first
             summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
         self.buckets.put(feed.id, bytes(summary))
+
+    # --- Refusals ---------------------------------------------------------------------
+
+    def refusals(self) -> list[Refusal]:
+        """Return the authors whose entries have been refused, and still would be."""
+        return [
+            Refusal(author=author, reason=reason)
+            for author, (feed_id, reason) in self._refused.items()
+            if self._is_over_limit(feed_id, reason)
+        ]
+
+    def record_refusal(self, feed_id: FeedId, reason: RefusalReason) -> None:
+        """Report in ``refusals`` that entries were refused, until the reason ends."""
+        self._refused.put(feed_id.author, (feed_id, reason))
+
+    def forget_refusal(self, author: AuthorKey) -> None:
+        """Stop reporting an author, unless its entries are refused again."""
+        self._refused.pop(author, None)
+
+    def take_resumed(self) -> set[AuthorKey]:
+        """Return and forget the refused authors whose entries are accepted again."""
+        resumed = self._refused.keys() - {each.author for each in self.refusals()}
+        for author in resumed:
+            del self._refused[author]
+        return resumed
+
+    @property
+    def _is_index_full(self) -> bool:
+        return self.index_size >= self._config.max_feeds
+
+    def _check_limits(self, feed_id: FeedId, *reasons: RefusalReason) -> bool:
+        for reason in reasons:
+            if self._is_over_limit(feed_id, reason):
+                self.record_refusal(feed_id, reason)
+                return False
+        return True
+
+    def _is_over_limit(self, feed_id: FeedId, reason: RefusalReason) -> bool:
+        author = feed_id.author
+        match reason:
+            case RefusalReason.ALLOWANCE:
+                return self.allowances.fraction_used(author) >= 1
+            case RefusalReason.MAX_BYTES:
+                return author in self.paused_by_store
+            case RefusalReason.MAX_FEEDS:
+                return self._is_index_full and feed_id not in self.feeds
+            case RefusalReason.BRANCHES:
+                return not self.has_room_for_branch(feed_id)
+            case RefusalReason.GAPS:
+                segments = len(self[feed_id].segments)
+                # One gap is always allowed, so that new entries can overtake old ones.
+                if segments > 1 and self._is_index_full:
+                    return True
+                return segments >= self.limit_for(author, MAX_SEGMENTS)
 
     # --- Devices that are not on a team's roster --------------------------------------
 
@@ -335,7 +425,9 @@ class Inventory:
         has the latest entry that is still missing from a chain.
         """
         feed = restricted.get(signed)
-        if feed is None or restricted.is_stale(signed) or not self.has_room_for(signed):
+        if feed is None or restricted.is_stale(signed):
+            return NO_RANGES
+        if not feed.wanted or not self.has_room_for(signed):
             return NO_RANGES
         for anchor in feed.wanted:
             window = offered.within(
@@ -520,6 +612,7 @@ class Inventory:
         if is_unused and branch.id in self.feeds:
             del self.feeds[branch.id]
             self.authors[branch.id.author].remove(branch.id)
+            self._grow_index(branch.id.author, feeds=-1)
             self._forked[branch.signed].remove(branch)
 
     def _register_branch(self, branch: Feed) -> None:

@@ -33,6 +33,7 @@ from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, MemoryCap, MemoryUsage
 from gossipchat.replication import events, intake, pull, push
+from gossipchat.replication.allowance import Refusal
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
@@ -94,6 +95,7 @@ class Replication:
         has_log: bool = True,
         *,
         roster: TeamRoster | None = None,
+        received: Mapping[AuthorKey, int] | None = None,
     ) -> None:
         """
         Create the state machine.
@@ -108,12 +110,15 @@ class Replication:
             has_log: Whether this node stores logs. If not, it maintains links only for
                 membership's frames.
             roster: The team's roster, or None outside a team.
+            received: The cost of the batches that each author has had stored so far.
         """
         self.local_key = local_key
         restricted = (
             None if roster is None else RestrictedLogs(DeviceLimits(roster, local_key))
         )
-        self._inventory = Inventory(local_key, config, feeds, restricted)
+        self._inventory = Inventory(local_key, config, feeds, restricted, received)
+        if roster is not None:
+            self._inventory.allowances.follow(roster)
         link_state_bytes = max(
             MIN_LINK_STATE_BYTES, LINK_STATE_BYTES_PER_RANGE * config.max_link_ranges
         )
@@ -158,9 +163,18 @@ class Replication:
         return self._inventory.entries
 
     @property
-    def limit_reached(self) -> bool:
-        """Whether the limit on authors has been hit since startup."""
-        return self._inventory.limit_reached
+    def feed_limit_used(self) -> float:
+        """The part of ``max_feeds`` that is in use."""
+        return self._inventory.index_size / self.state.config.max_feeds
+
+    @property
+    def own_allowance_used(self) -> float:
+        """The part of the allowance that this node's person has used."""
+        return self._inventory.allowances.fraction_used(self.local_key)
+
+    def refusals(self) -> list[Refusal]:
+        """Return the authors whose entries this node is refusing, with the reasons."""
+        return self._inventory.refusals()
 
     @property
     def last_linked(self) -> float | None:
@@ -311,14 +325,39 @@ class Replication:
             return self._overlay.handle_routing_event(event, now)
         if isinstance(event, events.StoreEvent):
             return self._handle_store_event(event, now)
+        if isinstance(event, events.LimitEvent):
+            return self._handle_limit_event(event)
         if isinstance(event, RosterChanged):
             return self._handle_roster_changed(event, now)
         return self._handle_driver_event(event, now)
 
+    def _handle_limit_event(self, event: events.LimitEvent) -> list[Effect]:
+        match event:
+            case events.AuthorsPaused(authors):
+                self._inventory.paused_by_store = authors
+            case events.UptimeCounted(seconds):
+                self._inventory.allowances.uptime = seconds
+        self._resume_fetching()
+        return []
+
     def _handle_roster_changed(self, change: RosterChanged, now: float) -> list[Effect]:
         if self._removals is None:
             return []
+        self._inventory.allowances.follow(change.roster)
+        self._resume_fetching()
         return self._removals.follow(DeviceLimits(change.roster, self.local_key))
+
+    def _resume_fetching(self) -> None:
+        """Request the entries that were refused for a reason that has now ended."""
+        resumed = self._inventory.take_resumed()
+        if not resumed:
+            return
+        for neighbor in self.state.neighbors:
+            for feed in neighbor.known:
+                if feed.author in resumed:
+                    neighbor.offer(feed)
+            # We may have forgotten some of what the neighbor has.
+            neighbor.digests.force_next = True
 
     def _handle_link_event(self, event: events.LinkEvent, now: float) -> list[Effect]:
         links = self.state.links

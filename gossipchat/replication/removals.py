@@ -82,6 +82,7 @@ class Removals:
         self._restricted.limits = limits
         effects: list[Effect] = []
         for author in changed:
+            self._inventory.forget_refusal(author)
             self._restricted.reset(author)
             for feed in self._inventory.feeds_by(author):
                 self._restricted.mark_stale(feed.id)
@@ -159,7 +160,7 @@ class Removals:
         Insert a removed device's verified batch, and the buffered batches before it.
         """
         if not self._inventory.has_room_for(last.signed):
-            return [Count("dropped.feed_limit")]
+            return [Count("dropped.refused")]
         chain = [last]
         while len(chain) < RESTRICTED_ENTRIES_PER_REQUEST:
             previous = self._restricted.unverified.take_before(chain[-1])

@@ -421,8 +421,7 @@ class Neighbor(Struct, eq=False):
         hlc = self.last_hlcs.get(feed_id, 0)
         if feed is not None and not self.known[feed_id].minus(feed.ranges):
             return 0, hlc  # The peer has nothing that we lack.
-        author = feed_id.author
-        if author not in inventory.authors and author not in inventory.members:
+        if not inventory.knows(feed_id.author):
             return 1, hlc  # The peer may have invented this author.
         return 2, hlc
 

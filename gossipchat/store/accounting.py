@@ -1,38 +1,31 @@
 """
-Charge every row that another node can create to an author.
+Record how much disk space each author uses.
 
-The ``usage`` table holds each author's total in each ``UsageAccount``. Triggers, which
-are generated from ``CHARGES``, update it in the same transaction as the rows
-themselves, so no code path can forget to charge or refund a row.
+The ``usage`` table has one row per author, with three estimates in bytes:
 
-A charge is an estimate, and decides only *whose* data is deleted. *How much* is deleted
-depends on the measured size of the file (see ``size_limit``).
+- ``received``: every batch that the node has ever stored. This counts toward the
+  allowance (see ``replication.allowance``).
+- ``deletable``: the batches that it still has, with the rows derived from them.
+- ``kept``: the rows in ``KEPT_TABLES``, which retention never deletes.
 
-Every table must be listed in ``CHARGES``, ``CHARGED_THROUGH`` or ``BOUNDED``. A test
-compares them with the schema.
+The estimates decide only *whose* data is deleted. *How much* is deleted depends on the
+measured size of the file (see ``size_limit``).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from enum import StrEnum
+import sqlite3
+from collections.abc import Mapping
 from typing import NamedTuple
 
-from msgspec import msgpack
+from msgspec import Struct, msgpack
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import StoredBatch
-from gossipchat.chat.message import ChatMessage
+from gossipchat.replication.allowance import batch_cost
+from gossipchat.types import AuthorKey
 
 ROW_BYTES = 150
-"""The charge for a row's fixed-size columns and its index entries."""
-
-FEED_BYTES = 2 * ROW_BYTES
-"""The charge for a feed."""
-
-ROOM_RECORD_BYTES = 3 * ROW_BYTES
-"""The charge for a room record, in addition to the length of its body."""
+"""The estimated size of a row's fixed-size columns and its index entries."""
 
 INDEX_BYTES_PER_TEXT_BYTE = 2
 """The growth of the search index for text in which no word is repeated."""
@@ -44,117 +37,19 @@ truncate it. Background checkpoints cannot reset it while writes continue."""
 MAX_TRANSACTION_BYTES = 8 << 20
 """Estimated number of bytes after which a transaction takes on no further work."""
 
-MAX_STATEMENT_BYTES = 64 << 20
-"""Maximum total size of the statements that are protected from retention."""
-
 MAX_MEMBER_BYTES = 8 << 20
 """Maximum total size of the persisted members."""
 
-STATEMENT_SHARES = 128
-"""Number of equal shares into which the disk space for rule changes and membership
-changes is divided. A signer can use one share for each of the two, so fewer than 64
-signers cannot fill the space."""
-
-
-class UsageAccount(StrEnum):
-    """
-    A category of an author's disk usage. Retention treats each category differently.
-    """
-
-    BATCHES = "batches"
-    """Batches, together with the messages, conversations and search terms in them."""
-    STATE = "state"
-    """Rows that outlive their batches, such as room keys and floors."""
-    RULES = "rules"
-    """Protected mode changes, invitations and kicks."""
-    CHANGES = "changes"
-    """Protected membership changes of private rooms."""
-
-
-EVICTABLE = f"account IN ('{UsageAccount.BATCHES}', '{UsageAccount.STATE}')"
-"""An SQL condition on ``usage`` for the accounts from which retention can delete."""
-
-
-class Charge(NamedTuple):
-    """
-    The SQL expressions that charge a table's rows to their authors' disk usage.
-
-    In each expression, ``{row}`` stands for the row.
-    """
-
-    author: str
-    account: str
-    cost: str
-    columns: str
-    """The columns that the expressions depend on."""
-
-
-CHARGES = {
-    "runs": Charge(
-        author="(SELECT author FROM feeds WHERE id = {row}.feed)",
-        account=f"'{UsageAccount.BATCHES}'",
-        cost="{row}.cost",
-        columns="cost",  # A batch moves only between feeds of the same author.
-    ),
-    "feeds": Charge(
-        author="{row}.author",
-        account=f"'{UsageAccount.STATE}'",
-        cost=f"{FEED_BYTES}",
-        columns="author",
-    ),
-    "deletions": Charge(
-        author="{row}.author",
-        account=f"'{UsageAccount.STATE}'",
-        cost=f"{2 * ROW_BYTES}",
-        columns="author",
-    ),
-    "room_records": Charge(
-        author="{row}.author",
-        account=(
-            f"iif({{row}}.is_protected, '{UsageAccount.CHANGES}',"
-            f" '{UsageAccount.STATE}')"
-        ),
-        cost=f"{ROOM_RECORD_BYTES} + length({{row}}.body)",
-        columns="author, is_protected, body",
-    ),
-    "old_rules": Charge(
-        author="{row}.author",
-        account=f"'{UsageAccount.RULES}'",
-        cost="110 + length(CAST({row}.room AS BLOB)) + length({row}.body)",
-        columns="author, room, body",
-    ),
+KEPT_TABLES = {
+    "feeds": f"{2 * ROW_BYTES}",
+    "deletions": f"{2 * ROW_BYTES}",
+    "room_records": f"{3 * ROW_BYTES} + length({{row}}.body)",
+    "old_rules": f"{ROW_BYTES} + length({{row}}.body)",
 }
-"""The tables whose rows are charged directly."""
-
-CHARGED_THROUGH = {
-    "entries": "runs",
-    "future": "runs",
-    "edits": "runs",
-    "file_records": "runs",
-    "message_keys": "runs",
-    "erasure_queue": "runs",
-    "conversations": "runs",
-    "words": "runs",
-    "usage": "feeds",
-}
-"""The tables whose rows are paid for by, and deleted with, rows of another table."""
-
-BOUNDED = {
-    "facts": (
-        "Members have no author, and have their own DiskBudget. There are a fixed"
-        " number of counters. A private room's name is deleted with its last record."
-    ),
-    "marks": "There is a fixed set of marks.",
-    "people": (
-        "There are at most twice as many rows as people that fit in memory. Only a part"
-        " of them counts toward max_bytes (see DiskBudget)."
-    ),
-    "shared_items": (
-        "Only the owner's own devices add items, up to a fixed number of each kind."
-    ),
-    "shards": "There is one row for each shard of the search index.",
-}
-"""The tables that are not charged to authors, and what limits their size instead."""
+"""The tables whose rows outlive their batches, with an SQL expression for the size of a
+``{row}``. Each has an ``author`` column. Triggers charge inserted rows and refund
+deleted ones, so an ``UPDATE`` must not change a row's size, and ``REPLACE``, which does
+not run the second trigger, must not be used."""
 
 
 class DiskBudget(NamedTuple):
@@ -165,11 +60,7 @@ class DiskBudget(NamedTuple):
     wal: int
     """The size at which the WAL is truncated."""
     transaction: int
-    statements: int
     members: int
-    people: int
-    """How much of the table of people counts toward the size of the directory. Names
-    cannot be deleted, so a flood of them would otherwise displace every message."""
 
     @classmethod
     def of(cls, max_bytes: int) -> DiskBudget:
@@ -182,108 +73,117 @@ class DiskBudget(NamedTuple):
             directory=max_bytes,
             wal=part(16, MAX_WAL_BYTES),
             transaction=part(16, MAX_TRANSACTION_BYTES),
-            statements=part(4, MAX_STATEMENT_BYTES),
             members=part(16, MAX_MEMBER_BYTES),
-            people=max_bytes // 16,
         )
 
+
+class PersonUsage(Struct):
+    """The disk usage of all of one person's devices."""
+
+    devices: list[AuthorKey] = []
+    deletable: int = 0
+    kept: int = 0
+
     @property
-    def statements_per_signer(self) -> int:
-        """
-        The maximum size of one signer's rule changes that is exempt from retention.
-
-        The same limit applies separately to the signer's changes to private room
-        membership.
-        """
-        return self.statements // STATEMENT_SHARES
+    def total(self) -> int:
+        """The bytes that the person stores."""
+        return self.deletable + self.kept
 
 
-def batch_cost(stored: StoredBatch) -> int:
-    """Estimate the space that a batch and all rows derived from it take up."""
-    batch = stored.batch
-    entries = batch.entries()
-    # An edit has a row in another table, and an erased entry may get a placeholder.
-    extra_rows = sum(entry.target is not None or entry.is_erased for entry in entries)
-    # A file record has up to two more rows, each with two indexes.
-    extra_rows += 2 * [entry.kind for entry in entries].count(EntryKind.FILE)
-    rows_cost = ROW_BYTES * (1 + 2 * extra_rows + 2 * len(stored.shared))
-    return rows_cost + len(batch.encoded) + messages_cost(stored.messages)
+class Charge(Struct):
+    """The additions to one author's usage for some new batches."""
+
+    received: int = 0
+    deletable: int = 0
+
+    def add(self, stored: StoredBatch) -> int:
+        """Count a batch, and return the space that deleting it would free."""
+        cost = batch_cost(stored.batch)
+        self.received += cost
+        for message in stored.messages:
+            if message.formatting is not None:
+                # Parsed text can be many times the size of the text as it was typed.
+                cost += 2 * len(msgpack.encode(message.formatting))
+        self.deletable += cost
+        return cost
 
 
-def state_cost(stored: StoredBatch, *, is_new_feed: bool) -> int:
+def charge_batches(
+    database: sqlite3.Connection, charges: Mapping[AuthorKey, Charge]
+) -> None:
+    """Add newly stored batches to their authors' usage."""
+    database.executemany(
+        "INSERT INTO usage (author, received, deletable) VALUES (?1, ?2, ?3)"
+        " ON CONFLICT DO UPDATE"
+        " SET received = received + ?2, deletable = deletable + ?3",
+        [(author, each.received, each.deletable) for author, each in charges.items()],
+    )
+
+
+def refund_batches(database: sqlite3.Connection, author: AuthorKey, cost: int) -> None:
+    """Subtract the cost of deleted batches from their author's usage."""
+    database.execute(
+        "UPDATE usage SET deletable = max(deletable - ?, 0) WHERE author = ?",
+        (cost, author),
+    )
+
+
+def read_received(database: sqlite3.Connection) -> dict[AuthorKey, int]:
+    """Return the cost of all batches that each author has ever had stored here."""
+    return dict(database.execute("SELECT author, received FROM usage"))
+
+
+def read_kept_bytes(database: sqlite3.Connection) -> int:
+    """Return the total size of the rows that retention never deletes."""
+    (size,) = database.execute("SELECT total(kept) FROM usage").fetchone()
+    return int(size)
+
+
+def read_usage(
+    database: sqlite3.Connection, owners: Mapping[AuthorKey, str]
+) -> list[PersonUsage]:
     """
-    Estimate the space for a batch's private room records, and for its feed row if new.
+    Return each person's usage.
+
+    Args:
+        database: The connection to read from.
+        owners: The person to whom each device belongs. Any other author counts as a
+            person.
     """
-    records = sum(ROOM_RECORD_BYTES + len(record.body) for record in stored.records)
-    return records + (FEED_BYTES if is_new_feed else 0)
-
-
-def messages_cost(messages: Iterable[ChatMessage]) -> int:
-    """Estimate the space for messages, their conversations and their search terms."""
-    cost = 0
-    conversations = set()
-    for message in messages:
-        cost += _message_cost(message)
-        conversations.add(message.conversation)
-    # Every batch pays for its conversations, because any batch may be the last of them
-    # to be deleted.
-    return cost + sum(30 + 3 * len(each.id.encode()) for each in conversations)
-
-
-def _message_cost(message: ChatMessage) -> int:
-    text = message.text
-    # The text that is indexed is stored too if it differs from the text as typed: it
-    # has no formatting, and has spaces between the words of scripts that omit them.
-    copies = 1 if message.formatting is None else 2
-    if not text.isascii():
-        copies = 3
-    cost = (copies + INDEX_BYTES_PER_TEXT_BYTE) * len(text.encode())
-    cost += ROW_BYTES + len(message.sender) + len(message.tags.encode())
-    if message.formatting is not None:
-        # The mentions in the spans are repeated in a column and in its index.
-        cost += 2 * len(msgpack.encode(message.formatting))
-    body = message.body
-    if not isinstance(body, Say) or body.mentions or body.reply_to or body.attachment:
-        cost += len(msgpack.encode(body))
-        if message.target is not None or message.reply_to is not None:
-            cost += ROW_BYTES
-    return cost
-
-
-def row_cost(table: str) -> str:
-    """Return the SQL expression for the cost of a row in a query on its table."""
-    return CHARGES[table].cost.format(row=table)
+    people: dict[AuthorKey | str, PersonUsage] = {}
+    rows = database.execute("SELECT author, deletable, kept FROM usage")
+    for author, deletable, kept in rows:
+        usage = people.setdefault(owners.get(author, author), PersonUsage())
+        usage.devices.append(author)
+        usage.deletable += deletable
+        usage.kept += kept
+    return list(people.values())
 
 
 def accounting_schema() -> str:
-    """Return the SQL that creates the ``usage`` table and the triggers that fill it."""
+    """Return the SQL that creates the ``usage`` table and its triggers."""
     statements = [
-        "CREATE TABLE usage (author BLOB, account TEXT, bytes INTEGER NOT NULL,"
-        " PRIMARY KEY (author, account)) STRICT, WITHOUT ROWID;"
+        """
+        CREATE TABLE usage (
+            author BLOB PRIMARY KEY,
+            received INTEGER NOT NULL DEFAULT 0,
+            deletable INTEGER NOT NULL DEFAULT 0,
+            kept INTEGER NOT NULL DEFAULT 0
+        ) STRICT, WITHOUT ROWID;
+        """
     ]
-    for table, charge in CHARGES.items():
-        add = _charge_statement(charge)
-        refund = _refund_statements(charge)
-        statements += [
-            f"CREATE TRIGGER charge_{table} AFTER INSERT ON {table} BEGIN {add} END;",
-            f"CREATE TRIGGER refund_{table} AFTER DELETE ON {table}"
-            f" BEGIN {refund} END;",
-            f"CREATE TRIGGER recharge_{table} AFTER UPDATE OF {charge.columns}"
-            f" ON {table} BEGIN {add} {refund} END;",
-        ]
-    return "\n".join(statements)
-
-
-def _charge_statement(charge: Charge) -> str:
-    return (
-        f"INSERT INTO usage VALUES ({charge.author}, {charge.account}, {charge.cost})"
-        " ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes;"
-    ).format(row="new")
-
-
-def _refund_statements(charge: Charge) -> str:
-    where = f"WHERE author = {charge.author} AND account = {charge.account}"
-    return (
-        f"UPDATE usage SET bytes = bytes - ({charge.cost}) {where};"
-        f" DELETE FROM usage {where} AND bytes <= 0;"
-    ).format(row="old")
+    for table, size in KEPT_TABLES.items():
+        statements.append(
+            f"""
+            CREATE TRIGGER charge_{table} AFTER INSERT ON {table} BEGIN
+                INSERT INTO usage (author, kept)
+                VALUES (new.author, {size.format(row="new")})
+                ON CONFLICT DO UPDATE SET kept = kept + excluded.kept;
+            END;
+            CREATE TRIGGER refund_{table} AFTER DELETE ON {table} BEGIN
+                UPDATE usage SET kept = kept - ({size.format(row="old")})
+                WHERE author = old.author;
+            END;
+            """
+        )
+    return "".join(statements)

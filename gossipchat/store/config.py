@@ -20,15 +20,10 @@ class StoreConfig:
     max_bytes: int = field(default=0, metadata={"least": 0})
     """Maximum size of the data directory in bytes, not counting attachments. It must be
     at least 4000000, or 0 for no limit. To stay below it, the node deletes the oldest
-    messages of the authors that send or store the most."""
-
-    author_bytes_per_day: int = field(default=64 << 20, metadata={"least": 0})
-    """Maximum number of bytes stored per author per day. If another author exceeds it,
-    this node deletes that author's oldest messages. 0 means no limit."""
+    messages of the people who store the most."""
 
     trim_interval: float = field(default=600.0, metadata={"least": 0.01})
-    """Seconds between checks of `max_age` and `author_bytes_per_day`. `max_bytes` is
-    enforced continuously."""
+    """Seconds between checks of `max_age`. `max_bytes` is enforced continuously."""
 
     def __post_init__(self) -> None:
         if 0 < self.max_bytes < MIN_MAX_BYTES:

@@ -93,7 +93,7 @@ SCHEMA = f"""
         last INTEGER NOT NULL,
         tip BLOB NOT NULL,
         hlc INTEGER NOT NULL,  -- of its last entry
-        cost INTEGER NOT NULL,  -- see accounting.batch_cost
+        cost INTEGER NOT NULL,  -- see accounting.Charge
         encoded BLOB NOT NULL
     ) STRICT;
     CREATE UNIQUE INDEX runs_by_place ON runs (feed, first, last);
@@ -234,13 +234,11 @@ SCHEMA = f"""
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         room BLOB,
-        is_protected INTEGER NOT NULL DEFAULT 0,  -- see statements
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
     CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
         WHERE kind = 'room-key';
-    CREATE INDEX records_by_author ON room_records (author, is_protected);
 
     -- The keys of direct messages that the owner's devices have handed to each other.
     CREATE TABLE message_keys (
@@ -325,7 +323,6 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``unsettled``: set while messages in private rooms need to be decrypted again.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
-    - ``traffic``: how much each author has sent recently, as MessagePack.
     - ``probe``: random bytes that are written to force a sync, or to test a disk
       that has failed.
     """

@@ -11,10 +11,6 @@ from msgspec import DecodeError, msgpack
 
 from gossipchat.identity.capacity import MAX_PEOPLE
 from gossipchat.identity.statements import PersistPeople, PersonRecord
-from gossipchat.store.database import fetch_value
-
-PERSON_ROW_BYTES = 1200
-"""The disk space for a person with the longest names, including the index entry."""
 
 _DECODER = msgpack.Decoder(PersonRecord)
 
@@ -37,17 +33,6 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
         if not cursor.rowcount and count < 2 * MAX_PEOPLE:
             database.execute("INSERT INTO people VALUES (:id, :record)", row)
             count += 1
-
-
-def people_bytes(database: sqlite3.Connection) -> int:
-    """
-    Return a generous estimate of the disk space that the ``people`` table takes up.
-
-    Every row is assumed to have the largest size. The current sizes would be
-    misleading, because SQLite does not free a page just because its rows have shrunk.
-    """
-    count: int = fetch_value(database, "SELECT count(*) FROM people")
-    return count * PERSON_ROW_BYTES
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:

@@ -10,8 +10,9 @@ transaction:
 - Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
   retention.
 
-People's names cannot be deleted. They count toward the size only up to a limit, so that
-a flood of invented people cannot displace all messages.
+Retention never deletes room keys and the other *kept* rows (see ``accounting``), so
+those can be limited only by refusing more of them. The node pauses the people who have
+too many, and as a last resort refuses every remote batch.
 
 Pages that have been freed are reused. They are returned to the file system only if the
 file is larger than the capacity, as it is after the limit has been lowered.
@@ -23,13 +24,21 @@ from contextlib import suppress
 from math import ceil, inf
 from pathlib import Path
 
-from gossipchat.store import search, statements
+from gossipchat.store import accounting, search
 from gossipchat.store.database import fetch_value
-from gossipchat.store.people import people_bytes
 from gossipchat.store.retention import Retention, Step
+from gossipchat.types import AuthorKey
 
+WARNING_FRACTION = 13 / 16
 START_FRACTION = 15 / 16
 STOP_FRACTION = 14 / 16
+
+SHARED_KEPT_FRACTION = 1 / 4
+"""The part of the size limit that people share for their kept rows."""
+
+MAX_KEPT_FRACTION = 1 / 2
+"""The part of the size limit at which kept rows make the node refuse all remote
+batches. Only invented identities, or a lowered limit, get this far."""
 
 MAX_STALE_FRACTION = 1 / 16
 """The part of the capacity that deleted words may take up in the search index. They
@@ -58,6 +67,11 @@ class SizeLimit:
     Attributes:
         has_work: Whether ``free_space`` should be called.
         is_full: Whether writes should wait until space has been freed.
+        is_nearly_full: Whether messages are being deleted, or soon will be.
+        paused: The devices of the people who have too many kept rows.
+        is_exhausted: Whether kept rows leave no room for any remote batches.
+        excess_bytes: The amount by which the directory can exceed the limit, because of
+            data that the node does not delete.
     """
 
     def __init__(
@@ -69,8 +83,11 @@ class SizeLimit:
         self._page_size: int = fetch_value(database, "PRAGMA page_size")
         self.has_work = False
         self.is_full = False
-        self._extra_bytes = 0
-        self._extra_people_bytes = 0
+        self.is_nearly_full = False
+        self.paused: frozenset[AuthorKey] = frozenset()
+        self.is_exhausted = False
+        self.excess_bytes = 0
+        self._kept_bytes = 0
         self._full_capacity = 0
         self._reserved_bytes = 0
         self._used_bytes = 0
@@ -78,35 +95,26 @@ class SizeLimit:
         self._is_evicting = False
         self._tolerated_bytes = inf
 
-    @property
-    def excess_bytes(self) -> int:
-        """
-        The number of bytes by which undeletable data exceeds its share of the limit.
-
-        The directory can be larger than the limit by this amount.
-        """
-        return self._extra_bytes + self._extra_people_bytes
-
     def update_capacity(self) -> None:
         """
         Recompute how large the database may grow, allowing for the files next to it.
         """
         budget = self._retention.budget
         self._full_capacity = 0
-        self._extra_bytes = 0
+        self.excess_bytes = 0
         if not budget.directory:
             return
         other_files = other_file_bytes(self._path)
         counted = min(other_files, int(budget.directory * MAX_OTHER_FILES_FRACTION))
-        # If the size limit was lowered, the statements that were protected under the
-        # old limit are still not deleted.
-        protected = statements.protected_bytes(self._database)
-        extra_statements = max(protected - budget.statements, 0)
-        self._extra_bytes = other_files - counted + extra_statements
+        # If the limit was lowered, kept rows must not displace every message.
+        kept = accounting.read_kept_bytes(self._database)
+        extra_kept = max(kept - int(budget.directory * MAX_KEPT_FRACTION), 0)
+        self.excess_bytes = other_files - counted + extra_kept
+        self._limit_kept_rows(kept)
 
         largest_wal = budget.wal + budget.transaction
         available = budget.directory - largest_wal - counted
-        self._full_capacity = available + extra_statements
+        self._full_capacity = available + extra_kept
 
     def reserve(self, transaction_bytes: int) -> bool:
         """
@@ -122,7 +130,7 @@ class SizeLimit:
         return self._reserved_bytes > 0
 
     def measure(self) -> None:
-        """Update ``has_work`` and ``is_full``. Call this after every transaction."""
+        """Update the attributes. Call this after every transaction."""
         if not self._capacity:
             self.has_work = False
             self.is_full = False
@@ -131,10 +139,11 @@ class SizeLimit:
             "SELECT * FROM pragma_page_count, pragma_freelist_count"
         ).fetchone()
         self._free_bytes = free_pages * self._page_size
-        allowance = self._retention.budget.people
-        self._extra_people_bytes = max(people_bytes(self._database) - allowance, 0)
-        file_bytes = pages * self._page_size
-        self._used_bytes = file_bytes - self._free_bytes - self._extra_people_bytes
+        self._used_bytes = pages * self._page_size - self._free_bytes
+        self.is_nearly_full = self._used_bytes > self._full_capacity * WARNING_FRACTION
+        kept = accounting.read_kept_bytes(self._database)
+        if kept != self._kept_bytes:
+            self._limit_kept_rows(kept)
 
         fraction = STOP_FRACTION if self._is_evicting else START_FRACTION
         self._is_evicting = self._used_bytes > self._capacity * fraction
@@ -163,13 +172,35 @@ class SizeLimit:
             step = self._retention.evict(needed)
         if not step.deleted_bytes and not search.clear_stalest_shard(database):
             # Nothing can be deleted. Accept the size instead of retrying forever.
-            self._extra_bytes += needed
+            self.excess_bytes += needed
             self._full_capacity += ceil(needed / STOP_FRACTION) + 1
         return step
 
     @property
     def _capacity(self) -> int:
         return self._full_capacity - self._reserved_bytes
+
+    def _limit_kept_rows(self, total: int) -> None:
+        """
+        Decide whom to pause, given the total size of the kept rows.
+
+        A person may have as much as is still free of the shared space (Choudhury and
+        Hahne's dynamic threshold). One flooder therefore gets half of that space, while
+        many equal users can fill nearly all of it. Nobody with less than the average is
+        paused, because writes that were under way can overfill the space.
+        """
+        limit = self._retention.budget.directory
+        shared = limit * SHARED_KEPT_FRACTION
+        self._kept_bytes = total
+        self.is_exhausted = total > limit * MAX_KEPT_FRACTION
+        paused: list[AuthorKey] = []
+        if total > shared / 2:
+            people = accounting.read_usage(self._database, self._retention.owners)
+            threshold = max(shared - total, total / len(people))
+            for person in people:
+                if person.kept > threshold:
+                    paused += person.devices
+        self.paused = frozenset(paused)
 
     def _should_shrink(self) -> bool:
         file_bytes = self._used_bytes + self._free_bytes

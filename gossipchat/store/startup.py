@@ -8,6 +8,8 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
+from msgspec import field
+
 from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import (
     RECENT_MESSAGES_PER_ROOM,
@@ -28,6 +30,7 @@ from gossipchat.log.feed import Feed, FeedEnd, Root, Segment
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
+from gossipchat.store.accounting import read_received
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
@@ -77,6 +80,8 @@ class StoredState(StoredChat, frozen=True):
     """The highest arrival number that may have been used."""
     local_end: FeedEnd | None = None
     """Where to continue the local feed, or None if a new feed is needed."""
+    received: dict[AuthorKey, int] = field(default_factory=dict)
+    """The cost of the batches that each author has had stored, deleted or not."""
     recovery_notice: str = ""
     """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None
@@ -125,6 +130,7 @@ def read_state(
         highest_hlc=highest_hlc,
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
+        received=read_received(database),
         people=read_people(database),
         restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),

@@ -17,7 +17,7 @@ import os
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from functools import partial
 from math import inf
@@ -40,7 +40,7 @@ from gossipchat.errors import (
 )
 from gossipchat.membership.events import PersistMember
 from gossipchat.platforms import free_bytes
-from gossipchat.replication.events import BatchesErased, FloorRaised
+from gossipchat.replication.events import AuthorsPaused, BatchesErased, FloorRaised
 from gossipchat.store import database, local_feed, repair, search, startup
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.branches import move_cost
@@ -148,13 +148,12 @@ class Store:
             that thread.
 
     Attributes:
-        local_bytes_today: The number of bytes that this node has written today (UTC),
-            as of the last ``trim``.
         failure: A message for the user while writes are failing, and otherwise empty.
         counts: What retention has done since startup: ``deleted.REASON`` counts
-            entries, ``refused.statements`` counts the access statements that could not
-            be protected, and ``refused.writes`` counts rejected writes. The writer
-            replaces the whole object, so any thread can read it.
+            entries, and ``refused.writes`` counts rejected writes. The writer replaces
+            the whole object, so any thread can read it.
+        on_paused: Called on the writer thread when ``max_bytes`` changes the set of
+            authors whose batches are refused.
         on_erased: Called on the writer thread when deleted bodies have been erased.
         before_commit: Called on the writer thread before the changes of write jobs are
             committed, to save other files that those changes depend on. If it raises
@@ -165,10 +164,10 @@ class Store:
         self, path: Path, on_crash: Callable[[BaseException], None] = _ignore
     ) -> None:
         self.path = path
-        self.local_bytes_today = 0
         self.failure = ""
         self.counts: Counter[str] = Counter()
         self.on_erased: Callable[[BatchesErased], None] = _ignore
+        self.on_paused: Callable[[AuthorsPaused], None] = _ignore
         self.before_commit: Callable[[], None] = lambda: None
         self._on_crash = on_crash
         self._config = StoreConfig()
@@ -191,6 +190,8 @@ class Store:
         self._round_started_at: float | None = None
         self._shards_to_clear: list[int] = []
         self._is_wal_pinned = False
+        self._is_wal_full = False
+        self._paused: frozenset[AuthorKey] = frozenset()
         self._bytes_until_checkpoint = _jittered(CHECKPOINT_BYTES)
         self._syncs_every_commit: bool | None = None
         self._had_io_error = False
@@ -210,6 +211,26 @@ class Store:
     def excess_bytes(self) -> int:
         """The amount by which undeletable data exceeds its share of ``max_bytes``."""
         return self._size_limit.excess_bytes
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether ``max_bytes`` is causing messages to be deleted, or soon will."""
+        return self._size_limit.is_nearly_full
+
+    @property
+    def refusal(self) -> str:
+        """A message for the user while ``max_bytes`` refuses all remote batches."""
+        if self._size_limit.is_exhausted:
+            return (
+                "half of store.max_bytes is taken up by data that is never deleted,"
+                " such as room keys; raise the limit and restart the node"
+            )
+        if self._is_wal_full:
+            return (
+                f"{self.path} has reached max_bytes and cannot shrink while it is being"
+                " read; close any other program that has it open"
+            )
+        return ""
 
     # --- Opening and closing ----------------------------------------------------------
 
@@ -266,7 +287,6 @@ class Store:
         # A failure here loses nothing, because acknowledged writes are in the WAL.
         with suppress(sqlite3.Error, OSError):
             local_feed.renew_marker(self._connection, self.path)
-            self._tables.retention.save_traffic()
             # Closing copies what is left of the WAL into the file without scrubbing it.
             # The shutdown then counts as unclean, so the next start makes up for it.
             if self._checkpointer.truncate(self._connection):
@@ -319,7 +339,6 @@ class Store:
             connection, wall_ms, last_n=next_n - 1, local_author=local_author
         )
         self._tables = LogTables(connection, next_n, local_author)
-        self._tables.retention.decay_traffic(wall_ms)
         self._inodes_at_open = self._inodes()
         self._size_limit = SizeLimit(connection, self.path, self._tables.retention)
         self._indexed_up_to = search.indexed_up_to(connection)
@@ -355,8 +374,15 @@ class Store:
         to disk before ``done`` is called. If a local batch fails, the later batches
         that chain to it fail too.
         """
+
+        def write() -> events.Persisted | StoreError:
+            if not request.is_local and self._has_paused_author(request):
+                # Replication accepted the batch before it learned of the pause.
+                return self._count_refusal()
+            return self._tables.put(request)
+
         job = _Job(
-            work=lambda: self._tables.put(request),
+            work=write,
             done=done,
             needs_sync=request.is_local,
             is_optional=not request.is_local,
@@ -488,28 +514,32 @@ class Store:
         # Use the callback of an empty job, which runs even if the disk is failing.
         self._queue_write(lambda: None, apply)
 
+    def set_owners(self, owners: Mapping[AuthorKey, str]) -> None:
+        """Say whose each device is, so that ``max_bytes`` treats people equally."""
+
+        def apply(_: object) -> None:
+            self._tables.retention.owners = owners
+            self._measure(update_capacity=True)
+
+        self._queue_write(lambda: None, apply)
+
     def trim(self, wall_ms: int, done: Callback[bool]) -> None:
         """
-        Run one step of enforcing ``max_age`` and the per-author limits.
+        Run one step of enforcing ``max_age``.
 
         The result is whether anything was deleted, in which case there may be more.
         """
 
-        def write() -> tuple[str, Step]:
-            retention = self._tables.retention
-            self.local_bytes_today = retention.local_bytes_on(wall_ms)
+        def write() -> Step:
             trim_members(self._connection, self._budget.members)
-            step = self._delete(partial(retention.enforce_quotas, self._config))
-            if step.deleted_bytes:
-                return "quota", step
-            return "age", self._delete(partial(retention.expire, self._config, wall_ms))
+            retention = self._tables.retention
+            return self._delete(partial(retention.expire, self._config, wall_ms))
 
-        def report(result: tuple[str, Step] | StoreError) -> None:
-            if isinstance(result, StoreError):
-                done(result)
+        def report(step: Step | StoreError) -> None:
+            if isinstance(step, StoreError):
+                done(step)
                 return
-            reason, step = result
-            self._report_deletions(reason, step)
+            self._report_deletions("age", step)
             self._measure(update_capacity=True)
             done(bool(step.deleted_bytes))
 
@@ -593,7 +623,7 @@ class Store:
         has_backlog = self._index_backlog >= INDEX_STEP or self._is_erasure_due()
         if has_backlog or self._tables.eraser.has_backlog or self._size_limit.has_work:
             return IDLE_INDEX_DELAY if self._is_wal_pinned else BACKLOG_DELAY
-        if self._index_backlog or self._first_unerased_at < inf:
+        if self._index_backlog or self._first_unerased_at < inf or self._is_wal_full:
             return IDLE_INDEX_DELAY
         return None
 
@@ -753,6 +783,13 @@ class Store:
             self._size_limit.measure()
         except sqlite3.Error as exc:
             self._record_failure(exc)
+        if self._size_limit.paused != self._paused:
+            self._paused = self._size_limit.paused
+            self.on_paused(AuthorsPaused(authors=self._paused))
+
+    def _has_paused_author(self, request: events.Persist) -> bool:
+        authors = (stored.batch.feed.author for stored in request.batches)
+        return self._size_limit.is_exhausted or not self._paused.isdisjoint(authors)
 
     def _make_room(self) -> bool:
         """Free space until a write fits into ``max_bytes``, or return False."""
@@ -772,13 +809,14 @@ class Store:
 
         Using a job for the failure keeps the callbacks in their original order.
         """
+        return _Job(work=self._count_refusal, done=job.done)
+
+    def _count_refusal(self) -> StoreError:
+        """Count a write that ``max_bytes`` prevents, and return the error for it."""
         self.counts = self.counts + Counter({"refused.writes": 1})
-        error = StoreError(
-            self.failure
-            or f"{self.path} has reached max_bytes and cannot shrink while it is being"
-            " read: close any other program that has it open"
+        return StoreError(
+            self.failure or self.refusal or f"{self.path} has reached max_bytes"
         )
-        return _Job(work=lambda: error, done=job.done)
 
     def _free_space(self) -> bool:
         """Do one step of enforcing ``max_bytes``, and return whether it succeeded."""
@@ -801,18 +839,12 @@ class Store:
             # The entry with the highest arrival number may have been deleted.
             set_mark(self._connection, "n", self._last_n)
             set_mark(self._connection, "unerased", 1)
-            # Saving this only at shutdown would lose it if a flood ended in a crash.
-            self._tables.retention.save_traffic()
-            self._tables.written_bytes += step.deleted_bytes.total()
+            self._tables.written_bytes += step.deleted_bytes
             self._tables.written_bytes += WAL_BYTES_PER_ROW * step.deleted_entries
         return step
 
     def _report_deletions(self, reason: str, step: Step) -> None:
-        counts = {
-            f"deleted.{reason}": step.deleted_entries,
-            "refused.statements": step.refused_statements,
-        }
-        self.counts = self.counts + Counter(counts)
+        self.counts = self.counts + Counter({f"deleted.{reason}": step.deleted_entries})
         if step.deleted_bytes:
             self._schedule_erasure()
         for floor in step.floors:
@@ -893,9 +925,9 @@ class Store:
         """
         Truncate the WAL if it is over its size limit, and return False if that fails.
         """
-        if not self._budget.directory or not self._is_wal_too_large():
-            return True
-        return self._try_to_truncate_wal()
+        is_over = bool(self._budget.directory) and self._is_wal_too_large()
+        self._is_wal_full = is_over and not self._try_to_truncate_wal()
+        return not self._is_wal_full
 
     def _is_wal_too_large(self) -> bool:
         return stat_file(self.path, "-wal").st_size >= self._budget.wal

@@ -40,14 +40,17 @@ from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.memory import MIB, Budget
 from gossipchat.store import hiding
-from gossipchat.store.accounting import batch_cost, messages_cost, state_cost
+from gossipchat.store.accounting import (
+    INDEX_BYTES_PER_TEXT_BYTE,
+    Charge,
+    charge_batches,
+)
 from gossipchat.store.branches import (
     has_other_entry,
     move_cost,
@@ -72,7 +75,7 @@ from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.reader import OLDEST_FIRST
-from gossipchat.store.retention import Retention
+from gossipchat.store.retention import SELECT_RULE_CHANGES, Retention
 from gossipchat.store.rows import (
     body_from_columns,
     content_columns,
@@ -80,7 +83,6 @@ from gossipchat.store.rows import (
     conversation_from_id,
 )
 from gossipchat.store.search import split_words
-from gossipchat.store.statements import SELECT_RULE_CHANGES
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
 
 WAL_BYTES_PER_ROW = 1_500
@@ -181,7 +183,7 @@ class LogTables:
         self.database = database
         self.next_n = next_n
         self.written_bytes = 0
-        self.retention = Retention(database, local_author)
+        self.retention = Retention(database)
         self.eraser = Eraser(database)
         self._shared = SharedItemTables(database)
         self._held = HeldReplies(database)
@@ -197,13 +199,11 @@ class LogTables:
         """Record that the transaction has been committed."""
         self._committed_next_n = self.next_n
         self._committed_written_bytes = self.written_bytes
-        self.retention.commit()
 
     def roll_back(self) -> None:
         """Restore the counters and clear the caches after a rollback."""
         self.next_n = self._committed_next_n
         self.written_bytes = self._committed_written_bytes
-        self.retention.roll_back()
         self.eraser.roll_back()
         self._held.roll_back()
         self.clear_caches()
@@ -232,6 +232,7 @@ class LogTables:
         added: dict[FeedId, Ranges] = defaultdict(Ranges)
         already_stored: list[int] = []
         arrivals: list[_Arrival] = []
+        charges: dict[AuthorKey, Charge] = defaultdict(Charge)
         has_new_keys = False
         batches = self.eraser.before_write(request.batches)
         overlapping_feeds = self._overlapping_feeds(batches)
@@ -248,7 +249,7 @@ class LogTables:
             else:
                 batch_range = span(batch.first, batch.last)
                 added[batch.feed] = added[batch.feed].union(batch_range)
-                cost = batch_cost(stored)
+                cost = charges[batch.feed.author].add(stored)
                 self._record_new_batch(feed, stored, request, cost)
                 has_new_keys |= self._shared.add(
                     stored, self.next_n, is_local=request.is_local
@@ -268,6 +269,7 @@ class LogTables:
             rows_by_table[table].append(row)
         for table, rows in rows_by_table.items():
             self._insert(table, rows)
+        charge_batches(self.database, charges)
         self.written_bytes += self.eraser.after_write(batches)
         shown = (arrival.message for arrival in arrivals if arrival.n not in held)
         placeholders = self.eraser.take_placeholders()
@@ -350,29 +352,19 @@ class LogTables:
         self, feed: _FeedRow, stored: StoredBatch, request: Persist, cost: int
     ) -> None:
         """
-        Add a new batch to the usage totals, and save its long-lived records.
+        Advance a feed's end past a new batch, and save its long-lived records.
 
         Those records remain after retention deletes the batch.
         """
         batch = stored.batch
-        author = batch.feed.author
         is_chained = not feed.last or batch.prev == feed.tip
         if request.is_local and not (batch.first == feed.last + 1 and is_chained):
             raise StoreError("the previous message could not be saved")
-        # Retention compares an author's traffic with the average usage, so the traffic
-        # includes the feed and the room records, which can be as large as the batch.
-        traffic = cost + state_cost(stored, is_new_feed=not feed.last)
-        self.retention.record_arrival(author, traffic, request.arrived_ms)
         if batch.last > feed.last:
             feed.last = batch.last
             feed.tip = batch.tip
 
-        size = len(batch.encoded)
         self.written_bytes += cost + WAL_BYTES_PER_ROW * batch.count
-        # A batch that is dated in the future counts toward today. Otherwise an author
-        # could evade the daily quota by spreading a flood over future dates.
-        written_ms = min(milliseconds(batch.entries()[-1].hlc), request.arrived_ms)
-        self.retention.add(None if request.is_local else author, size, written_ms)
 
         for record in stored.records:
             write_fact(self.database, record)
@@ -525,7 +517,6 @@ class LogTables:
             is_fork = message.id.feed != request.feed
             marked = replace(message, late=is_late, fork=is_fork)
             changed.append((feed_row, marked))
-            self._charge_again(feed_row, message)
         shown = self._show_late(changed, request.wall_ms)
         if rules:
             for rule_change in read_rule_changes(self.database):
@@ -558,7 +549,6 @@ class LogTables:
             if self._postpone(feed_row, message):
                 continue
             opened.append((feed_row, self._mark_if_late(message, request.wall_ms)))
-            self._charge_again(feed_row, message)
         shown = self._show_late(opened, request.wall_ms)
         return events.MessagesOpened(
             messages=shown,
@@ -634,16 +624,6 @@ class LogTables:
                 return int(batch_first)
         return step_end
 
-    def _charge_again(self, feed_row: int, message: ChatMessage) -> None:
-        """
-        Add the size of a newly decrypted message to its batch's recorded disk usage.
-        """
-        self.database.execute(
-            "UPDATE runs SET cost = cost + ? WHERE n = (SELECT n FROM runs"
-            " WHERE feed = ? AND first <= ? ORDER BY first DESC LIMIT 1)",
-            (messages_cost([message]), feed_row, message.id.seq),
-        )
-
     def _decode_again(
         self, request: events.Reread, first: int, last: int
     ) -> Iterator[tuple[int, ChatMessage]]:
@@ -702,7 +682,6 @@ class LogTables:
         if message.due_ms is None:
             return False
         self._insert("future", [_future_row(feed_row, message)])
-        self._charge_again(feed_row, message)
         return True
 
     def _show_late(
@@ -730,7 +709,7 @@ class LogTables:
                 shown.append(self._insert_late(feed_row, message, wall_ms))
             elif may_hold:
                 self._insert("future", [self._held.row_for(feed_row, message)])
-                self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
+                self.written_bytes += _wal_bytes(message)
             else:
                 flagged = replace(message, gap=True)
                 shown.append(self._insert_late(feed_row, flagged, wall_ms))
@@ -754,7 +733,7 @@ class LogTables:
         table, row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
         self._insert(table, [row])
         self.eraser.handle_late_message(message)
-        self.written_bytes += WAL_BYTES_PER_ROW + messages_cost([message])
+        self.written_bytes += _wal_bytes(message)
         return message.with_arrival(n, wall_ms)
 
     # --- Messages of devices that have left a team's roster ---------------------------
@@ -915,6 +894,12 @@ class LogTables:
                 start += size
 
 
+def _wal_bytes(message: ChatMessage) -> int:
+    """Estimate how much the WAL grows when a message is stored and indexed."""
+    text_bytes = len(message.text.encode())
+    return WAL_BYTES_PER_ROW + (1 + INDEX_BYTES_PER_TEXT_BYTE) * text_bytes
+
+
 def _future_row(feed_row: int, message: ChatMessage) -> Row:
     encoded = msgpack.encode(message)
     return feed_row, message.id.seq, message.due_ms, False, encoded, None
@@ -985,7 +970,6 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             )
         case PersistCounter(key) | RememberRoom(key):
             encoded = json.dumps(to_builtins(fact))
-            # Retention looks up a room by the ID in its records.
             column = key if isinstance(key, bytes) else ascii(key)
             database.execute(
                 "REPLACE INTO facts VALUES (?, ?, ?)",

@@ -72,22 +72,6 @@ def test_upgraded_database_has_the_same_schema_as_a_new_one(
     assert dump(upgraded)["version"] == dump(new)["version"] == SCHEMA_VERSION
 
 
-def test_upgrade_preserves_protected_room_rules_and_disk_usage_totals(
-    path: Path,
-) -> None:
-    rule = (b"a" * 32, 1, 2, 3, 4, "#ops", "sender", b"body")
-    with closing(connect(path)) as database:
-        database.execute("INSERT INTO old_rules VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rule)
-    usage = dump(path)["usage"]
-
-    with closing(connect(path)) as database:
-        migrate(database, MIGRATIONS)
-
-    upgraded = dump(path)
-    assert upgraded["old_rules"] == [rule]
-    assert upgraded["usage"] == usage
-
-
 def test_each_migration_runs_once_and_in_order(path: Path) -> None:
     def delete_previews(database: sqlite3.Connection) -> None:
         database.execute("DELETE FROM previews WHERE n > (SELECT min(n) FROM previews)")

@@ -297,6 +297,7 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
         ),
         memory=memory,
         warnings=warnings,
+        refusals=status.refusals,
         frontends=dict(node.frontends),
         uptime_s=round(status.uptime_s, 3),
         counts=status.counts,

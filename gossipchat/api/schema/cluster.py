@@ -155,6 +155,8 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     files: FilesUsage = FilesUsage(count=0, bytes=0, limit=0)
     memory: dict[str, MemoryStatus]
     warnings: tuple[WarningInfo, ...]
+    refusals: tuple[str, ...] = ()
+    """The texts of the warnings that say why the node is refusing messages."""
     frontends: dict[str, str]
     uptime_s: float
     counts: dict[str, int]

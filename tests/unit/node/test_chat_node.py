@@ -30,6 +30,7 @@ from gossipchat.node.status import (
     STATUS_REFRESH_DELAY,
     NodeStatus,
 )
+from gossipchat.replication.allowance import Refusal, RefusalReason
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
 from tests.unit.store.builders import make_author, make_entry, stored_batch
@@ -72,13 +73,23 @@ class MockedNode(ChatNode):
         self.memory_sources = []
         self.transport = MagicMock()
         self.peer = MagicMock(team=None)
-        self.peer.replication = MagicMock(gaps=lambda: self.gaps, limit_reached=False)
+        self.peer.replication = MagicMock(
+            gaps=lambda: self.gaps,
+            refusals=list,
+            feed_limit_used=0,
+            own_allowance_used=0,
+        )
         self.peer.membership.state.members.live_count = 1
         self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
         self.peer.chat.presence.validate_session = lambda _, session: session
         self.driver = MagicMock(feed=self.fed.append, counts=Counter())
         self.store = MagicMock(
-            failure="", counts={}, excess_bytes=0, read=self._run_query
+            failure="",
+            refusal="",
+            is_nearly_full=False,
+            counts={},
+            excess_bytes=0,
+            read=self._run_query,
         )
         self._open_chat(MagicMock(last_n=0))
         self.fed.clear()
@@ -227,18 +238,57 @@ def test_status_reports_dead_members(
     assert status.unreachable == ("amy", "zoe")
 
 
+@pytest.mark.parametrize("reason", RefusalReason)
+def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messages(
+    node: MockedNode, reason: RefusalReason
+) -> None:
+    peer: Any = node.peer
+    peer.membership.dead_names = list
+    peer.replication.behind = lambda _: {}
+    peer.chat.people.__contains__.return_value = True
+    peer.chat.people.get.return_value.nick = "mallory"
+    refusals = [Refusal(FEED.author, reason)]
+    peer.replication.refusals = lambda: refusals
+
+    (during,) = outcome(node.status())
+    refusals.clear()
+    (after,) = outcome(node.status())
+
+    assert not during.healthy
+    assert "from mallory are" in during.refusals[0]
+    assert during.warnings[0].text == during.refusals[0]
+    assert after.healthy
+    assert not after.refusals
+
+
+def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(
+    node: MockedNode,
+) -> None:
+    replication: Any = node.peer.replication
+    replication.feed_limit_used = 0.9
+    replication.own_allowance_used = 0.9
+
+    (status,) = outcome(node.status())
+
+    feeds, allowance, *_ = (warning.text for warning in status.warnings)
+    assert "close to replication.max_feeds" in feeds
+    assert "most of your allowance" in allowance
+    assert not status.refusals
+
+
 def test_status_reports_deletions_by_retention_and_any_excess_over_max_bytes(
     node: MockedNode,
 ) -> None:
     store: Any = node.store
     store.counts = {"deleted.age": 3, "deleted.size": 7}
+    store.is_nearly_full = True
     store.excess_bytes = 5 << 20
 
     (status,) = outcome(node.status())
 
     assert status.counts["store.deleted.size"] == 7
     deleted, excess, *_ = (warning.text for warning in status.warnings)
-    assert "has reached max_bytes" in deleted
+    assert "close to max_bytes" in deleted
     assert "exceed max_bytes by 5 MiB" in excess
 
 

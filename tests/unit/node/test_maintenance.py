@@ -8,16 +8,18 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.errors import StoreError
 from gossipchat.log.feed import Segment
+from gossipchat.membership.events import PersistCounter
 from gossipchat.node.maintenance import (
     FIRST_CHECK_DELAY,
     MAX_LOG_BYTES,
     MAX_SALVAGE_ROUNDS,
     SALVAGE_ROUND_PAUSE,
     STEP_PAUSE,
+    UPTIME_INTERVAL,
     StoreMaintenance,
     shorten_log,
 )
-from gossipchat.replication.events import CorruptionFound, Salvaged
+from gossipchat.replication.events import CorruptionFound, Salvaged, UptimeCounted
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId
 from tests.unit.node.builders import Reactor
@@ -43,7 +45,6 @@ class Harness(Reactor):
         self.fed: list[Any] = []
         self.ok = True
         self.reader = None
-        self.local_bytes_today = 0
         store: Any = self
         self.maintenance = StoreMaintenance(
             reactor=self, store=store, feed=self.fed.append, warnings={}
@@ -60,6 +61,9 @@ class Harness(Reactor):
 
     def trim(self, wall_ms: int, on_result: Any) -> None:
         on_result(self.results.pop(0))
+
+    def remember(self, facts: list[object]) -> None:
+        self.fed += facts
 
     def end_salvage(self) -> None:
         self.fed.append("salvage ended")
@@ -86,17 +90,25 @@ def test_database_check_runs_once_in_small_steps_and_reports_corrupt_batches(
     assert list(harness.maintenance.warnings.values()) == expected_warnings
 
 
-def test_retention_job_warns_only_while_the_node_exceeds_the_daily_quota() -> None:
-    """Every second trim fails, and the job must keep running regardless."""
-    harness = Harness(StoreError(), False, StoreError(), False)
+def test_retention_job_keeps_running_after_a_failure() -> None:
+    harness = Harness(StoreError(), False)
     config = StoreConfig()
     harness.start(harness.maintenance.trim(config))
 
-    for bytes_today, should_warn in [(64 * MIB, False), (80 * MIB, True), (0, False)]:
-        harness.local_bytes_today = bytes_today
-        harness.advance(config.trim_interval)
-        warnings = str(harness.maintenance.warnings)
-        assert ("retain only the newest 64 MiB" in warnings) == should_warn
+    harness.advance(config.trim_interval)
+
+    assert harness.results == []
+
+
+def test_uptime_continues_from_earlier_runs_and_is_persisted() -> None:
+    harness = Harness()
+    harness.start(harness.maintenance.count_uptime(1000))
+
+    harness.advance(UPTIME_INTERVAL)
+
+    total = 1000 + UPTIME_INTERVAL
+    saved = PersistCounter(what="uptime", value=total)
+    assert harness.fed == [UptimeCounted(1000), saved, UptimeCounted(total)]
 
 
 def test_retention_job_repeats_until_nothing_is_deleted_and_can_be_canceled() -> None:

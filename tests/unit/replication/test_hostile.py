@@ -57,7 +57,7 @@ SMALL_LIMITS: dict[str, Any] = {
     "flush_bytes": 600,
     "max_wanted_feeds": 2,
     "max_pending_bytes": 40_000,
-    "max_authors": 3,
+    "max_feeds": 4,
 }
 MAX_FLUSH_BYTES = SMALL_LIMITS["flush_bytes"] + 500 + FEEDS_PER_FRAME * 60
 

@@ -93,9 +93,9 @@ class Fuzzer:
         self.counters: Counter[str] = Counter()
         config = ReplicationConfig(
             cache_bytes=rng.choice((1, 1 << 20)),
-            max_pending_bytes=rng.choice((16_000, 1 << 20, 1 << 20)),
+            max_pending_bytes=rng.choice((8000, 1 << 20, 1 << 20)),
             max_register_bytes=rng.choice((4000, 1 << 20)),
-            max_unknown_authors=rng.choice((1, 100)),
+            max_feeds=rng.choice((4, 100)),
         )
         # Sometimes the forking feed is the node's own.
         local_author = author(1) if rng.random() < 0.3 else None
@@ -301,7 +301,7 @@ def test_fuzzer_reaches_forks_repairs_and_dropped_batches() -> None:
         "batches.accepted",
         "batches.duplicate",
         "dropped.busy",
-        "dropped.feed_limit",
+        "dropped.refused",
         "dropped.not_compared",
         "dropped.register_limit",
     }

@@ -76,7 +76,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
 @pytest.mark.parametrize(
     ("batches", "settings", "reason"),
     [
-        pytest.param(ONE_PER_AUTHOR, {"max_authors": 2}, "feed_limit", id="authors"),
+        pytest.param(ONE_PER_AUTHOR, {"max_feeds": 2}, "refused", id="authors"),
         pytest.param(BATCHES, {"max_pending_bytes": 10_000}, "busy", id="pending"),
         pytest.param(
             make_batches(1, 2 * (MAX_SEGMENTS + 3))[::2], {}, "scattered", id="segments"
@@ -90,19 +90,9 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
 
     assert node.core.entries == len(batches) - 3
     assert Count(f"dropped.{reason}", 3) in node.effects
-    assert node.core.limit_reached == ("max_authors" in settings)
-    # Only batches that were dropped because of a busy disk will be requested again.
+    assert bool(node.core.refusals()) == (reason != "busy")
+    # Only batches that were dropped because of a busy disk are requested at once.
     assert bool(node.core.behind()) == (reason == "busy")
-
-
-def test_log_of_a_member_is_accepted_even_at_the_limit_on_unknown_authors() -> None:
-    node = node_with(ONE_PER_AUTHOR, max_unknown_authors=2)
-
-    node.update_members(ONE_PER_AUTHOR[4].feed.author)
-    node.receive_batches(1, *ONE_PER_AUTHOR)
-
-    entry_counts = [node.core.contiguous_end(batch.feed) for batch in ONE_PER_AUTHOR]
-    assert entry_counts == [1, 1, 0, 0, 1]
 
 
 def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:

@@ -21,8 +21,7 @@ from tests.unit.replication.builders import (
 )
 
 SMALL_LIMITS: dict[str, Any] = {
-    "max_authors": 4,
-    "max_unknown_authors": 3,
+    "max_feeds": 4,
     "max_link_ranges": 32,
     "max_register_bytes": 12_000,
     "max_pending_bytes": 40_000,
@@ -145,15 +144,3 @@ def test_replication_state_stays_bounded_when_many_members_join_and_die() -> Non
         node.update_members(invented_key(number), is_live=False)
 
     assert count_items(node.core) < FLOOD_SIZE
-
-
-def test_author_can_start_a_new_feed_after_another_has_flooded_the_index() -> None:
-    node = ReplicationHarness(1)
-    node.receive_batches(1, next_batch(author(1, epoch=1)))
-    for epoch in range(FLOOD_SIZE):
-        node.receive_batches(1, next_batch(author(2, epoch)))
-
-    after_restart = next_batch(author(1, epoch=2))
-    node.receive_batches(1, after_restart)
-
-    assert node.core.contiguous_end(after_restart.feed) == 1

@@ -2,6 +2,7 @@
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from itertools import chain
 
 import pytest
@@ -21,6 +22,7 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.deletions import DeletionHeaders
 from gossipchat.chat.events import SendRequest, StoredBatch
 from gossipchat.effects import Rename
+from gossipchat.errors import StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
@@ -384,7 +386,8 @@ def test_flood_of_deletions_counts_toward_its_authors_disk_usage(
             )
             for _ in range(256)
         ]
-        put_unreadable(store, bob.compose(entries))
+        with suppress(StoreError):
+            put_unreadable(store, bob.compose(entries))
 
     assert store.reader.bytes_on_disk() < 1.5 * 4_000_000
     assert 0 < store.fetch_value("SELECT count(*) FROM deletions") < 60 * 256

@@ -1,4 +1,6 @@
-"""Tests for deleting messages by age and by daily quota."""
+"""Tests for deleting messages by age, and for choosing whose to delete."""
+
+from contextlib import closing
 
 import pytest
 from hypothesis import given
@@ -7,14 +9,11 @@ from hypothesis import strategies as st
 from gossipchat.errors import StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
+from gossipchat.replication.allowance import batch_cost
 from gossipchat.replication.events import FloorRaised
-from gossipchat.store.retention import (
-    DAY_MS,
-    MAX_TRACKED_DAYS,
-    AuthorDay,
-    Retention,
-    fair_share,
-)
+from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
+from gossipchat.store.database import connect
+from gossipchat.store.retention import Retention, fair_share
 from tests.unit.store.builders import (
     BOB,
     WALL,
@@ -23,10 +22,12 @@ from tests.unit.store.builders import (
     make_entry,
     mode_text,
     open_store,
+    wait_until,
 )
 
 DAY = 24 * 3600
-PADDING = " " + "x" * 4000
+DAY_MS = 1000 * DAY
+PADDING = " " + "x" * 30_000
 
 
 def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
@@ -40,16 +41,6 @@ def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
 
 def unpadded_texts(store: BlockingStore) -> list[str]:
     return [text.removesuffix(PADDING) for text in store.texts()]
-
-
-def test_backfilling_a_long_history_does_not_exceed_the_daily_quota(
-    store: BlockingStore,
-) -> None:
-    write_daily_batches(store, 400)
-
-    assert store.trim() == []
-    assert store.trim(author_bytes_per_day=1000) == []
-    assert len(store.texts()) == 800
 
 
 def test_age_limit_deletes_old_messages_and_their_index_entries(
@@ -127,33 +118,18 @@ def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
     ]
     store.put(*batches[55:], *batches[:55])
 
-    floor = store.trim(author_bytes_per_day=100_000)[-1].floor
+    floors = store.enforce(max_bytes=MIN_MAX_BYTES)
+    wait_until(lambda: bool(floors))
 
-    assert 10 < floor < 50
-    assert sorted(map(int, unpadded_texts(store))) == list(range(floor, 60))
+    remaining = sorted(map(int, unpadded_texts(store)))
+    assert 0 < remaining[0] < 50
+    assert remaining == list(range(remaining[0], 60))
 
 
-def test_author_over_the_daily_quota_loses_its_oldest_messages(
+def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
     store: BlockingStore,
 ) -> None:
-    """Future dates count as today, so that a flood cannot be spread over many days."""
-    store.write("quiet", by=make_author(BOB))
-    for day in range(50):
-        store.write(make_entry(f"{day}{PADDING}", wall_ms=WALL + day * DAY_MS))
-
-    floors = store.trim(author_bytes_per_day=100_000)
-
-    assert {floor.feed for floor in floors} == {store.ann.feed}
-    assert store.raw.local_bytes_today == 0
-    first, *middle, last = unpadded_texts(store)
-    assert (first, last) == ("quiet", "49")
-    assert 18 <= len(middle) <= 25
-
-
-def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_quota(
-    store: BlockingStore,
-) -> None:
-    store.write("earlier")
+    earlier = store.write("earlier")
     # Let the writer become idle, so that the test can borrow its connection.
     store.wait_for_index()
     store.flush()
@@ -168,19 +144,39 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_quota(
     database.execute("PRAGMA max_page_count = 100000")
     store.put(batch)
 
-    assert store.trim(author_bytes_per_day=100_000) == []
-    assert store.raw.local_bytes_today == 0
-    assert store.texts()[0] == "earlier"
+    received = batch_cost(earlier) + batch_cost(batch)
+    assert store.restart().received == {batch.feed.author: received}
 
 
-def test_local_messages_are_counted_but_exempt_from_the_daily_quota(
+def test_deleted_batches_still_count_toward_the_allowance(store: BlockingStore) -> None:
+    batch = store.write(make_entry(wall_ms=1000))
+
+    store.trim(max_age=DAY)
+
+    assert store.restart().received == {batch.feed.author: batch_cost(batch)}
+
+
+def test_work_of_checking_max_age_does_not_grow_with_the_history(
     store: BlockingStore,
 ) -> None:
-    """Other nodes still enforce the quota, so the count is needed to warn the user."""
-    batch = store.write(PADDING, is_local=True)
+    """The work is measured in instructions of SQLite's virtual machine."""
 
-    assert store.trim(author_bytes_per_day=100) == []
-    assert store.raw.local_bytes_today == len(batch.encoded)
+    def count_instructions() -> int:
+        instructions: list[None] = []
+        with closing(connect(store.path)) as database:
+            database.set_progress_handler(lambda: instructions.append(None), 1)
+            step = Retention(database).expire(StoreConfig(max_age=DAY), WALL)
+        assert step.deleted_entries == 1
+        return len(instructions)
+
+    store.write(make_entry(wall_ms=1000))
+    store.write("recent")
+    with_short_history = count_instructions()
+    bob = make_author(BOB)
+    store.put(bob.compose([make_entry(wall_ms=1000)]))
+    store.put(*(bob.compose([make_entry()]) for _ in range(500)))
+
+    assert count_instructions() < 1.5 * with_short_history
 
 
 def test_batch_without_messages_expires_according_to_its_entries_timestamps(
@@ -190,25 +186,3 @@ def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     store.write(Entry(WALL << 16, WALL, (), "x-unknown", b""))
 
     assert store.trim(max_age=DAY) == [FloorRaised(feed=old.feed, floor=1, tip=old.tip)]
-
-
-def test_daily_byte_totals_are_updated_on_commit_and_limited_in_number(
-    store: BlockingStore,
-) -> None:
-    retention = Retention(store.reader.database)
-    author = store.ann.feed.author
-    for hour in range(36):
-        retention.add(author, size=10, written_ms=hour * DAY_MS // 24)
-    assert not retention.daily_bytes
-
-    retention.commit()
-    assert retention.daily_bytes == {
-        AuthorDay(author, 0): 240,
-        AuthorDay(author, 1): 120,
-    }
-
-    for day in range(2, MAX_TRACKED_DAYS + 1):
-        retention.add(author, size=10, written_ms=day * DAY_MS)
-    retention.commit()
-    assert len(retention.daily_bytes) == MAX_TRACKED_DAYS
-    assert AuthorDay(author, 0) not in retention.daily_bytes

@@ -1,6 +1,5 @@
 """Tests for ``max_bytes``: whose data a flood displaces, and what stays on disk."""
 
-import re
 import sqlite3
 import subprocess
 from collections.abc import Callable, Sequence
@@ -14,7 +13,6 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import ModeChange, ModeChanges
 from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
@@ -22,23 +20,16 @@ from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_roster import RoomChange
 from gossipchat.effects import Rename
 from gossipchat.errors import ConfigError, StoreError
-from gossipchat.identity.capacity import MAX_ESTABLISHED, MAX_RECENT
-from gossipchat.identity.handles import MAX_HANDLE_CHARACTERS, MAX_NAME_BYTES
-from gossipchat.identity.people import MAX_FORMER_HANDLES
-from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Segment
 from gossipchat.membership.events import PersistMember
-from gossipchat.store import accounting
-from gossipchat.store.accounting import DiskBudget, UsageAccount
+from gossipchat.replication.events import AuthorsPaused
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
-from gossipchat.store.database import connect, get_mark
-from gossipchat.store.retention import DAY_MS, Retention
+from gossipchat.store.database import get_mark
 from gossipchat.store.tables import read_room_records, read_rule_changes
-from gossipchat.types import Address, AuthorKey, NodeName, RoomName, batched
+from gossipchat.types import Address, AuthorKey, NodeName, RoomName
 from tests.unit.store.builders import (
-    ANN,
     ANN_ID,
     BOB,
     DUE,
@@ -53,7 +44,6 @@ from tests.unit.store.builders import (
 )
 
 LIMIT = MIN_MAX_BYTES
-BUDGET = DiskBudget.of(LIMIT)
 DAY = 24 * 3600
 OUR_ROOM = b"r" * 32
 """A private room to which a local user has been invited."""
@@ -175,56 +165,24 @@ def used_bytes(store: BlockingStore) -> int:
 def flood_with(store: BlockingStore, flood: Flood, identities: int, writes: int) -> int:
     """
     Queue a flood of writes all at once, and return the data directory's peak size.
+
+    The store may refuse some of the writes.
     """
     rng = Random(1)
     keys = [identity(number + 1) for number in range(identities)]
     requests = [flood(keys[index % identities], rng) for index in range(writes)]
     sizes: SimpleQueue[int] = SimpleQueue()
-    errors: list[object] = []
-
-    def measure(result: object) -> None:
-        if isinstance(result, StoreError):
-            errors.append(result)
-        sizes.put(directory_bytes(store))
-
     for request in requests:
-        store.raw.persist(request, measure)
+        store.raw.persist(request, lambda _: sizes.put(directory_bytes(store)))
     # Wait for each write in turn, because the whole flood is slow on a busy host.
-    largest = max(sizes.get(timeout=TIMEOUT) for _ in requests)
-    assert errors == []
-    return largest
+    return max(sizes.get(timeout=TIMEOUT) for _ in requests)
 
 
-def invent_people(store: BlockingStore) -> None:
-    """Fill the table of people with records that are as large as possible."""
-    handle = "\N{DESERET SMALL LETTER LONG I}" * MAX_HANDLE_CHARACTERS
-    statement = NameStatement(number=1, handle=handle, name="x" * MAX_NAME_BYTES)
-    records = [
-        PersonRecord(
-            device=AuthorKey(number.to_bytes(32)),
-            statement=statement,
-            first_seen=number,
-            former_handles=(handle,) * MAX_FORMER_HANDLES,
-        )
-        for number in range(MAX_ESTABLISHED + MAX_RECENT)
-    ]
-    for group in batched(records, 64):
-        store.remember(PersistPeople(records=tuple(group)))
-
-
-def shorten_names(store: BlockingStore) -> None:
-    """Shrink most of the fake people's records without freeing their database pages."""
-    records = [
-        PersonRecord(
-            device=AuthorKey(number.to_bytes(32)),
-            statement=NameStatement(number=2, handle="x"),
-            first_seen=number,
-        )
-        for number in range(MAX_ESTABLISHED + MAX_RECENT)
-        if number % 4
-    ]
-    for group in batched(records, 64):
-        store.remember(PersistPeople(records=tuple(group)))
+def devices_of_one_person(store: BlockingStore, count: int) -> set[AuthorKey]:
+    """Tell the store that the first identities of a flood all belong to one person."""
+    keys = {make_author(identity(number + 1)).feed.author for number in range(count)}
+    store.raw.set_owners(dict.fromkeys(keys, "mallory"))
+    return keys
 
 
 def invent_members(store: BlockingStore) -> None:
@@ -235,35 +193,6 @@ def invent_members(store: BlockingStore) -> None:
         names = [NodeName(f"{group} {number}".ljust(250, "x")) for number in range(50)]
         address = Address("10.0.0.1", 7946)
         store.remember(*(PersistMember(name, address, wall_ms=WALL) for name in names))
-
-
-def fill_protected_space(store: BlockingStore) -> None:
-    """Send room rules until no more of them can be protected from retention."""
-    flood_with(store, FLOODS["rules"], identities=150, writes=300)
-    assert sum(protected_by(store, UsageAccount.RULES)) >= BUDGET.statements
-
-
-def protected_by(store: BlockingStore, account: UsageAccount) -> list[int]:
-    query = "SELECT bytes FROM usage WHERE account = ?"
-    rows = store.read(
-        lambda reader: reader.database.execute(query, (account,)).fetchall()
-    )
-    return [size for (size,) in rows]
-
-
-def assert_usage_matches_rows(store: BlockingStore) -> None:
-    """
-    Check that the usage totals, which SQL triggers maintain, match the stored rows.
-    """
-    charges = " UNION ALL ".join(
-        f"SELECT {charge.author} AS who, {charge.account} AS part,"
-        f" {charge.cost} AS cost FROM {table}".format(row=table)
-        for table, charge in accounting.CHARGES.items()
-    )
-    expected = f"SELECT who, part, sum(cost) FROM ({charges}) GROUP BY 1, 2"
-    usage = "SELECT * FROM usage"
-    assert store.fetch_value(f"{expected} EXCEPT {usage}") is None
-    assert store.fetch_value(f"{usage} EXCEPT {expected}") is None
 
 
 def files_containing(directory: Path, text: str) -> list[str]:
@@ -277,19 +206,6 @@ def files_containing(directory: Path, text: str) -> list[str]:
 
 
 # --- Accounting -----------------------------------------------------------------------
-
-
-def test_size_accounting_covers_every_database_table(store: BlockingStore) -> None:
-    """A new table must be charged to authors, or its size must be bounded otherwise."""
-    store.write("The first message creates a shard of the search index.")
-    store.wait_for_index()
-    query = "SELECT name FROM sqlite_schema WHERE type = 'table'"
-    names = store.read(lambda reader: reader.database.execute(query).fetchall())
-    tables = {re.sub(r"^words_\d+(_\w+)?$", "words", name) for (name,) in names}
-
-    listed = [*accounting.CHARGES, *accounting.CHARGED_THROUGH, *accounting.BOUNDED]
-    assert sorted(tables) == sorted(listed)
-    assert set(accounting.CHARGED_THROUGH.values()) <= set(accounting.CHARGES)
 
 
 @pytest.mark.parametrize(
@@ -308,7 +224,7 @@ def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
     store.write("the last entry to be indexed")
     store.wait_for_index()
 
-    charged = store.fetch_value("SELECT sum(bytes) FROM usage")
+    charged = store.fetch_value("SELECT sum(deletable + kept) FROM usage")
     assert used_bytes(store) - empty < 2 * charged
 
 
@@ -317,170 +233,88 @@ def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
-def test_flood_from_many_identities_causes_only_the_flooders_data_to_be_deleted(
+def test_flood_from_all_of_a_persons_devices_displaces_nobody_elses_history(
     store: BlockingStore, kind: str
 ) -> None:
-    """``trim`` is never called, so the limit must hold without it."""
+    """
+    Ann stores more than any one of the flooder's devices. ``trim`` is never called, so
+    the limit must hold without it.
+    """
     store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
-    honest = [f"minutes of meeting {number}" for number in range(50)]
+    honest = [f"minutes of meeting {number} {'x' * 2000}" for number in range(100)]
     store.write(*(make_entry(text, wall_ms=1000) for text in honest))
+    devices_of_one_person(store, 16)
     floors = store.enforce(max_bytes=LIMIT)
 
-    largest = flood_with(store, FLOODS[kind], identities=50, writes=300)
+    largest = flood_with(store, FLOODS[kind], identities=16, writes=200)
     store.write(make_entry("minutes written after the flood"))
 
     assert largest <= 1.1 * LIMIT
-    assert floors
+    assert floors or store.raw.counts["refused.writes"]
     assert store.ann.feed not in {floor.feed for floor in floors}
-    assert store.search("minutes", limit=99) == [
-        *honest,
-        "minutes written after the flood",
-    ]
-    assert store.raw.counts["deleted.size"] > 0
+    assert len(store.search("minutes", limit=999)) == len(honest) + 1
     assert store.raw.excess_bytes == 0
-    assert_usage_matches_rows(store)
 
 
-def test_flood_does_not_evict_an_honest_author_who_stores_more_than_each_flooder(
-    store: BlockingStore,
-) -> None:
-    """Ann has more data stored than any one flooder, but none of it is recent."""
-    for _ in range(20):
-        batch = store.ann.compose([make_entry("x" * 10_000)])
-        store.persist(replace(persist_request(batch), arrived_ms=WALL - DAY_MS))
-    store.enforce(max_bytes=LIMIT)
-
-    flood_with(store, FLOODS["huge entries"], identities=50, writes=200)
-
-    assert len(store.texts()) == 20
-
-
-@pytest.mark.parametrize("kind", ["huge entries", "changes in our room"])
-def test_flood_from_identities_that_start_together_does_not_evict_a_busy_author(
+@pytest.mark.full
+@pytest.mark.parametrize("kind", ["huge entries", "rules", "room keys", "tiny feeds"])
+def test_directory_stays_within_max_bytes_during_a_flood_of_invented_identities(
     store: BlockingStore, kind: str
 ) -> None:
-    """
-    When the database fills up, Ann has sent more today than any of the flooders. A room
-    record takes up as much space as its batch, and counts toward a flood too.
-    """
-    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
-    store.write(*(make_entry("x" * 1000) for _ in range(60)))
     store.enforce(max_bytes=LIMIT)
 
-    flood_with(store, FLOODS[kind], identities=50, writes=300)
+    largest = flood_with(store, FLOODS[kind], identities=400, writes=400)
+    store.write("local", is_local=True)
 
-    assert len(store.texts()) == 60
-
-
-@pytest.mark.parametrize("crashes", [False, True])
-def test_flooders_still_lose_data_first_after_a_restart(
-    store: BlockingStore, tmp_path_factory: pytest.TempPathFactory, crashes: bool
-) -> None:
-    """
-    After the flood, Ann stores more than most flooders. Many new authors then fill the
-    database again, each writing too little to look like a flooder.
-    """
-    store.write(*(make_entry("x" * 1000) for _ in range(60)))
-    store.enforce(max_bytes=LIMIT)
-    flood_with(store, FLOODS["huge entries"], identities=50, writes=200)
-    assert len(store.texts()) == 60
-    path = store.path
-    if crashes:
-        # A copy of the open database has only what a crash would leave behind.
-        path = tmp_path_factory.mktemp("crashed") / path.name
-        store.read(lambda reader: reader.database.execute("VACUUM INTO ?", [str(path)]))
-    store.raw.close()
-
-    restarted = BlockingStore(path)
-    with closing(restarted.raw):
-        floors = restarted.enforce(max_bytes=LIMIT)
-        for number in range(60):
-            author = make_author(identity(100 + number))
-            restarted.write(raw_entry("x-pad", bytes(10_000)), by=author)
-
-        assert floors
-        assert len(restarted.texts()) == 60
+    assert largest <= 1.1 * LIMIT
+    assert "local" in store.texts()
 
 
-def test_flood_from_the_longest_known_author_deletes_only_that_authors_data(
+def test_person_who_floods_data_that_is_never_deleted_is_paused_until_the_limit_rises(
     store: BlockingStore,
 ) -> None:
-    store.write("hello")
-    bob = make_author(BOB)
-    store.write(*(make_entry("x" * 1000) for _ in range(60)), by=bob)
-    for number in range(20):
-        store.write("hello", by=make_author(identity(number + 1)))
+    reports: list[AuthorsPaused] = []
+    store.raw.on_paused = reports.append
+    store.write("before")
+    devices = devices_of_one_person(store, 3)
+    store.enforce(max_bytes=LIMIT)
+
+    flood_with(store, FLOODS["room keys"], identities=3, writes=60)
+    store.write("after")
+
+    assert reports == [AuthorsPaused(frozenset(devices))]
+    assert store.fetch_value("SELECT count(*) FROM room_records") < 40
+    assert store.texts() == ["before", "after"]
+    assert not store.raw.refusal
+
+    store.enforce(max_bytes=10 * LIMIT)
+    assert reports[-1] == AuthorsPaused(frozenset())
+
+
+def test_store_says_why_it_refuses_everyone_if_max_bytes_is_too_low_for_its_room_keys(
+    store: BlockingStore,
+) -> None:
+    flood_with(store, FLOODS["room keys"], identities=110, writes=110)
+
+    store.enforce(max_bytes=LIMIT)
+
+    assert "raise the limit" in store.raw.refusal
+    with pytest.raises(StoreError, match="never deleted"):
+        store.write("remote", by=make_author(BOB))
+    store.write("local", is_local=True)
+    assert store.fetch_value("SELECT count(*) FROM room_records") == 110
+    assert store.texts() == ["local"]
+
+
+def test_store_reports_that_it_is_nearly_full_before_it_deletes_anything(
+    store: BlockingStore,
+) -> None:
     floors = store.enforce(max_bytes=LIMIT)
 
-    for _ in range(200):
+    while not store.raw.is_nearly_full:
         store.write(raw_entry("x-pad", bytes(31_000)))
 
-    assert {floor.feed for floor in floors} == {store.ann.feed}
-
-
-def test_one_retention_step_trims_many_authors_once_the_flooder_has_little_data_left(
-    store: BlockingStore,
-) -> None:
-    """Each step ranks all authors, so trimming one author per step would be slow."""
-    for number in range(20):
-        author = make_author(identity(number + 1))
-        batches = [author.compose([raw_entry("x", bytes(3000))]) for _ in range(8)]
-        store.put(*batches)
-    store.write("all that is left of a flood")
-    store.raw.close()
-
-    with closing(connect(store.path)) as database:
-        database.execute("DELETE FROM marks WHERE what = 'traffic'")
-        retention = Retention(database)
-        retention.budget = BUDGET
-        retention.record_arrival(store.ann.feed.author, LIMIT, WALL)
-        step = retention.evict(needed_bytes=100_000)
-
-    assert len(step.deleted_bytes) > 10
-
-
-def test_retention_deletes_old_room_keys_before_membership_changes_and_feeds(
-    store: BlockingStore,
-) -> None:
-    """
-    Each restart leaves a room key behind, which outlives the messages that it
-    encrypted. Ann's membership changes are in a room to which no local user has been
-    invited yet, so they are not protected from deletion. Without the feeds' floors, the
-    node would fetch her old messages again.
-    """
-    rng = Random(1)
-    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(10_000))
-    key = msgpack.encode(RoomKey(room=OUR_ROOM, by=bytes(32), envelope=envelope))
-    change = change_entry(store.ann, OUR_ROOM)
-    store.persist(request_for(store.ann.compose([change])))
-    store.enforce(max_bytes=LIMIT)
-
-    for _ in range(400):
-        store.persist(
-            request_for(new_feed(ANN, rng, [raw_entry(EntryKind.ROOM_KEY, key)]))
-        )
-
-    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    assert 1 < bodies.count(key) < 400
-    assert change.body in bodies
-    assert store.fetch_value("SELECT count(*) FROM feeds") == 401
-
-
-def test_rows_of_authors_who_have_no_batches_left_are_reclaimed(
-    store: BlockingStore,
-) -> None:
-    flood_with(store, FLOODS["changes in other rooms"], identities=300, writes=300)
-    store.trim(max_age=0.001, author_bytes_per_day=1)
-    assert store.fetch_value("SELECT count(*) FROM runs") == 0
-    store.write("honest")
-
-    store.enforce(max_bytes=LIMIT)
-    wait_until(lambda: directory_bytes(store) <= LIMIT)
-
-    authors = store.fetch_value("SELECT count(DISTINCT author) FROM usage")
-    assert authors < 190
-    assert store.fetch_value("SELECT count(*) FROM feeds") <= authors
-    assert store.texts() == ["honest"]
+    assert floors == []
 
 
 def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None:
@@ -491,61 +325,6 @@ def test_flood_of_members_does_not_delete_messages(store: BlockingStore) -> None
 
     assert used_bytes(store) < LIMIT / 4
     assert store.texts() == ["honest"]
-
-
-def test_flood_of_people_does_not_evict_messages_even_if_it_exceeds_its_disk_quota(
-    store: BlockingStore,
-) -> None:
-    """
-    Retention cannot delete people's names, and the fake names alone would fill the
-    database.
-    """
-    for _ in range(20):
-        store.write("x" * 10_000)
-    floors = store.enforce(max_bytes=LIMIT)
-
-    invent_people(store)
-    store.write("after the flood")
-
-    assert floors == []
-    assert store.raw.excess_bytes > LIMIT / 2
-    assert directory_bytes(store) <= LIMIT + store.raw.excess_bytes
-
-
-@pytest.mark.full
-@pytest.mark.parametrize(
-    ("preparations", "batches"),
-    [
-        pytest.param([invent_people], 4, id="people"),
-        pytest.param([invent_people, shorten_names], 4, id="shortened names"),
-        pytest.param([invent_members], 4, id="members"),
-        pytest.param([fill_protected_space], 4, id="statements"),
-        pytest.param([invent_people, invent_members], 4, id="people and members"),
-        # Four batches would be half of the space that all three leave.
-        pytest.param(
-            [invent_people, invent_members, fill_protected_space], 2, id="all"
-        ),
-    ],
-)
-def test_busy_author_loses_no_messages_when_a_flood_shrinks_the_space_for_them(
-    store: BlockingStore,
-    preparations: list[Callable[[BlockingStore], None]],
-    batches: int,
-) -> None:
-    """
-    The attacker first creates data that retention cannot delete. Ann then has a large
-    share of the deletable data, and has sent more than any of the flooders.
-    """
-    for _ in range(batches):
-        store.write(*(make_entry("x" * 1000) for _ in range(27)))
-    floors = store.enforce(max_bytes=LIMIT)
-
-    for prepare in preparations:
-        prepare(store)
-    flood_with(store, FLOODS["small entries"], identities=50, writes=300)
-
-    assert floors
-    assert store.ann.feed not in {floor.feed for floor in floors}
 
 
 # --- The size of the directory --------------------------------------------------------
@@ -560,7 +339,7 @@ def test_database_file_shrinks_when_max_bytes_is_lowered(store: BlockingStore) -
     large = [make_author(BOB), make_author(identity(1))]
     for number in range(300):
         store.write(f"{number} {'x' * 20_000}", by=large[number % 3 == 0])
-    store.restart(wall_ms=WALL + DAY_MS)  # Recent writes would count as a flood.
+    store.restart()
     assert directory_bytes(store) > 3 * LIMIT
 
     store.enforce(max_bytes=LIMIT)
@@ -587,7 +366,9 @@ def test_remote_writes_are_refused_while_a_reader_keeps_the_wal_from_shrinking(
 
         assert directory_bytes(store) <= LIMIT
         assert store.raw.counts["refused.writes"] > 50
+        assert "close any other program" in store.raw.refusal
 
+    wait_until(lambda: not store.raw.refusal)
     store.write("remote", by=make_author(identity(1)))
     assert store.texts() == ["local", "remote"]
 
@@ -613,7 +394,7 @@ def test_store_frees_space_for_the_wal_before_moving_a_huge_feed_to_a_fork_branc
 ) -> None:
     """Moving the entries to a branch rewrites all of them in one transaction."""
     store.enforce(max_bytes=LIMIT)
-    batches = [store.ann.compose([make_entry("x" * 1800)]) for _ in range(600)]
+    batches = [store.ann.compose([make_entry("x" * 1700)]) for _ in range(600)]
     for start in range(0, len(batches), 50):
         store.put(*batches[start : start + 50])
     part = Segment(first=2, last=600, prev=batches[0].tip, tip=batches[-1].tip)
@@ -646,88 +427,27 @@ def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None
 # --- Statements that grant or revoke access -------------------------------------------
 
 
-def test_room_removals_and_bans_survive_floods_by_their_author_and_by_others(
+def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
     store: BlockingStore,
 ) -> None:
-    """Ann loses all her batches, and 50 signers fill their quotas with statements."""
-    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
+    """No local user has been invited to the private room yet."""
     removal = change_entry(store.ann, OUR_ROOM)
-    foreign = change_entry(store.ann, b"f" * 32)
-    ban = make_entry("+b:eve!*@*", kind="mode")
+    key = room_key(store.ann, Random(1))
+    bans = [f"+b:eve{number}!*@*" for number in range(200)]
+    rules = [make_entry(ban, kind="mode") for ban in bans]
+    store.persist(request_for(store.ann.compose([removal, key, *rules])))
     store.enforce(max_bytes=LIMIT)
-    flood_with(store, FLOODS["rules"], identities=50, writes=300)
-    flood_with(store, FLOODS["changes in our room"], identities=50, writes=200)
 
-    store.persist(request_for(store.ann.compose([removal, foreign, ban])))
-    rng = Random(1)
     for _ in range(150):
-        flood = change_entry(store.ann, rng.randbytes(32), bytes(20_000))
-        store.persist(request_for(store.ann.compose([flood])))
+        store.write(raw_entry("x-pad", bytes(31_000)))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    rules = store.read(
+    kept = store.read(
         lambda r: [mode_text(row) for row in read_rule_changes(r.database)]
     )
-    assert removal.body in bodies
-    assert foreign.body not in bodies
-    assert "+b:eve!*@*" in rules
     assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
-    for account in (UsageAccount.RULES, UsageAccount.CHANGES):
-        assert max(protected_by(store, account)) <= BUDGET.statements_per_signer
-    assert store.raw.counts["refused.statements"] > 0
-
-
-@pytest.mark.parametrize("mask_length", [220, 480])
-def test_protected_room_rules_take_up_at_most_about_twice_their_recorded_size(
-    store: BlockingStore, mask_length: int
-) -> None:
-    """
-    Each row takes just over a quarter or a half of a database page. Those sizes waste
-    the most space.
-    """
-    ban = ModeChange(mode="b", is_set=True, value="x" * mask_length)
-    rule = make_entry(body=ModeChanges(changes=(ban,) * 4), wall_ms=1000)
-    empty = used_bytes(store)
-    for _ in range(8):
-        store.write(*[rule] * 25)
-
-    store.trim(max_age=DAY)
-
-    assert store.fetch_value("SELECT count(*) FROM runs") == 0
-    (charged,) = protected_by(store, UsageAccount.RULES)
-    assert used_bytes(store) - empty < 2.2 * charged
-
-
-def test_new_room_rules_are_not_protected_from_retention_once_their_space_is_full(
-    store: BlockingStore,
-) -> None:
-    store.write(make_entry("+m", kind="mode", wall_ms=1000))
-    store.trim(max_bytes=LIMIT, max_age=DAY)
-    store.write("honest")
-
-    largest = flood_with(store, FLOODS["rules"], identities=400, writes=400)
-
-    assert largest <= 1.1 * LIMIT
-    protected = sum(protected_by(store, UsageAccount.RULES))
-    assert 0 <= protected - BUDGET.statements <= BUDGET.statements_per_signer
-    assert (
-        store.read(lambda reader: mode_text(next(read_rule_changes(reader.database))))
-        == "+m"
-    )
-    assert "honest" in store.texts()
-
-
-@pytest.mark.parametrize("order", [range(20), range(19, -1, -1)])
-def test_newest_room_rules_of_a_signer_are_retained_in_any_order_of_arrival(
-    store: BlockingStore, order: range
-) -> None:
-    for number in order:
-        rule = make_entry(f"+b:{number:0900}", kind="mode", wall_ms=1000 + number)
-        store.write(rule, by=make_author(epoch=number))
-        store.trim(max_bytes=LIMIT, max_age=DAY)
-
-    rules = store.read(lambda reader: list(read_rule_changes(reader.database)))
-    assert [int(mode_text(rule)[3:]) for rule in rules] == list(range(13, 20))
+    assert bodies == [removal.body, key.body]
+    assert kept == bans
 
 
 def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
@@ -740,29 +460,6 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
 
     assert state.recovery_notice
     assert [mode_text(rule) for rule in state.rules] == ["+m"]
-
-
-def test_member_cannot_delete_their_removal_by_republishing_it_and_flooding(
-    store: BlockingStore,
-) -> None:
-    """Bob has used up his quota, and is the first to publish Ann's removal of him."""
-    store.remember(RememberRoom(OUR_ROOM, RoomName("&family")))
-    store.write("hello")
-    store.enforce(max_bytes=LIMIT)
-    bob = make_author(BOB)
-    removal = change_entry(store.ann, OUR_ROOM)
-    rng = Random(1)
-    filler = [change_entry(bob, OUR_ROOM, rng.randbytes(4)) for _ in range(30)]
-
-    store.persist(request_for(bob.compose([*filler, removal])))
-    store.persist(request_for(store.ann.compose([removal])))
-    for _ in range(200):
-        flood = change_entry(bob, rng.randbytes(32), bytes(20_000))
-        store.persist(request_for(bob.compose([flood])))
-
-    bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    assert filler[-1].body not in bodies
-    assert removal.body in bodies
 
 
 # --- Erasure --------------------------------------------------------------------------

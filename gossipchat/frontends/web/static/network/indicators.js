@@ -64,6 +64,16 @@ export function PartitionBanner() {
   </div>`;
 }
 
+/** Says why the node is refusing messages, for as long as it does. */
+export function RefusalBanners() {
+  return (nodeStatus.value?.refusals ?? []).map(
+    (text) => html`<div class="banner refusal-banner" role="status" key=${text}>
+      <${Icon} name="warning" class="warn" />
+      <span><b>Some messages aren’t arriving:</b> ${safeName(text)}.</span>
+    </div>`,
+  );
+}
+
 export function BackfillBanner() {
   const backfill = nodeStatus.value?.backfill;
   if (!backfill || backfill.received + backfill.remaining < MIN_SHOWN_BACKFILL) return null;

@@ -2,7 +2,7 @@
 
 import { connectionState } from "../api/client.js";
 import { NotificationOffer } from "../conversation/notifications.js";
-import { BackfillBanner } from "../network/indicators.js";
+import { BackfillBanner, RefusalBanners } from "../network/indicators.js";
 import { TeamBanners } from "../team/banners.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";
@@ -16,7 +16,9 @@ const CONNECTION_PROBLEMS = {
 export function Banners() {
   const problem = CONNECTION_PROBLEMS[connectionState.value];
   // What we last heard about the rest of the network may no longer be true.
-  if (!problem) return html`<${TeamBanners} /><${BackfillBanner} /><${NotificationOffer} />`;
+  if (!problem) {
+    return html`<${RefusalBanners} /><${TeamBanners} /><${BackfillBanner} /><${NotificationOffer} />`;
+  }
   return html`<div class="banner connection-banner" role="status">
     <${Icon} name="unlink" class="warn" />
     <span><b>${problem}</b> Messages will be sent automatically.</span>
