@@ -342,7 +342,7 @@ class Author:
     Attributes:
         feed: The ID of the feed that is being written.
         next_seq: The sequence number of the next entry.
-        tip: The hash of the last entry, to which the next one is chained.
+        tip: The hash of the last batch, to which the next one is chained.
     """
 
     def __init__(

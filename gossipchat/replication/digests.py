@@ -3,14 +3,23 @@ Anti-entropy: find the differences between two nodes without listing all their f
 
 Each node assigns its feeds to buckets by ID and sends a ``Digest`` frame with one hash
 per group of buckets. If a hash differs from its own, the receiver advertises the feeds
-in that group. Comparing two identical inventories therefore takes at most 4 KiB in each
-direction, regardless of their size.
+in that group. Comparing two identical inventories therefore takes a few kilobytes,
+regardless of their size.
+
+After a night offline, nearly every bucket has a feed that differs, and also contains
+idle feeds, such as those of former members. The first digest on a link therefore hashes
+the same feeds a second time, grouped by the day of their last entry. A feed is
+advertised only if both of its groups differ, which leaves out most idle feeds. A feed
+that differs changes the hash of any group that it is in, so a wrong date costs traffic
+but cannot hide a difference.
 """
 
+from collections.abc import Container
 from hashlib import sha256
 from typing import NamedTuple
 from zlib import crc32
 
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import BUCKET_HASH_BYTES, MAX_BUCKETS, Digest
 
@@ -25,61 +34,34 @@ MISMATCH_RETRIES = 2
 """Number of times that a comparison is repeated if the digests differ and our feeds do
 not change. The advertisements that should have resolved it may have been lost."""
 
+_HLC_PER_DAY = 86_400_000 << COUNTER_BITS
+
 
 class _FeedHash(NamedTuple):
     value: int
+    day: int
     version: int
     """The value of ``Buckets.version`` when the feed last changed."""
 
 
-class Buckets:
+class _Sums:
     """
-    Incrementally updated hashes over a set of feeds.
+    A sum of SHA-256 hashes for each bucket.
 
-    The hash of a bucket is derived from the sum of the SHA-256 hashes of its feeds. A
-    sum does not depend on order, and updating one feed costs a single hash (Bellare and
-    Micciancio, "A New Paradigm for Collision-free Hashing", 1997).
-
-    Attributes:
-        size: The number of feeds.
-        version: A counter that increases with every change.
+    A sum does not depend on order, and updating one feed costs a single hash (Bellare
+    and Micciancio, "A New Paradigm for Collision-free Hashing", 1997).
     """
 
     def __init__(self) -> None:
-        """Start with no feeds."""
-        self._feeds_by_bucket: dict[int, dict[FeedId, _FeedHash]] = {}
         self._sums: dict[int, int] = {}
-        self.size = 0
-        self.version = 0
 
-    def put(self, feed: FeedId, content: bytes) -> None:
-        """Set the bytes that summarize a feed. Empty content removes the feed."""
-        name = feed.author + feed.epoch.to_bytes(8)
-        bucket = crc32(name) % MAX_BUCKETS
-        feeds = self._feeds_by_bucket.setdefault(bucket, {})
-        total = self._sums.get(bucket, 0)
-        self.version += 1
-
-        if feed in feeds:
-            total -= feeds.pop(feed).value
-            self.size -= 1
-        if content:
-            value = int.from_bytes(sha256(name + content).digest())
-            feeds[feed] = _FeedHash(value=value, version=self.version)
-            total += value
-            self.size += 1
-
-        self._sums[bucket] = total
-        if not feeds:
-            del self._feeds_by_bucket[bucket]
-            del self._sums[bucket]
+    def add(self, bucket: int, value: int) -> None:
+        total = self._sums.pop(bucket, 0) + value
+        if total:
+            self._sums[bucket] = total
 
     def hashes(self, count: int) -> bytes:
-        """
-        Return the hashes of ``count`` groups of buckets, concatenated.
-
-        Bucket ``n`` belongs to group ``n % count``.
-        """
+        """Hash ``count`` groups of buckets. Bucket ``n`` is in group ``n % count``."""
         totals = [0] * count
         for bucket, total in self._sums.items():
             totals[bucket % count] += total
@@ -88,32 +70,93 @@ class Buckets:
             for total in totals
         )
 
-    def differing(self, theirs: bytes, since: int) -> list[FeedId] | None:
-        """
-        Compare another node's hashes with ours.
-
-        Args:
-            theirs: The other node's concatenated hashes.
-            since: Only report feeds that changed after this version.
-
-        Returns:
-            Our feeds in the buckets that differ, or None if all hashes are equal.
-        """
+    def differing(self, theirs: bytes) -> set[int]:
+        """Return the buckets in the groups for which another node's hash differs."""
         size = BUCKET_HASH_BYTES
         count = len(theirs) // size
         ours = self.hashes(count)
         if ours == theirs:
-            return None
+            return set()
         differs = [
             ours[offset : offset + size] != theirs[offset : offset + size]
             for offset in range(0, len(ours), size)
         ]
+        return {bucket for bucket in range(MAX_BUCKETS) if differs[bucket % count]}
+
+
+class Buckets:
+    """
+    Incrementally updated hashes over a set of feeds.
+
+    Attributes:
+        by_id: The feeds' hashes, in buckets that depend on their IDs.
+        by_day: The same hashes, in buckets that depend on when the feeds last changed.
+        size: The number of feeds.
+        version: A counter that increases with every change.
+    """
+
+    def __init__(self) -> None:
+        """Start with no feeds."""
+        self._feeds_by_bucket: dict[int, dict[FeedId, _FeedHash]] = {}
+        self.by_id = _Sums()
+        self.by_day = _Sums()
+        self.size = 0
+        self.version = 0
+
+    def put(self, feed: FeedId, content: bytes, last_hlc: int | None = None) -> None:
+        """
+        Set the bytes that summarize a feed. Empty content removes the feed.
+
+        Args:
+            feed: The feed's ID.
+            content: The summary.
+            last_hlc: The timestamp of the feed's last entry, or None if nodes with the
+                same summary may disagree on it.
+        """
+        name = feed.author + feed.epoch.to_bytes(8)
+        arbitrary_day, bucket = divmod(crc32(name), MAX_BUCKETS)
+        day = arbitrary_day if last_hlc is None else last_hlc // _HLC_PER_DAY
+        day %= MAX_BUCKETS
+        feeds = self._feeds_by_bucket.setdefault(bucket, {})
+        self.version += 1
+
+        if feed in feeds:
+            previous = feeds.pop(feed)
+            self.by_id.add(bucket, -previous.value)
+            self.by_day.add(previous.day, -previous.value)
+            self.size -= 1
+        if content:
+            value = int.from_bytes(sha256(name + content).digest())
+            feeds[feed] = _FeedHash(value=value, day=day, version=self.version)
+            self.by_id.add(bucket, value)
+            self.by_day.add(day, value)
+            self.size += 1
+        if not feeds:
+            del self._feeds_by_bucket[bucket]
+
+    def differing(self, theirs: Digest, since: int) -> list[FeedId] | None:
+        """
+        Compare another node's hashes with ours.
+
+        Args:
+            theirs: The other node's digest.
+            since: Only report feeds that changed after this version.
+
+        Returns:
+            Our feeds that may differ, or None if the inventories are equal.
+        """
+        buckets = self.by_id.differing(theirs.hashes)
+        if not buckets:
+            return None
+        days: Container[int] = range(MAX_BUCKETS)
+        if theirs.day_hashes:
+            days = self.by_day.differing(theirs.day_hashes)
         return [
             feed
             for bucket, feeds in self._feeds_by_bucket.items()
-            if differs[bucket % count]
+            if bucket in buckets
             for feed, feed_hash in feeds.items()
-            if feed_hash.version > since
+            if feed_hash.version > since and feed_hash.day in days
         ]
 
 
@@ -136,6 +179,7 @@ class DigestExchange:
         self._buckets = buckets
         self.is_due = True
         self.force_next = False
+        self._is_first = True
         self._wants_reply = False
         self._is_unanswered = True
         self._retries_left = MISMATCH_RETRIES
@@ -158,7 +202,12 @@ class DigestExchange:
     def take_digest(self) -> Digest:
         """Build the digest that is due, and mark it as sent."""
         count = min(1 + self._buckets.size // FEEDS_PER_HASH, MAX_BUCKETS)
-        digest = Digest(self._buckets.hashes(count), wants_reply=self._wants_reply)
+        digest = Digest(
+            hashes=self._buckets.by_id.hashes(count),
+            wants_reply=self._wants_reply,
+            day_hashes=self._buckets.by_day.hashes(count) if self._is_first else b"",
+        )
+        self._is_first = False
         self.is_due = False
         self._wants_reply = False
         if self._version_at_last_digest != self._buckets.version:
@@ -184,7 +233,7 @@ class DigestExchange:
             or self._consecutive_mismatches % FULL_REPORT_INTERVAL == 0
         )
         since = 0 if is_full_report else self._version_at_last_report
-        feeds = self._buckets.differing(theirs.hashes, since)
+        feeds = self._buckets.differing(theirs, since)
         if feeds is None:
             self._retries_left = MISMATCH_RETRIES
             self._consecutive_mismatches = 0

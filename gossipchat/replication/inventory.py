@@ -176,7 +176,7 @@ class Inventory:
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the whole inventory."""
-        return self.buckets.hashes(2)
+        return self.buckets.by_id.hashes(2)
 
     def missing(self, feed_id: FeedId, offered: Ranges) -> Ranges:
         """Return the offered entries that this node lacks and should request."""
@@ -315,7 +315,7 @@ class Inventory:
             # retain different amounts of history have the same digest.
             first = 1 if segment.first == feed.floor + 1 else segment.first
             summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
-        self.buckets.put(feed.id, bytes(summary))
+        self.buckets.put(feed.id, bytes(summary), feed.last_hlc)
 
     # --- Refusals ---------------------------------------------------------------------
 

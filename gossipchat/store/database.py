@@ -76,7 +76,7 @@ SCHEMA = f"""
         epoch INTEGER NOT NULL,
         signed INTEGER NOT NULL,  -- the epoch in its batches, which differs in a branch
         floor INTEGER NOT NULL DEFAULT 0,
-        floor_tip BLOB,  -- the hash of the entry at the floor
+        floor_tip BLOB,  -- the tip of the batch that ends at the floor
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,

@@ -315,10 +315,15 @@ class Digest(ArrayMessage, frozen=True, tag=7):
     """The concatenated 16-byte hashes, one for each group of feeds."""
     wants_reply: bool = False
     """Whether the receiver should respond with its own digest."""
+    day_hashes: bytes = b""
+    """In a link's first digest, as many hashes again, with the feeds grouped by the day
+    of their last entry. The receiver skips the feeds in the groups that match."""
 
     def is_valid(self) -> bool:
         """Check that there are between 1 and ``MAX_BUCKETS`` complete hashes."""
         hash_count, remainder = divmod(len(self.hashes), BUCKET_HASH_BYTES)
+        if len(self.day_hashes) not in (0, len(self.hashes)):
+            return False
         return 1 <= hash_count <= MAX_BUCKETS and remainder == 0
 
 

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.effects import TimerFired
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.replication.digests import FULL_REPORT_INTERVAL, MISMATCH_RETRIES
 from gossipchat.replication.events import LinkOpened
@@ -25,13 +26,16 @@ MISMATCHING_DIGEST = Digest(bytes(16), wants_reply=True)
 FeedLengths = dict[FeedId, int]
 
 
-def node_with_feeds(lengths: FeedLengths) -> ReplicationHarness:
-    """Start a node that has feeds of the given lengths on disk."""
+def node_with_feeds(
+    lengths: FeedLengths, last_days: dict[FeedId, int] | None = None
+) -> ReplicationHarness:
+    """Start a node with feeds of the given lengths, last written on the given days."""
     feeds = []
     for feed_id, length in lengths.items():
         tip = bytes([length]) * 32
         segment = Segment(first=1, last=length, prev=bytes(32), tip=tip)
-        feeds.append(Feed(feed_id, [segment]))
+        last_ms = (last_days or {}).get(feed_id, 0) * 86_400_000
+        feeds.append(Feed(feed_id, [segment], last_hlc=last_ms << COUNTER_BITS))
     return ReplicationHarness(feeds=feeds)
 
 
@@ -76,16 +80,22 @@ def entries_missing(ours: FeedLengths, theirs: FeedLengths) -> dict[AuthorKey, i
 
 
 feed_lengths = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(1, 3))
+feed_days = st.dictionaries(st.integers(0, 60).map(feed_of), st.integers(0, 600))
 
 
-@given(feed_lengths, feed_lengths, feed_lengths)
+@given(feed_lengths, feed_lengths, feed_lengths, feed_days, feed_days)
 def test_digest_exchange_lets_each_side_discover_every_entry_that_it_lacks(
-    shared: FeedLengths, only_left: FeedLengths, only_right: FeedLengths
+    shared: FeedLengths,
+    only_left: FeedLengths,
+    only_right: FeedLengths,
+    left_days: dict[FeedId, int],
+    right_days: dict[FeedId, int],
 ) -> None:
+    """The nodes need not agree on when any feed was last written."""
     left_feeds = shared | only_left
     right_feeds = shared | only_right
-    left = node_with_feeds(left_feeds)
-    right = node_with_feeds(right_feeds)
+    left = node_with_feeds(left_feeds, left_days)
+    right = node_with_feeds(right_feeds, right_days)
 
     connect(left, right)
 
@@ -109,7 +119,34 @@ def test_digest_traffic_depends_on_the_differences_not_the_number_of_feeds(
     frames = connect(node, node_with_feeds(their_feeds))
 
     assert sum(node.core.behind().values()) == differences
-    assert sum(len(encode_frame(frame)) for frame in frames) < 8500 + 7000 * differences
+    assert (
+        sum(len(encode_frame(frame)) for frame in frames) < 17_000 + 7000 * differences
+    )
+
+
+def bytes_to_catch_up(idle_feeds: int) -> int:
+    """Reconnect a node after a night in which all 400 current devices have written."""
+    rng = Random(7)
+    today = 3650
+    feeds = [FeedId(AuthorKey(rng.randbytes(32)), 1) for _ in range(400 + idle_feeds)]
+    active = feeds[:400]
+    lengths = dict.fromkeys(feeds, 3)
+    days = {feed: rng.randrange(today) for feed in feeds}
+    days |= {feed: today - rng.choice((1, 1, 1, 2, 3, 4)) for feed in active}
+    returning = node_with_feeds(lengths, days)
+    current = node_with_feeds(
+        lengths | dict.fromkeys(active, 4), days | dict.fromkeys(active, today)
+    )
+
+    frames = connect(returning, current)
+
+    assert sum(returning.core.behind().values()) == len(active)
+    return sum(len(encode_frame(frame)) for frame in frames)
+
+
+def test_feeds_of_former_devices_add_little_to_the_traffic_of_a_reconnection() -> None:
+    """A team of 200 leaves about 2,100 idle feeds behind in ten years."""
+    assert bytes_to_catch_up(idle_feeds=2100) < 1.3 * bytes_to_catch_up(idle_feeds=0)
 
 
 def test_new_node_learns_about_2000_feeds_in_frames_of_a_valid_size() -> None:
