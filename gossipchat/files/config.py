@@ -4,6 +4,8 @@ from dataclasses import dataclass, field
 
 from msgspec import Struct
 
+NEARLY_FULL_FRACTION = 0.75
+
 
 @dataclass(frozen=True)
 class FilesConfig:
@@ -27,3 +29,14 @@ class FileUsage(Struct, frozen=True, kw_only=True):
     max_bytes: int = 0
     evictions: int = 0
     """The number of files that have been evicted since startup."""
+    pinned_bytes: int = 0
+    """The part of ``used_bytes`` that is this node's uploads and replicas."""
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """
+        Whether uploads and replicas take up so much of the quota that they may expire.
+
+        The status then shows a warning. Until then, only downloads are evicted.
+        """
+        return self.pinned_bytes > self.max_bytes * NEARLY_FULL_FRACTION

@@ -78,6 +78,7 @@ from gossipchat.node.status import (
     StatusWarning,
     StatusWatch,
     TeamStatus,
+    file_warnings,
     limit_warnings,
     local_network_warnings,
     memory_warnings,
@@ -796,6 +797,7 @@ class RunningMember:
                 ),
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
+                *file_warnings(self._file_usage()),
                 *memory_warnings(memory),
                 *(self.peer.chat.people.warnings() if self.has_chat else ()),
             )

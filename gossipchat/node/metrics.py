@@ -225,6 +225,11 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             status.store_ok,
         )
         yield _single(
+            "refusing_messages",
+            "1 if the node is refusing any messages, otherwise 0.",
+            bool(status.refusals),
+        )
+        yield _single(
             "store_size_bytes", "Size of the database on disk.", status.store_bytes
         )
         yield _labeled(

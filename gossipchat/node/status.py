@@ -311,6 +311,17 @@ def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list
     return warnings
 
 
+def file_warnings(usage: FileUsage) -> list[str]:
+    """Return a warning if attachments are expiring on this node, or soon will."""
+    if not usage.is_nearly_full:
+        return []
+    return [
+        f"attachments take up most of files.max_bytes ({usage.max_bytes / MIB:,.0f}"
+        " MiB); at the limit, this node deletes old ones, and a file is lost once its"
+        " last copy is deleted. Save the files that you need, or raise the limit"
+    ]
+
+
 def retention_warnings(*, is_nearly_full: bool, excess_bytes: int) -> list[str]:
     """
     Return the warnings about ``max_bytes``.

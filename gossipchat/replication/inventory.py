@@ -357,7 +357,8 @@ class Inventory:
         author = feed_id.author
         match reason:
             case RefusalReason.ALLOWANCE:
-                return self.allowances.fraction_used(author) >= 1
+                used = self.allowances.fraction_used(author)
+                return used >= self.limit_for(author, 1)
             case RefusalReason.MAX_BYTES:
                 return author in self.paused_by_store
             case RefusalReason.MAX_FEEDS:
@@ -383,7 +384,7 @@ class Inventory:
 
     def limit_for(self, author: AuthorKey, limit: int) -> int:
         """
-        Return an author's limit on branches or segments, tripled for a removed device.
+        Return an author's limit on branches, segments or bytes, tripled once removed.
 
         If the device was stolen, the thief may have used up the normal limit before the
         removal. The extra capacity leaves room for the device's valid entries, which

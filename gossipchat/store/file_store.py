@@ -218,6 +218,7 @@ class FileStore:
         """Each uploader's files, starting with the least recently used."""
         self._charges: Counter[AuthorKey] = Counter()
         self._used_bytes = 0
+        self._pinned_bytes = 0
         self._count = 0
         self._evictions = 0
         self._drafts: set[FileDraft] = set()
@@ -232,6 +233,7 @@ class FileStore:
             used_bytes=self._used_bytes,
             max_bytes=self._config.max_bytes,
             evictions=self._evictions,
+            pinned_bytes=self._pinned_bytes,
         )
 
     def get(self, file: FileRef) -> DiskFile | None:
@@ -470,6 +472,7 @@ class FileStore:
         with _explaining_errors(self._directory):
             path.unlink(missing_ok=True)
         self._count -= 1
+        self._pinned_bytes -= _pinned_charge(stored)
         self._charge(file.uploader, -charge_for(file))
         del self._files[file.uploader][file]
         if not self._files[file.uploader]:
@@ -496,6 +499,7 @@ class FileStore:
         file = stored.file
         self._files.setdefault(file.uploader, {})[file] = stored
         self._count += 1
+        self._pinned_bytes += _pinned_charge(stored)
         self._charge(file.uploader, charge_for(file))
 
     def _charge(self, uploader: AuthorKey, amount: int) -> None:
@@ -509,6 +513,7 @@ class FileStore:
         self._close_reader(old.file)  # Windows cannot rename an open file.
         move_file(self._path_of(old), path)
         self._files[new.file.uploader][new.file] = new
+        self._pinned_bytes += _pinned_charge(new) - _pinned_charge(old)
         sync_directory(path.parent)
 
     def _path_of(self, stored: DiskFile) -> Path:
@@ -595,7 +600,9 @@ class FileStore:
         opens would displace every copy of every other file.
         """
         charges = self._charges + Counter({uploader: charge})
-        for is_pinned in (False, True):
+        # A pinned file may be the last copy, so the user must have been warned.
+        groups = (False, True) if self.usage().is_nearly_full else (False,)
+        for is_pinned in groups:
             unprotected_bytes = self._unprotected_bytes(purpose, is_pinned=is_pinned)
             queues = {
                 owner: self._evictable(owner, is_pinned=is_pinned)
@@ -624,13 +631,7 @@ class FileStore:
             return 0 if purpose is SpacePurpose.REPLICA else self._used_bytes
         if purpose is not SpacePurpose.DOWNLOAD:
             return 0
-        pinned_bytes = sum(
-            charge_for(stored.file)
-            for files in self._files.values()
-            for stored in files.values()
-            if stored.role is FileRole.PINNED
-        )
-        return pinned_bytes - self._config.max_bytes // 2
+        return self._pinned_bytes - self._config.max_bytes // 2
 
     def _evictable(self, owner: AuthorKey, *, is_pinned: bool) -> Iterator[DiskFile]:
         is_own = is_pinned and owner == self._local_key
@@ -660,6 +661,10 @@ class FileStore:
 def charge_for(file: FileRef) -> int:
     """Return how much a file counts toward the quota, even while it is partial."""
     return max(file.stored_bytes, MIN_CHARGE)
+
+
+def _pinned_charge(stored: DiskFile) -> int:
+    return charge_for(stored.file) if stored.role is FileRole.PINNED else 0
 
 
 @contextmanager

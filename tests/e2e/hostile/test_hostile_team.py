@@ -11,6 +11,7 @@ from gossipchat.team.exchange import FIRST_ID, LAST_ID
 from gossipchat.team.keys import ClusterKey
 from gossipchat.wire import frames
 from tests.e2e.faults.attackers import in_background
+from tests.e2e.faults.test_alerts import http_request
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.teams import key_of, remove, wait_for_common_key
 from tests.e2e.hostile.link import LinkClosedError
@@ -82,6 +83,36 @@ def test_member_can_be_removed_while_flooding_every_node_with_team_frames(
 
     wait_for_common_key(nodes, other_than=[old_key])
     assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
+
+
+def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
+    lab: Lab,
+) -> None:
+    team = TeamBuilder.of("anna", "bert", "evil")
+    settings = "replication.allowance_bytes = 2_000_000\nchat.say_rate = 0"
+    options = (*lab.config_option(settings), "--metrics", "tcp:0")
+    anna, bert, evil = lab.start_team(team, "anna", "bert", "evil", options=options)
+    honest = (anna, bert)
+    anna.say("before the flood")
+
+    evil.say_many([f"{number} {'x' * 20_000}" for number in range(60)])
+
+    lab.wait_for_each(honest, lambda node: node.status()["refusals"])
+    status = anna.status()
+    assert not status["healthy"]
+    assert status["refusals"][0].startswith("messages from evil are paused")
+    assert http_request(anna, "/readyz")[0] == 503
+    assert "most of your allowance" in str(evil.status()["warnings"])
+    bert.say("during the flood")
+    lab.wait_for(lambda: "during the flood" in anna.texts())
+    assert "before the flood" in anna.texts()
+    assert len(anna.texts()) < 40
+
+    remove(anna, team, "evil")
+
+    lab.wait_for_each(honest, lambda node: "evil" not in nicks_on(node))
+    lab.wait_for_each(honest, lambda node: node.status()["healthy"])
+    assert http_request(anna, "/readyz")[0] == 200
 
 
 def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budget(

@@ -151,6 +151,29 @@ def test_current_and_former_devices_of_a_person_share_one_allowance() -> None:
     assert allowances.fraction_used(team.device("anna")) == 0
 
 
+def test_node_that_paused_a_flooder_still_fetches_what_the_removal_keeps() -> None:
+    """The two nodes used up the allowance on different parts of the flood."""
+    team = InlineTeam(
+        TeamBuilder.of("anna", "bert", "evil"),
+        replication_config=ReplicationConfig(allowance_bytes=2 * MIB),
+    )
+    for name in ("anna", "evil"):
+        team.disconnect(name)
+    evil = team.thief("evil")
+    flood = [next_batch(evil, size=30_000) for _ in range(30)]
+    team.inject("anna", *flood)
+    team.inject("bert", *flood[15:])
+    team.connect("anna", "bert")
+    anna, bert = (team[name].peer.replication for name in ("anna", "bert"))
+    assert bert.refusals()
+
+    team.remove("evil")
+    team.announce("anna", "bert")
+
+    assert bert.contiguous_end(evil.feed) >= anna.contiguous_end(evil.feed)
+    assert bert.refusals() == []
+
+
 def test_usage_survives_a_restart_and_removing_the_flooder_ends_the_refusal() -> None:
     team = InlineTeam(
         TeamBuilder.of("anna", "bert", "evil"),

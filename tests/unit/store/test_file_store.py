@@ -14,6 +14,7 @@ from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.config import FilesConfig
 from gossipchat.files.format import FileEncryptor
 from gossipchat.files.reference import CHUNK_BYTES, FileRef
+from gossipchat.node.status import file_warnings
 from gossipchat.store.file_store import (
     MIN_CHARGE,
     DiskFile,
@@ -187,6 +188,25 @@ def test_local_upload_is_evicted_only_once_another_member_has_a_copy(
     disk.upload()
 
     assert [evicted.file for evicted in disk.evicted] == [own[5]]
+
+
+def test_no_upload_or_replica_is_evicted_until_the_user_has_been_warned(
+    disk: Disk,
+) -> None:
+    for _ in range(SLOTS // 2):
+        disk.store.set_has_copies(disk.upload(), has_copies=True)
+    disk.receive(ANNA)
+    assert file_warnings(disk.store.usage()) == []
+    with pytest.raises(RefusedError, match="cannot evict"):
+        disk.store.new_draft(SLOTS // 2 * MIN_CHARGE)
+
+    while not file_warnings(disk.store.usage()):
+        disk.receive(ANNA)
+    disk.restart()
+
+    assert not disk.evicted
+    (warning,) = file_warnings(disk.store.usage())
+    assert "last copy" in warning
 
 
 def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> None:
