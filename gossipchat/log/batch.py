@@ -51,6 +51,10 @@ _SIGNATURE_DOMAIN = b"gossipchat seal 2\0"
 _TIP_DOMAIN = b"gossipchat tip 1\0"
 
 
+class SignatureError(DecodeError):
+    """A batch is well formed, but does not have its author's signature."""
+
+
 class Batch(Struct, frozen=True, eq=False, dict=True):
     """
     Consecutive entries of a feed, with their author's signature.
@@ -111,13 +115,8 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
 
     @property
     def footprint(self) -> int:
-        """
-        An estimate of the bytes that the batch takes in memory once it is decoded.
-
-        Decoding leaves several copies of each text in memory: in ``encoded``, in
-        ``contents``, in the decoded entries and in the chat messages.
-        """
-        return 5 * len(self.encoded) + DECODED_ENTRY_BYTES * (len(self.contents) + 1)
+        """An estimate of the bytes of memory that the decoded batch takes."""
+        return footprint_of(len(self.encoded), len(self.contents))
 
     @property
     def tip(self) -> bytes:
@@ -204,6 +203,16 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         )
 
 
+def footprint_of(encoded_bytes: int, entries: int) -> int:
+    """
+    Estimate the memory for a decoded batch with the given size and number of entries.
+
+    Decoding leaves several copies of each text in memory: in ``encoded``, in
+    ``contents``, in the decoded entries and in the chat messages.
+    """
+    return 5 * encoded_bytes + DECODED_ENTRY_BYTES * (entries + 1)
+
+
 def claimed_author(encoded: bytes) -> AuthorKey:
     """Return the author in the header of a batch, without any checks."""
     return AuthorKey(encoded[1:33])
@@ -220,12 +229,14 @@ def verify_batch(batch: Batch) -> bytes:
         The batch's tip.
 
     Raises:
-        DecodeError: An entry is malformed or the signature is invalid.
+        DecodeError: An entry is malformed.
+        SignatureError: The signature is invalid.
     """
     _check_entries(batch)
     message = _signature_input(batch.signed, batch.first, batch.prev, batch.contents)
     if not is_valid_signature(batch.signed.author, batch.signature, message):
-        raise DecodeError("batch.signature", batch.signature, "the author's signature")
+        expected = "the author's signature"
+        raise SignatureError("batch.signature", batch.signature, expected)
     force_setattr(batch, "_tip", _tip_of(message, batch.signature))
     return batch.tip
 

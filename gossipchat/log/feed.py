@@ -98,6 +98,13 @@ class Segment(Struct, frozen=True, order=True):
         """Return the segment that a batch covers."""
         return cls(first=batch.first, last=batch.last, prev=batch.prev, tip=batch.tip)
 
+    @classmethod
+    def of_run(cls, run: Sequence[Batch]) -> Segment:
+        """Return the segment that consecutive batches cover."""
+        start = run[0]
+        end = run[-1]
+        return cls(first=start.first, last=end.last, prev=start.prev, tip=end.tip)
+
     @property
     def root(self) -> Root:
         """The point where the segment attaches to the hash chain."""
@@ -217,6 +224,18 @@ class Feed:
             return GENESIS
         return self.floor_tip if seq == self.floor else None
 
+    def expected_tip(self, seq: int) -> bytes | None:
+        """
+        Return the tip that a missing batch must have if it ends at entry ``seq``.
+
+        It is known if the next batch is stored, or if the batch is stored but corrupt.
+        """
+        for part in self.corrupt:
+            if part.last == seq:
+                return part.tip
+        following = self.segment_at(seq + 1)
+        return following.prev if following and following.first == seq + 1 else None
+
     def estimate_hlc(self, seq: int) -> float | None:
         """
         Estimate the timestamp of a missing entry, assuming a steady pace of writing.
@@ -233,12 +252,12 @@ class Feed:
         pace = max(0, self.last_hlc - sample_hlc) / (last - sample_seq)
         return self.last_hlc - pace * (last - seq)
 
-    def note_timestamps(self, first: Batch, last: Batch) -> None:
-        """Learn the feed's pace from the two ends of a range that was just added."""
-        if last.last == self.ranges.highest:
-            self.last_hlc = last.entries()[-1].hlc
-        if not self.holds(first.first - 1):
-            self._sample = (first.first, first.entries()[0].hlc)
+    def note_timestamps(self, run: Sequence[Batch]) -> None:
+        """Learn the feed's pace from consecutive batches that were just added."""
+        if run[-1].last == self.ranges.highest:
+            self.last_hlc = run[-1].entries()[-1].hlc
+        if not self.holds(run[0].first - 1):
+            self._sample = (run[0].first, run[0].entries()[0].hlc)
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """

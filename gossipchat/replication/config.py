@@ -56,9 +56,10 @@ class ReplicationConfig:
     max_wanted_feeds: int = 64
     """Maximum number of feeds requested from one neighbor at a time."""
 
-    max_wanted_bytes: int = 2 * MIB
-    """Approximate number of bytes requested from one neighbor at a time. The default
-    allows 20 MiB/s at a round-trip time of 100 ms."""
+    max_wanted_bytes: int = 4 * MIB
+    """Approximate memory that the entries requested from all neighbors will take when
+    they arrive. This is a quarter of ``max_pending_bytes``, and allows about 14,000
+    short messages per second at a round-trip time of 100 ms."""
 
     announce_delay: float = 0.02
     """Seconds until the first new batch after a quiet period is announced."""

@@ -1,15 +1,24 @@
 """
 Verify incoming batches, insert them into their feeds and forward them.
 
-Neighbors are not trusted, so the node verifies the signature of every batch itself.
-Verification is expensive. A batch that is already in the cache is therefore recognized
-by its bytes and dropped first.
+Neighbors are not trusted, so the node verifies every batch itself. Signatures are
+expensive, but a batch contains the hash of the previous one. In a *run* of consecutive
+backfilled batches, the last signature therefore vouches for all of them. A batch that
+is already in the cache is recognized by its bytes and dropped.
+
+An author with modified software can chain to a batch whose own signature is invalid. An
+honest node may accept that batch in a run, and later send it on its own. An invalid
+signature is therefore not held against the sender. The batch is dropped, and accepted
+once its successor is stored.
 
 Almost every batch fills a gap in a feed that has not forked, and is accepted as it is.
 Any other batch is compared with the stored ones (``comparison``). If it is new, it is
 accepted into the right branch (``forks``). A comparison can need a disk read, so those
 batches wait in one queue per signed feed.
 """
+
+from collections.abc import Sequence
+from itertools import pairwise
 
 from msgspec.structs import replace
 
@@ -21,7 +30,7 @@ from gossipchat.effects import (
     Rename,
 )
 from gossipchat.errors import DecodeError
-from gossipchat.log.batch import Batch, verify_batch
+from gossipchat.log.batch import Batch, SignatureError, verify_batch, verify_chained
 from gossipchat.log.feed import (
     REGISTER_ENTRIES,
     REGISTER_ENTRY_BYTES,
@@ -29,6 +38,7 @@ from gossipchat.log.feed import (
     Feed,
     Segment,
 )
+from gossipchat.log.ranges import span
 from gossipchat.replication import pull, push
 from gossipchat.replication.allowance import RefusalReason
 from gossipchat.replication.comparison import (
@@ -40,10 +50,11 @@ from gossipchat.replication.comparison import (
 )
 from gossipchat.replication.events import Effect, ForkSeen, Link, Load, Loaded
 from gossipchat.replication.forks import BranchLimitError, ForkedFeed
-from gossipchat.replication.inventory import EncodedBatch
+from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.state import (
     Arrival,
     ComparisonQueue,
+    Neighbor,
     ReplicationState,
     TimerKey,
 )
@@ -89,8 +100,8 @@ def receive(
         branch: The epoch of the branch in which the sender stores the batch, if any.
 
     Raises:
-        DecodeError: The batch is malformed or its signature is invalid. Nodes verify
-            batches before they forward them, so the sender is at fault.
+        DecodeError: The batch is malformed, or is a register value with an invalid
+            signature. Nodes never forward those, so the sender is at fault.
     """
     inventory = state.inventory
     cached = inventory.cache.batches.get(encoded)
@@ -111,8 +122,70 @@ def receive(
     if not inventory.cache.admits(batch):
         return intake.drop_for_now("dropped.busy")
 
-    verify_batch(batch)
+    try:
+        _verify(inventory, batch)
+    except SignatureError:
+        return intake.reject("dropped.invalid_batch")
     return _insert(state, Arrival(batch, link, offered), now)
+
+
+def receive_run(
+    state: ReplicationState, encoded: Sequence[bytes], sender: Neighbor, now: float
+) -> list[Effect] | None:
+    """
+    Verify and insert batches together, if they are consecutive backfill for a gap.
+
+    Returns:
+        None if nothing was done, and the batches must be passed to ``receive``.
+    """
+    inventory = state.inventory
+    if not sender.requests:
+        return None
+    try:
+        run = [Batch.parse(each) for each in encoded]
+        if not _is_backfill_run(sender, run) or not _fits(inventory, run):
+            return None
+        for batch, following in pairwise(run):
+            verify_chained(batch, following.prev)
+        _verify(inventory, run[-1])
+    except DecodeError:
+        return None
+    intake = _Intake(state, sender.link, EncodedBatch.of_run(run), now)
+    return intake.accept_into_gap(run, inventory[run[0].feed])
+
+
+def _is_backfill_run(sender: Neighbor, run: Sequence[Batch]) -> bool:
+    """Return whether batches are consecutive, and were all requested as backfill."""
+    feed_id = run[0].feed
+    request = sender.requests.get(feed_id)
+    if request is None or request.fresh or _is_register(feed_id):
+        return False
+    is_consecutive = all(
+        following.first == batch.last + 1 and following.feed == feed_id
+        for batch, following in pairwise(run)
+    )
+    return is_consecutive and not span(run[0].last, run[-1].first).minus(request.ranges)
+
+
+def _fits(inventory: Inventory, run: Sequence[Batch]) -> bool:
+    """Return whether a run needs no comparison, and is within the limits."""
+    feed_id = run[0].feed
+    return (
+        not inventory.has_forked(feed_id)
+        and inventory[feed_id].fits(Segment.of_run(run))
+        and inventory.has_room_for(feed_id)
+        and inventory.cache.admits(*run)
+    )
+
+
+def _verify(inventory: Inventory, batch: Batch) -> None:
+    """Verify a batch by the tip that a stored feed expects, or by its signature."""
+    for feed in inventory.feeds_of(batch.signed):
+        expected = feed.expected_tip(batch.last)
+        if expected is not None and expected == batch.tip:
+            verify_chained(batch, expected)
+            return
+    verify_batch(batch)
 
 
 def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
@@ -166,7 +239,7 @@ def _insert(state: ReplicationState, arrival: Arrival, now: float) -> list[Effec
         # epochs, so a malicious author can cause such a collision on purpose.
         return intake.drop_duplicate()
     if feed.fits(batch) and not inventory.has_forked(feed.id):
-        return intake.accept_into_gap(batch, feed)
+        return intake.accept_into_gap([batch], feed)
 
     queue = state.comparisons.get(batch.signed)
     if link is not None and _is_queue_full(state, is_new_feed=queue is None):
@@ -265,7 +338,7 @@ def _dequeue(queue: ComparisonQueue) -> None:
 
 class _Intake:
     """
-    Accept or drop one batch, and update what we know about its sender.
+    Accept or drop one batch or run, and update what we know about its sender.
 
     Args:
         state: The replication state, which is updated in place.
@@ -322,12 +395,12 @@ class _Intake:
             return [*evictions, *self.reject("dropped.register_limit")]
         return [*self._forward([stored]), *evictions, *changed]
 
-    def accept_into_gap(self, batch: Batch, feed: Feed) -> list[Effect]:
-        """Accept a batch unless it would give the feed too many separate segments."""
-        touches_segment = feed.holds(batch.first - 1) or feed.holds(batch.last + 1)
+    def accept_into_gap(self, run: Sequence[Batch], feed: Feed) -> list[Effect]:
+        """Accept consecutive batches, unless the feed would have too many segments."""
+        touches_segment = feed.holds(run[0].first - 1) or feed.holds(run[-1].last + 1)
         if not touches_segment and not self._inventory.has_room_for_segment(feed):
             return self.reject("dropped.scattered")
-        self._add(batch)
+        self._add(run)
         return self._finish()
 
     def accept_if_new(self, batch: Batch, outcome: Duplicate | New) -> list[Effect]:
@@ -340,7 +413,7 @@ class _Intake:
 
         feed = self._inventory[batch.signed]
         if feed.fits(batch) and not self._inventory.has_forked(feed.id):
-            return self.accept_into_gap(batch, feed)
+            return self.accept_into_gap([batch], feed)
         try:
             self._add_to_branch(batch, outcome.divergence)
         except BranchLimitError:
@@ -396,7 +469,7 @@ class _Intake:
         return [Count(counter)]
 
     def _repair(self, batch: Batch) -> list[Effect]:
-        self._add(batch)
+        self._add([batch])
         for neighbor in self._state.neighbors:
             neighbor.forget_examined(batch.feed.author)
         return self._finish(is_repair=True)
@@ -417,19 +490,21 @@ class _Intake:
             self._report_fork(signed, batch.last)
         forked.detach_unchained()
         feed = forked.place(batch)
-        self._add(batch.with_feed(feed.id))
+        self._add([batch.with_feed(feed.id)])
         feed = forked.join(feed)
         if self._sender is not None and feed.root.first == batch.first:
             pull.search_for_fork_point(
                 self._state, self._sender, self._offered.feed, feed, is_new=True
             )
 
-    def _add(self, batch: Batch) -> None:
-        """Add a batch to the inventory under ``batch.feed``."""
-        self._stored.append(self._inventory.add(batch))
+    def _add(self, run: Sequence[Batch]) -> None:
+        """Add consecutive batches to the inventory under their ``feed``."""
+        self._inventory.add(run)
+        self._stored.append(EncodedBatch.of_run(run))
         if not self._is_local:
-            self._accepted.append(batch)
+            self._accepted += run
             return
+        (batch,) = run
         self._inventory.cache.mark_persisted(batch.encoded)
         if batch.feed != batch.signed:
             # The batch was persisted under the ID it was signed for, before we knew
@@ -456,7 +531,7 @@ class _Intake:
             # restored, a clone, or a thief with our key.
             self._report_fork(batch.signed, batch.first, batch.tip)
         arrived = BatchesArrived(batches=tuple(self._accepted))
-        return [*self._effects, Count("batches.accepted"), arrived]
+        return [*self._effects, Count("batches.accepted", len(self._accepted)), arrived]
 
     def _forward(self, batches: list[EncodedBatch]) -> list[Effect]:
         """Push live batches to our neighbors, or advertise backfilled ones."""

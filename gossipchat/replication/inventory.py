@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from bisect import bisect_right, insort
 from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from operator import attrgetter
 
@@ -240,19 +240,20 @@ class Inventory:
         if self._register_memory.size_of(member):
             self._absent_authors[member] = None
 
-    def add(self, batch: Batch) -> EncodedBatch:
-        """Add a batch that is new or replaces a corrupt copy, and cache it."""
-        feed = self._get_or_create(batch.feed, batch.signed)
-        segment = Segment.of(batch)
-        if feed.corrupt and feed.holds(batch.first):
+    def add(self, run: Sequence[Batch]) -> None:
+        """Add and cache consecutive new batches, or one that repairs a corrupt copy."""
+        feed = self._get_or_create(run[0].feed, run[0].signed)
+        segment = Segment.of_run(run)
+        if feed.corrupt and feed.holds(segment.first):
             feed.repair(segment)
         else:
             feed.add(segment)
-        feed.note_timestamps(batch, batch)
-        self.entries += batch.count
-        self.allowances.charge(batch.feed.author, batch_cost(batch))
+        feed.note_timestamps(run)
+        self.entries += segment.last - segment.first + 1
+        self.allowances.charge(feed.id.author, sum(map(batch_cost, run)))
         self._update_digest(feed)
-        return self.cache.add(batch)
+        for batch in run:
+            self.cache.add(batch)
 
     def discard_pending(self, batch: Batch) -> None:
         """Remove a batch that could not be written to disk."""
@@ -666,6 +667,15 @@ class EncodedBatch(Struct):
             signed=batch.signed,
         )
 
+    @classmethod
+    def of_run(cls, run: Sequence[Batch]) -> EncodedBatch:
+        """Describe consecutive batches as one. The result cannot be sent or cached."""
+        whole = cls.of(run[0])
+        whole.last = run[-1].last
+        whole.span = span(whole.first, whole.last)
+        whole.encoded = b"".join([batch.encoded for batch in run])
+        return whole
+
 
 class BatchCache:
     """
@@ -696,12 +706,13 @@ class BatchCache:
         """Whether so many batches are pending that no history should be requested."""
         return self._pending.used > self._pending.limit // 4
 
-    def admits(self, batch: Batch) -> bool:
-        """Return whether there is room for another pending batch."""
+    def admits(self, *batches: Batch) -> bool:
+        """Return whether there is room for more pending batches of one author."""
         # A batch that is larger than the limit must still get through eventually.
         if not self.pending:
             return True
-        return self._pending.admits_from(batch.feed.author, batch.footprint)
+        size = sum([batch.footprint for batch in batches])
+        return self._pending.admits_from(batches[0].feed.author, size)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the memory usage of the pending and the persisted batches."""

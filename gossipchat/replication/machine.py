@@ -18,7 +18,7 @@ The design is explained in docs/explanation/replication.md.
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from itertools import chain, islice
+from itertools import chain, groupby, islice
 from random import Random
 
 from gossipchat import effects as shared
@@ -492,14 +492,22 @@ class Replication:
     def _receive_batches(
         self, sender: Neighbor, frame: frames.Batches, now: float
     ) -> list[Effect]:
-        """Accept batches in order, and close the link at the first invalid one."""
+        """Accept batches in order, and close the link at the first malformed one."""
         effects: list[Effect] = []
         removals = self._removals
         try:
-            for encoded in frame.batches:
-                if removals and self._inventory.is_restricted(claimed_author(encoded)):
-                    effects += removals.receive(sender, encoded, now)
-                else:
+            for author, group in groupby(frame.batches, claimed_author):
+                batches = list(group)
+                if removals and self._inventory.is_restricted(author):
+                    for encoded in batches:
+                        effects += removals.receive(sender, encoded, now)
+                    continue
+                if len(batches) > 1 and frame.branch is None:
+                    accepted = intake.receive_run(self.state, batches, sender, now)
+                    if accepted is not None:
+                        effects += accepted
+                        continue
+                for encoded in batches:
                     effects += intake.receive(
                         self.state, encoded, sender.link, now, branch=frame.branch
                     )

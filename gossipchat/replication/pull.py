@@ -24,7 +24,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from gossipchat.effects import Gap
-from gossipchat.log.batch import Batch
+from gossipchat.log.batch import Batch, footprint_of
 from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
@@ -39,9 +39,6 @@ from gossipchat.wire.frames import (
     Lack,
     Want,
 )
-
-MAX_REQUESTED_ENTRIES = 4096
-"""Maximum number of entries requested from one neighbor, however small they are."""
 
 MAX_LINKS_PER_FEED = 4
 """Maximum number of neighbors that one feed is requested from at the same time. Each
@@ -340,8 +337,7 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     if state.inventory.cache.is_disk_behind or now < state.backfill_paused_until:
         return
 
-    window = int(config.max_wanted_bytes / state.mean_entry_bytes)
-    window = min(MAX_REQUESTED_ENTRIES, max(1, window))
+    window = _window_size(state)
     outstanding = sum(request.ranges.size for request in neighbor.requests.values())
     free_entries = window - outstanding
     free_feeds = config.max_wanted_feeds - len(neighbor.requests)
@@ -360,6 +356,18 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
         chosen[page.feed] = chosen.get(page.feed, NO_RANGES).union(page.entries)
     for feed, ranges in chosen.items():
         _request(neighbor, feed, ranges, now, urgent=False)
+
+
+def _window_size(state: ReplicationState) -> int:
+    """
+    Return how many entries may be requested from one neighbor at a time.
+
+    The network can deliver history much faster than it is written. Requesting more than
+    fits in the memory for pending batches would only get it dropped and sent again.
+    """
+    sources = sum(bool(neighbor.offers) for neighbor in state.neighbors)
+    share = state.config.max_wanted_bytes / max(1, sources)
+    return max(1, int(share / footprint_of(int(state.mean_entry_bytes), entries=1)))
 
 
 class _Page(NamedTuple):

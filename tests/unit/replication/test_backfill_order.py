@@ -20,7 +20,7 @@ DAY = 1000
 TODAY = 100 * DAY
 SMALL_WINDOW: dict[str, Any] = {
     "page_entries": 4,
-    "max_wanted_bytes": 8192,
+    "max_wanted_bytes": 100_000,
     "max_wanted_feeds": 8,
 }
 """Settings that scale the window down to about 50 entries, to match the histories."""

@@ -147,10 +147,10 @@ def test_batch_that_could_not_be_persisted_is_forgotten_until_it_is_resent() -> 
     assert BatchesArrived((BATCHES[0],)) in node.receive_batches(1, BATCHES[0])
 
 
-def test_invalid_batch_closes_the_link_but_earlier_batches_are_accepted() -> None:
+def test_malformed_batch_closes_the_link_but_earlier_batches_are_accepted() -> None:
     node = ReplicationHarness(1, 2)
 
-    effects = node.receive(1, Batches((BATCHES[0].encoded, TAMPERED)))
+    effects = node.receive(1, Batches((BATCHES[0].encoded, BATCHES[1].encoded[:-1])))
 
     assert EndLink(1, "bad run") in effects
     assert Count("dropped.invalid_batch") in effects

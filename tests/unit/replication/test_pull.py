@@ -11,6 +11,7 @@ from gossipchat.effects import (
     Stalled,
     TimerFired,
 )
+from gossipchat.log.batch import footprint_of
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import CorruptionFound, LinkEnded
@@ -29,8 +30,8 @@ from tests.unit.replication.builders import (
 )
 
 BATCHES = make_batches(1, 10, entries=10)
-ASSUMED_ENTRY_BYTES = 512
-"""The entry size that a node assumes until it has received some."""
+ASSUMED_ENTRY_BYTES = footprint_of(512, entries=1)
+"""The memory per entry that a node assumes until it has received some."""
 
 
 def node_with_offers(last: int, links: int = 2, **settings: Any) -> ReplicationHarness:
@@ -104,7 +105,7 @@ def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:
 
 
 def test_long_history_is_split_across_a_limited_number_of_neighbors() -> None:
-    node = node_with_offers(100, links=6, page_entries=10, max_wanted_bytes=1000)
+    node = node_with_offers(100, links=6, page_entries=10, max_wanted_bytes=200_000)
     assert [link for link, _want in take_wants(node)] == [1]
 
     node.receive_batches(1, BATCHES[-1])
@@ -134,7 +135,8 @@ def test_request_window_shrinks_when_entries_are_large() -> None:
     node = node_with_offers(40, links=1, max_wanted_bytes=20 * ASSUMED_ENTRY_BYTES)
     assert take_wants(node) == [(1, want(21, 40))]
 
-    node.receive_batches(1, *make_batches(1, 40, size=30_000)[20:])
+    for batch in make_batches(1, 40, size=30_000)[20:]:
+        node.receive_batches(1, batch)
     assert take_wants(node) == [(1, want(20, 20))]
 
 
