@@ -1,4 +1,4 @@
-"""Background jobs that verify, trim and salvage the database in small steps."""
+"""Background jobs that trim and salvage the database in small steps."""
 
 import os
 from collections import defaultdict
@@ -24,19 +24,17 @@ from gossipchat.platforms import open_unless_symlink
 from gossipchat.replication.allowance import UPTIME_COUNTER
 from gossipchat.replication.events import CorruptionFound, Salvaged, UptimeCounted
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.repair import salvage, verify_batches
+from gossipchat.store.repair import salvage
 from gossipchat.store.store import Store
 from gossipchat.types import EntryId, FeedId
 
 log = Logger("gossipchat")
 
 FIRST_CHECK_DELAY = 10.0
-"""Seconds from startup until the database is verified. The first check for expired
-messages also happens within this time."""
+"""Maximum seconds from startup until the first check for expired messages."""
 
 STEP_PAUSE = 0.25
-"""Seconds between steps of verifying or trimming, which keeps the job to about 3% of a
-CPU core."""
+"""Seconds between steps of trimming, which keeps the job to about 3% of a CPU core."""
 
 UPTIME_INTERVAL = 600
 """Seconds between the steps in which uptime is counted, and allowances grow."""
@@ -73,25 +71,10 @@ class StoreMaintenance(Struct):
     warnings: dict[str, str]
     """The node's active warnings by kind. The jobs add and remove their own."""
 
-    async def check(self, last_n: int) -> None:
-        """
-        Verify every stored batch once, and request corrupt ones from other members.
-
-        Args:
-            last_n: The highest arrival number at startup. Later batches were verified
-                when they arrived.
-        """
-        await deferLater(self.reactor, FIRST_CHECK_DELAY)
-        steps = verify_batches(self.store.reader, last_n)
-        try:
-            while (corruptions := await self._next_step(steps)) is not None:
-                for corruption in corruptions:
-                    _log_corruption(corruption)
-                    self.feed(corruption)
-                await deferLater(self.reactor, STEP_PAUSE)
-        except GossipChatError as exc:
-            self.warnings["check"] = str(exc)
-            log.error("cannot verify the database: {error}", error=str(exc))
+    def report_corruption(self, corruption: CorruptionFound) -> None:
+        """Request a corrupt batch from other members. Call this on any thread."""
+        self.reactor.callFromThread(_log_corruption, corruption)
+        self.reactor.callFromThread(self.feed, corruption)
 
     async def trim(self, config: StoreConfig) -> None:
         """Periodically delete the entries that are older than ``max_age``."""

@@ -914,13 +914,16 @@ class RunningMember:
         if not self.has_chat:
             return []
         replication = self.peer.replication
-        return retention_warnings(
+        warnings = retention_warnings(
             is_nearly_full=self.store.is_nearly_full,
             excess_bytes=self.store.excess_bytes,
         ) + limit_warnings(
             feed_limit_used=replication.feed_limit_used,
             own_allowance_used=replication.own_allowance_used,
         )
+        if self.store.corruption and not self.store.failure:
+            warnings.append(self.store.corruption)
+        return warnings
 
     def _refusals(self) -> Iterator[str]:
         """Describe every reason for which the node is refusing messages."""
@@ -1131,7 +1134,7 @@ class RunningMember:
             feed=self.driver.feed,
             warnings=self._warnings.local,
         )
-        self._add_job(maintenance.check, stored.last_n)
+        self.store.reader.on_corruption = maintenance.report_corruption
         store_config = self.settings.config_for("store")
         self.store.on_erased = self.driver.feed_from_thread
         self.store.on_paused = self.driver.feed_from_thread

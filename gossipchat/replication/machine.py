@@ -571,8 +571,12 @@ class Replication:
         enclosing = self._inventory[feed_id].segment_at(segment.first)
         if enclosing is None or enclosing.last < segment.last:
             # The batch has been deleted or moved since it was checked. If it is still
-            # stored, the check after the next restart reports it again.
+            # stored, the next read reports it again.
             return
+        if any(
+            part.first == segment.first for part in self._inventory[feed_id].corrupt
+        ):
+            return  # Several reads were in progress.
         with self._inventory.removing(feed_id, segment.first, segment.last) as feed:
             feed.add(corrupt=[segment])
         lost = span(segment.first, segment.last)

@@ -67,6 +67,30 @@ MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
 """An SQL condition on ``entries`` that matches bodies with the msgpack key
 ``attachment``. It also matches a mention of someone named "attachment"."""
 
+
+def _add_range(run: str, step: int) -> str:
+    """Build the statements that add a batch to ``boundaries``, or subtract it."""
+    return f"""
+        INSERT INTO boundaries
+        VALUES ({run}.feed, {run}.first - 1, {step}), ({run}.feed, {run}.last, {-step})
+        ON CONFLICT DO UPDATE SET step = step + excluded.step;
+        DELETE FROM boundaries
+        WHERE feed = {run}.feed AND seq = {run}.first - 1 AND step = 0;
+        DELETE FROM boundaries
+        WHERE feed = {run}.feed AND seq = {run}.last AND step = 0;
+    """
+
+
+_MENTIONED_WORDS = """json_each(
+    '[' || replace(json_quote({row}.mentions), ' ', '","') || ']'
+)"""
+
+_FORGET_MENTIONS = f"""
+    DELETE FROM mentioned
+    WHERE word IN (SELECT value FROM {_MENTIONED_WORDS.format(row="old")})
+        AND n = old.n;
+"""
+
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
@@ -103,6 +127,17 @@ SCHEMA = f"""
         WHERE id = old.feed AND signed != epoch
             AND (root_first IS NULL OR root_first > old.first);
     END;
+
+    -- Where each feed's stored ranges start and end, so that startup need not read its
+    -- batches. A batch adds 1 at the sequence number before it and -1 at its last one,
+    -- so the rows between consecutive batches cancel out.
+    CREATE TABLE boundaries (
+        feed INTEGER, seq INTEGER, step INTEGER NOT NULL, PRIMARY KEY (feed, seq)
+    ) STRICT, WITHOUT ROWID;
+    CREATE TRIGGER range_added AFTER INSERT ON runs BEGIN {_add_range("new", 1)} END;
+    CREATE TRIGGER range_deleted AFTER DELETE ON runs BEGIN {_add_range("old", -1)} END;
+    CREATE TRIGGER range_moved AFTER UPDATE OF feed, first, last ON runs
+        BEGIN {_add_range("old", -1)} {_add_range("new", 1)} END;
 
     -- The deletion keys that this node has seen, which outlive their batches.
     CREATE TABLE deletions (
@@ -177,10 +212,24 @@ SCHEMA = f"""
     CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
     CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
+    CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
     CREATE INDEX entries_by_target ON entries (target) WHERE target IS NOT NULL;
-    CREATE INDEX entries_by_mention ON entries (conversation, n, sender, mentions)
-        WHERE mentions IS NOT NULL;
+
+    -- An index of the words in entries.mentions.
+    CREATE TABLE mentioned (
+        word TEXT, n INTEGER, conversation INTEGER NOT NULL, PRIMARY KEY (word, n)
+    ) STRICT, WITHOUT ROWID;
+    CREATE INDEX mentioned_by_conversation ON mentioned (word, conversation, n);
+    CREATE TRIGGER mentions_added AFTER INSERT ON entries
+        WHEN new.mentions IS NOT NULL BEGIN
+        INSERT OR IGNORE INTO mentioned SELECT value, new.n, new.conversation
+        FROM {_MENTIONED_WORDS.format(row="new")};
+    END;
+    CREATE TRIGGER mentions_deleted AFTER DELETE ON entries
+        WHEN old.mentions IS NOT NULL BEGIN {_FORGET_MENTIONS} END;
+    CREATE TRIGGER mentions_erased AFTER UPDATE OF erased ON entries
+        WHEN old.mentions IS NOT NULL BEGIN {_FORGET_MENTIONS} END;
 
     -- Each shard's words are in a table named words_ID, which search creates.
     CREATE TABLE shards (
@@ -298,8 +347,11 @@ def pack_reference(target: Reference) -> bytes:
 def kind_in(kinds: Iterable[MessageKind]) -> str:
     """Build an SQL condition on ``entries`` for some kinds of message."""
     # Literals, unlike parameters, let SQLite choose a partial index.
-    quoted = ", ".join(f"'{MessageKind(kind)}'" for kind in kinds)
-    return f"kind IN ({quoted})"
+    quoted = [f"'{MessageKind(kind)}'" for kind in kinds]
+    if len(quoted) == 1:
+        # SQLite does not see that this is the same as an IN with one value.
+        return f"kind = {quoted[0]}"
+    return f"kind IN ({', '.join(quoted)})"
 
 
 def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -> Any:

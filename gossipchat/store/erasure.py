@@ -127,6 +127,8 @@ class Eraser:
         has_backlog: Whether ``step`` may have work to do.
         originals: The former encodings of the batches that were erased. The caller
             takes them after each transaction.
+        corrupt: The feed and first sequence number of each batch that was too corrupt
+            to be erased. The caller takes them too.
         has_left_traces: Whether stored text was overwritten. The caller resets this.
     """
 
@@ -134,6 +136,7 @@ class Eraser:
         self._database = database
         self.has_backlog = self._is_anything_queued()
         self.originals: list[bytes] = []
+        self.corrupt: list[tuple[FeedId, int]] = []
         self.has_left_traces = False
         self._placeholders: list[Reference] = []
 
@@ -201,6 +204,12 @@ class Eraser:
             self._enqueue_messages(target.author, [target])
             self.has_backlog = True
 
+    def handle_repair(self, n: int) -> None:
+        """Queue a repaired batch, which may have missed a deletion while corrupt."""
+        self._database.execute(f"{_ENQUEUE} VALUES (?)", (n,))
+        self.has_backlog = True
+        self._record_traces()
+
     def _erase_arrival(self, stored: StoredBatch) -> StoredBatch:
         erased = erase_batch(stored, self._keys_for(stored.batch))
         if erased is not stored:
@@ -247,16 +256,25 @@ class Eraser:
             if read_bytes >= MAX_STEP_BYTES:
                 break
             self._database.execute("DELETE FROM erasure_queue WHERE n = ?", (n,))
-            # A corrupt batch is erased when it has been fetched again.
-            with suppress(DecodeError):
+            try:
                 run = self._read_run(n)
                 read_bytes += len(run.batch.encoded)
                 written_bytes += self._erase_run(run)
+            except DecodeError:
+                # The batch is erased when it has been fetched again.
+                self.corrupt.append(self._position_of(n))
         self.has_backlog = self._is_anything_queued()
         return written_bytes
 
     def _is_anything_queued(self) -> bool:
         return bool(fetch_value(self._database, "SELECT 1 FROM erasure_queue LIMIT 1"))
+
+    def _position_of(self, n: int) -> tuple[FeedId, int]:
+        author, epoch, first = self._database.execute(
+            "SELECT author, epoch, first FROM runs JOIN feeds ON id = feed WHERE n = ?",
+            (n,),
+        ).fetchone()
+        return FeedId(author, to_unsigned(epoch)), first
 
     def _read_run(self, n: int) -> _Run:
         feed_row, author, epoch, encoded = self._database.execute(

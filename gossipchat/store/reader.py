@@ -11,8 +11,7 @@ from __future__ import annotations
 
 import json
 import sqlite3
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
@@ -44,9 +43,17 @@ from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
+from gossipchat.replication.events import CorruptionFound
+from gossipchat.store.batch_rows import (
+    SELECT_BATCHES,
+    BatchRow,
+    describe_corruption,
+    parse_batch,
+)
 from gossipchat.store.database import (
     FILE_SUFFIXES,
     MAY_HAVE_ATTACHMENT,
+    corruption_error,
     fetch_value,
     kind_in,
     pack_reference,
@@ -198,11 +205,15 @@ class Reader:
     A query raises ``UsageError`` if its arguments are invalid, and ``sqlite3.Error`` or
     ``DecodeError`` if the disk fails or the data is corrupt. A limit below 1 gives an
     empty result.
+
+    Attributes:
+        on_corruption: Called for each corrupt batch that ``batches`` skips.
     """
 
     def __init__(self, database: sqlite3.Connection, path: Path) -> None:
         self.database = database
         self.path = path
+        self.on_corruption: Callable[[CorruptionFound], None] = lambda _: None
 
     # --- Messages ---------------------------------------------------------------------
 
@@ -276,11 +287,7 @@ class Reader:
         parameters["before"] = min(
             _MAX_INTEGER if before is None else before, _MAX_INTEGER
         )
-        where = f"""
-            n IN (
-                SELECT n FROM entries INDEXED BY attachments WHERE {MAY_HAVE_ATTACHMENT}
-            ) AND {in_scope} AND n < :before ORDER BY n DESC
-        """
+        where = f"{MAY_HAVE_ATTACHMENT} AND {in_scope} AND n < :before ORDER BY n DESC"
         candidates = self.select(where, MAX_SEQ, **parameters)
         limiter = PageLimiter()
         page: list[ChatMessage] = []
@@ -512,12 +519,12 @@ class Reader:
         Return the batches of a feed that overlap a range of sequence numbers, in order.
 
         The total size is limited to ``max_bytes``, except that the first batch is
-        always included.
+        always included. Corrupt batches are reported to ``on_corruption`` instead.
         """
         lowest_first = max(first - MAX_BATCH_ENTRIES + 1, 1)
         rows = self.database.execute(
-            """
-            SELECT encoded FROM runs JOIN feeds ON feeds.id = runs.feed
+            f"""
+            {SELECT_BATCHES}
             WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ? AND last >= ?
             ORDER BY first
             """,
@@ -525,11 +532,18 @@ class Reader:
         )
         batches: list[Batch] = []
         total_bytes = 0
-        for (encoded,) in rows:
-            total_bytes += len(encoded)
+        for row in map(BatchRow._make, rows):
+            total_bytes += len(row.encoded)
             if batches and total_bytes > max_bytes:
                 break
-            batches.append(Batch.parse(encoded).with_feed(feed))
+            try:
+                batch = parse_batch(row)
+            except DecodeError as exc:
+                raise corruption_error(self.path, str(exc)) from None
+            if batch is None:
+                self.on_corruption(describe_corruption(self.database, feed, row))
+            else:
+                batches.append(batch.with_feed(feed))
         return batches
 
     def lock_of(self, entry_id: EntryId) -> bytes | None:
@@ -539,9 +553,8 @@ class Reader:
         The result is None if the entry has no lock, is not stored or is corrupt.
         """
         seq = entry_id.seq
-        with suppress(DecodeError):
-            for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
-                return batch.entries()[seq - batch.first].lock
+        for batch in self.batches(entry_id.feed, seq, seq, max_bytes=0):
+            return batch.entries()[seq - batch.first].lock
         return None
 
     def bytes_on_disk(self) -> int:

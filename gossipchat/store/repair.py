@@ -3,14 +3,13 @@ Detect corruption in the database and recover from it.
 
 There are two kinds of corruption:
 
-- **The file is inconsistent.** ``check_file`` detects this at startup. ``move_aside``
-  then renames the file, which is never deleted, and creates a new database. While the
-  node runs, ``salvage`` reads the intact batches from the old file, and replication
-  fetches the rest.
-- **A byte inside a batch has changed.** SQLite does not notice this, but neighbors
-  would, and they would close every link on which the batch was sent. After each
-  startup, ``verify_batches`` therefore checks all signatures, and a corrupt batch is
-  fetched again. The messages that were derived from it are left as they are.
+- **The file is inconsistent.** A query that runs into this marks the database, and at
+  the next startup ``move_aside`` renames the file, which is never deleted, and creates
+  a new database. While the node runs, ``salvage`` reads the intact batches from the old
+  file, and replication fetches the rest.
+- **A byte inside a batch has changed.** This is noticed when the batch is read (see
+  ``batch_rows``). The batch is then fetched again instead of being sent. The messages
+  that were derived from it are left as they are.
 """
 
 import errno
@@ -21,17 +20,13 @@ from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
-from typing import NamedTuple
 
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.errors import DecodeError
-from gossipchat.log.batch import Batch, verify_batch
-from gossipchat.log.entry import GENESIS
-from gossipchat.log.feed import Segment
+from gossipchat.log.batch import Batch
 from gossipchat.platforms import move_file
-from gossipchat.replication.events import CorruptionFound
 from gossipchat.store import tables
 from gossipchat.store.database import (
     FILE_SUFFIXES,
@@ -42,16 +37,12 @@ from gossipchat.store.database import (
     get_mark,
     prepare,
     set_mark,
-    to_unsigned,
 )
 from gossipchat.store.erasure import read_deletions, write_deletions
-from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey, FeedId
+from gossipchat.types import AuthorKey
 
-# These limits keep each step down to a few milliseconds of signature verification.
-VERIFY_STEP_BATCHES = 32
-VERIFY_STEP_ENTRIES = 512
 SALVAGE_STEP_BYTES = 32 * 1024
+"""Size of the batches in one step, whose signatures take milliseconds to check."""
 
 _SELECT_BATCHES_FROM = (
     "SELECT n, encoded FROM runs WHERE n >= :start ORDER BY n"
@@ -59,35 +50,28 @@ _SELECT_BATCHES_FROM = (
 )
 
 
-class _BatchRow(NamedTuple):
-    """A row of the ``runs`` table, joined with its feed."""
-
-    n: int
-    feed_row: int
-    author: AuthorKey
-    epoch: int
-    signed_epoch: int
-    first: int
-    last: int
-    tip: bytes
-    encoded: bytes
-
-
 # --- Detecting corruption -------------------------------------------------------------
 
 
-def check_file(database: sqlite3.Connection, path: Path) -> None:
+def check_file(database: sqlite3.Connection, path: Path, *, is_suspect: bool) -> None:
     """
-    Check the structure of the database file. This takes seconds for a long history.
+    Check whether the database file has to be replaced.
+
+    Args:
+        database: A connection to the database.
+        path: The database file.
+        is_suspect: Whether another program has written the file, for example to restore
+            a backup. The structure of the whole file is then checked, which takes
+            seconds for a long history.
 
     Raises:
         StoreCorruptError: The check failed, or corruption was found in an earlier run.
         sqlite3.Error: The file cannot be read.
     """
-    # quick_check does not compare indexes with their tables, so it can miss corruption
-    # that a query has run into.
     if get_mark(database, "damaged"):
         raise corruption_error(path, "corruption was detected in an earlier run")
+    if not is_suspect:
+        return
     result = fetch_value(database, "PRAGMA quick_check(1)")
     if result != "ok":
         raise corruption_error(path, str(result).splitlines()[-1])
@@ -111,69 +95,6 @@ def is_readable(path: Path, open_files: ExitStack) -> bool:
     except OSError as exc:
         return exc.errno != errno.EIO
     return True
-
-
-def verify_batches(reader: Reader, last_n: int) -> Iterator[list[CorruptionFound]]:
-    """
-    Verify the signatures of the stored batches, in small steps.
-
-    Args:
-        reader: The reader to query.
-        last_n: The arrival number at which to stop.
-
-    Yields:
-        The corrupt batches that were found in each step.
-
-    Raises:
-        StoreCorruptError: A batch is intact but does not match the rest of its row.
-    """
-    verified_up_to = 0
-    while rows := _read_batch_rows(reader, after=verified_up_to, last_n=last_n):
-        corrupt = []
-        for row in rows:
-            if not _is_intact(row, reader.path):
-                corrupt.append(_describe_corruption(reader, row))
-            verified_up_to = row.n
-            next_n = row.n + row.last - row.first + 1
-            if next_n >= rows[0].n + VERIFY_STEP_ENTRIES:
-                break
-        yield corrupt
-
-
-def _read_batch_rows(reader: Reader, after: int, last_n: int) -> list[_BatchRow]:
-    rows = reader.database.execute(
-        "SELECT n, feed, author, epoch, signed, first, last, tip, encoded"
-        " FROM runs JOIN feeds ON id = feed WHERE n > ? AND n <= ? ORDER BY n LIMIT ?",
-        (after, last_n, VERIFY_STEP_BATCHES),
-    )
-    return [_BatchRow._make(row) for row in rows]
-
-
-def _is_intact(row: _BatchRow, path: Path) -> bool:
-    try:
-        batch = Batch.parse(row.encoded)
-        tip = verify_batch(batch)
-    except DecodeError:
-        return False
-    signed = FeedId(row.author, to_unsigned(row.signed_epoch))
-    expected = (signed, row.first, row.last, row.tip)
-    if (batch.signed, batch.first, batch.last, tip) != expected:
-        raise corruption_error(path, "a batch does not match its stored metadata")
-    return True
-
-
-def _describe_corruption(reader: Reader, row: _BatchRow) -> CorruptionFound:
-    # The batch's own bytes cannot be trusted, so take prev from the batch before it.
-    prev = fetch_value(
-        reader.database,
-        "SELECT tip FROM runs WHERE feed = ? AND last = ?",
-        row.feed_row,
-        row.first - 1,
-    )
-    segment = Segment(first=row.first, last=row.last, prev=prev or GENESIS, tip=row.tip)
-    return CorruptionFound(
-        feed=FeedId(row.author, to_unsigned(row.epoch)), segment=segment
-    )
 
 
 # --- Replacing the database -----------------------------------------------------------

@@ -6,7 +6,6 @@ import sqlite3
 from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
-from typing import NamedTuple
 
 from msgspec import field
 
@@ -31,6 +30,7 @@ from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.accounting import read_received
+from gossipchat.store.batch_rows import SELECT_BATCHES, BatchRow, parse_batch
 from gossipchat.store.database import (
     PREV_HASH,
     fetch_value,
@@ -86,15 +86,6 @@ class StoredState(StoredChat, frozen=True):
     """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None
     """The database file that was replaced, until its batches have been salvaged."""
-
-
-class _BatchRange(NamedTuple):
-    """A range of sequence numbers that consecutive batches cover without a gap."""
-
-    first: int
-    last: int
-    last_batch_first: int
-    """The first sequence number of the last batch."""
 
 
 def read_state(
@@ -231,34 +222,39 @@ def _read_last_hlc(database: sqlite3.Connection, feed_row: int) -> int:
 
 
 def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:
-    batch = "FROM runs WHERE feed = ? AND first = ?"
-    for first, last, last_batch_first in _read_batch_ranges(database, feed_row):
-        prev = fetch_value(database, f"SELECT {PREV_HASH} {batch}", feed_row, first)
-        tip = fetch_value(database, f"SELECT tip {batch}", feed_row, last_batch_first)
-        yield Segment(first=first, last=last, prev=prev, tip=tip)
+    for first, last in _read_ranges(database, feed_row):
+        prev = fetch_value(
+            database,
+            f"SELECT {PREV_HASH} FROM runs WHERE feed = ? AND first = ?",
+            feed_row,
+            first,
+        )
+        columns = database.execute(
+            f"{SELECT_BATCHES} WHERE feeds.id = ? AND first <= ?"
+            " ORDER BY first DESC LIMIT 1",
+            (feed_row, last),
+        ).fetchone()
+        last_batch = BatchRow._make(columns)
+        # This raises if the tip is corrupt, which would make the next batch look like
+        # a fork.
+        parse_batch(last_batch)
+        yield Segment(first=first, last=last, prev=prev, tip=last_batch.tip)
 
 
-def _read_batch_ranges(
+def _read_ranges(
     database: sqlite3.Connection, feed_row: int
-) -> list[_BatchRange]:
-    entry_count, first, last_batch_first, last = database.execute(
-        "SELECT sum(last - first + 1), min(first), max(first), max(last)"
-        " FROM runs WHERE feed = ?",
-        (feed_row,),
-    ).fetchone()
-    # Batches never overlap, so the feed has no gaps if their lengths add up.
-    if entry_count and entry_count == last - first + 1:
-        return [_BatchRange(first=first, last=last, last_batch_first=last_batch_first)]
-
-    ranges: list[_BatchRange] = []
-    for first, last in database.execute(
-        "SELECT first, last FROM runs WHERE feed = ? ORDER BY first", (feed_row,)
-    ):
-        range_first = first
-        if ranges and ranges[-1].last + 1 == first:
-            range_first = ranges.pop().first
-        ranges.append(_BatchRange(first=range_first, last=last, last_batch_first=first))
-    return ranges
+) -> Iterator[tuple[int, int]]:
+    """Yield the first and last sequence numbers of each gapless part of a feed."""
+    first = 0
+    depth = 0
+    for seq, step in database.execute(
+        "SELECT seq, step FROM boundaries WHERE feed = ? ORDER BY seq", (feed_row,)
+    ).fetchall():
+        if not depth:
+            first = seq + 1
+        depth += step
+        if not depth:
+            yield first, seq
 
 
 def _read_recent_order_keys(

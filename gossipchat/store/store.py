@@ -149,6 +149,7 @@ class Store:
 
     Attributes:
         failure: A message for the user while writes are failing, and otherwise empty.
+        corruption: A message for the user once the file has been found to be corrupt.
         counts: What retention has done since startup: ``deleted.REASON`` counts
             entries, and ``refused.writes`` counts rejected writes. The writer replaces
             the whole object, so any thread can read it.
@@ -165,6 +166,7 @@ class Store:
     ) -> None:
         self.path = path
         self.failure = ""
+        self.corruption = ""
         self.counts: Counter[str] = Counter()
         self.on_erased: Callable[[BatchesErased], None] = _ignore
         self.on_paused: Callable[[AuthorsPaused], None] = _ignore
@@ -299,12 +301,10 @@ class Store:
     def _open_or_replace(
         self, wall_ms: int, local_author: AuthorKey | None
     ) -> StoredState:
-        # Reading the file also warms the page cache. SQLite's integrity check reads
-        # pages in random order, which is several times slower from a cold disk.
-        with ExitStack() as open_files:
-            is_readable = repair.is_readable(self.path, open_files)
         with suppress(StoreCorruptError):
             return self._open_database(wall_ms, local_author)
+        with ExitStack() as open_files:
+            is_readable = repair.is_readable(self.path, open_files)
         old_path = repair.move_aside(self.path, wall_ms)
         notice = repair.recovery_notice(old_path, is_disk_failing=not is_readable)
         state = self._open_database(wall_ms, local_author)
@@ -328,16 +328,21 @@ class Store:
     def _load_state(self, wall_ms: int, local_author: AuthorKey | None) -> StoredState:
         connection = self._connection
         database.prepare(connection, self.path)
-        repair.check_file(connection, self.path)
-        if startup.has_lost_wal(connection, self.path):
-            set_mark(connection, "unscrubbed", 1)
+        is_copy = not local_feed.is_marker_intact(connection, self.path)
+        is_suspect = is_copy or startup.has_lost_wal(connection, self.path)
+        repair.check_file(connection, self.path, is_suspect=is_suspect)
         database.upgrade(connection, self.path)
+        # In one transaction, so that a file that turns out to be corrupt is unchanged.
+        connection.execute("BEGIN IMMEDIATE")
+        if is_suspect:
+            set_mark(connection, "unscrubbed", 1)
         trim_members(connection, DiskBudget.of(max_bytes=0).members)
         local_feed.check_marker(connection, self.path)
         next_n = startup.resume_arrival_numbers(connection)
         state = startup.read_state(
             connection, wall_ms, last_n=next_n - 1, local_author=local_author
         )
+        connection.execute("COMMIT")
         self._tables = LogTables(connection, next_n, local_author)
         self._inodes_at_open = self._inodes()
         self._size_limit = SizeLimit(connection, self.path, self._tables.retention)
@@ -734,6 +739,8 @@ class Store:
 
     def _mark_corrupt(self) -> None:
         """Make the next startup replace the database."""
+        error = database.corruption_error(self.path, "a part of it is unreadable")
+        self.corruption = str(error)
         with suppress(sqlite3.Error):
             set_mark(self._connection, "damaged", 1)
 
@@ -862,6 +869,11 @@ class Store:
         if eraser.originals:
             self.on_erased(BatchesErased(originals=tuple(eraser.originals)))
             eraser.originals = []
+        while eraser.corrupt:
+            # Reading a corrupt batch reports it, so that it is fetched again.
+            feed, seq = eraser.corrupt.pop()
+            read = partial(Reader.batches, feed=feed, first=seq, last=seq, max_bytes=0)
+            self.read(read, _ignore)
 
     def _is_erasure_due(self) -> bool:
         if self._round_started_at is not None:

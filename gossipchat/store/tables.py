@@ -343,9 +343,12 @@ class LogTables:
         n, first, last, tip = overlapping
         if (first, last, tip) != (batch.first, batch.last, batch.tip):
             raise StoreError("another branch of the feed is stored at this position")
-        self.database.execute(
-            "UPDATE runs SET encoded = ? WHERE n = ?", (batch.encoded, n)
+        updated = self.database.execute(
+            "UPDATE runs SET encoded = ?1 WHERE n = ?2 AND encoded != ?1",
+            (batch.encoded, n),
         )
+        if updated.rowcount:
+            self.eraser.handle_repair(n)
         return True
 
     def _record_new_batch(

@@ -9,9 +9,10 @@ count can resume from the previous one.
 
 from __future__ import annotations
 
+import heapq
 import json
 from collections.abc import Iterator
-from itertools import islice
+from itertools import groupby, islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -28,11 +29,10 @@ from gossipchat.store.reader import (
     PartialRoom,
     Readable,
     Reader,
-    ScopeFilter,
     scope_filter,
 )
-from gossipchat.store.rows import EVERYONE, reply_marker
-from gossipchat.types import AuthorKey
+from gossipchat.store.rows import EVERYONE, ConversationType, reply_marker
+from gossipchat.types import AuthorKey, batched
 
 MAX_COUNT = 100
 """Number of unread messages or mentions in a conversation at which counting stops."""
@@ -133,24 +133,11 @@ def recent_mentions(
     """
     person = readable.person
     is_readable, parameters = scope_filter(readable)
-    is_candidate, words = _mention_filter(person, devices)
-    # The subquery is answered from the index alone, without reading any messages.
-    candidates = reader.select(
-        f"""
-        {is_readable} AND {_FROM_OTHERS} AND n IN (
-            SELECT n FROM entries INDEXED BY entries_by_mention
-            WHERE mentions IS NOT NULL AND ({is_candidate})
-        ) ORDER BY n DESC
-        """,
-        MAX_CANDIDATES,
-        ignored=json.dumps([person, *muted]),
-        **words,
-        **parameters,
-    )
-    in_rooms = (
-        message
-        for message in candidates
-        if not isinstance(message.conversation, DirectConversation)
+    in_rooms = _select_mentioning(
+        reader,
+        _mention_words(person, devices),
+        f"{is_readable} AND type != '{ConversationType.DIRECT}' AND {_FROM_OTHERS}",
+        {"ignored": json.dumps([person, *muted]), **parameters},
     )
     limiter = PageLimiter()
     found: dict[int, ChatMessage] = {}
@@ -215,23 +202,19 @@ def _find_unread(
 
 def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     in_conversation, parameters = scope_filter(query.part or query.conversation)
-    has_word, word_parameters = _mention_filter(query.person, query.devices)
-    rows = reader.database.execute(
-        f"""
-        SELECT n FROM entries INDEXED BY entries_by_mention
-        WHERE {in_conversation} AND mentions IS NOT NULL
-        AND n > :after - {MAX_EDIT_LEAD} AND (n > :after OR kind = 'edit')
-        AND ({has_word})
-        AND {_FROM_OTHERS} ORDER BY n DESC LIMIT {MAX_CANDIDATES}
-        """,
+    candidates = _select_mentioning(
+        reader,
+        _mention_words(query.person, query.devices),
+        f"{in_conversation} AND n > :after - {MAX_EDIT_LEAD}"
+        " AND (n > :after OR kind = 'edit')"
+        f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
         {
             "after": query.read_marker,
-            **word_parameters,
             "ignored": _ignored_senders(query),
+            "read_positions": query.read_positions,
             **parameters,
         },
     )
-    candidates = _select_by_arrival(reader, query, tuple(n for (n,) in rows))
     found: set[int] = set()
     targets = _edits_as_targets(reader, query.part, candidates)
     for message in _still_visible(reader, targets):
@@ -246,14 +229,28 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     return tuple(sorted(found, reverse=True))
 
 
-def _mention_filter(person: PersonId, devices: tuple[AuthorKey, ...]) -> ScopeFilter:
-    """Build an SQL condition for messages that may mention or reply to a person."""
-    words = [person, EVERYONE, *map(reply_marker, devices)]
-    parameters: dict[str, object] = {
-        f"word{index}": word for index, word in enumerate(words)
-    }
-    condition = " OR ".join(f"instr(mentions, :{name})" for name in parameters)
-    return ScopeFilter(condition=condition, parameters=parameters)
+def _mention_words(person: PersonId, devices: tuple[AuthorKey, ...]) -> list[str]:
+    """Return the words in ``entries.mentions`` that may refer to a person."""
+    return [person, EVERYONE, *map(reply_marker, devices)]
+
+
+def _select_mentioning(
+    reader: Reader, words: list[str], condition: str, parameters: dict[str, object]
+) -> Iterator[ChatMessage]:
+    """Yield the entries that mention one of some words, last arrival first."""
+    query = f"""
+        SELECT n FROM mentioned CROSS JOIN entries USING (n, conversation)
+        CROSS JOIN feeds ON feeds.id = feed
+        CROSS JOIN conversations ON conversations.id = conversation
+        WHERE word = :word AND {condition} ORDER BY n DESC
+    """
+    cursors = [
+        reader.database.execute(query, {"word": word, **parameters}) for word in words
+    ]
+    merged = (n for (n,), _ in groupby(heapq.merge(*cursors, reverse=True)))
+    where = "n IN (SELECT value FROM json_each(:numbers)) ORDER BY n DESC"
+    for numbers in batched(islice(merged, MAX_CANDIDATES), MAX_COUNT):
+        yield from reader.select(where, len(numbers), numbers=json.dumps(numbers))
 
 
 def _edits_as_targets(

@@ -95,15 +95,22 @@ def test_corrupt_batch_is_repaired_while_the_node_runs(lab: Lab) -> None:
     )
     corrupted = encoded[:-1] + bytes([encoded[-1] ^ 4])
     execute_sql(ben, "UPDATE runs SET encoded = ? WHERE n = ?", corrupted, row_number)
+    anna.stop()
     ben.restart()
 
+    # Only ben can supply the newcomer, so he has to read the batch.
+    cleo = lab.start("cleo", seeds=[ben])
     lab.wait_for(
         lambda: "are corrupt on disk" in ben.output(), "corruption is detected"
     )
-    lab.wait_for(lambda: ben.entries() == anna.entries(), "the batch is refetched")
-    lab.wait_for(lambda: ben.ids() == sent_ids, "ben's history is complete")
+    anna.restart()
+    lab.wait_for(
+        lambda: execute_sql(ben, "SELECT 1 FROM runs WHERE encoded = ?", encoded),
+        "the batch is refetched",
+    )
+    lab.wait_for(lambda: cleo.ids() == sent_ids, "cleo's history is complete")
     assert arrivals(ben) == original_arrivals, "a message was delivered twice"
-    lab.wait_for(lambda: ben.texts() == anna.texts(), "the histories match")
+    assert ben.texts() == anna.texts() == cleo.texts()
 
 
 def arrivals(node: NodeProcess) -> list[tuple[int, str]]:

@@ -1,4 +1,4 @@
-"""Tests for the background jobs that verify, trim and salvage the database."""
+"""Tests for the background jobs that trim and salvage the database."""
 
 from pathlib import Path
 from typing import Any
@@ -7,7 +7,6 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.errors import StoreError
-from gossipchat.log.feed import Segment
 from gossipchat.membership.events import PersistCounter
 from gossipchat.node.maintenance import (
     FIRST_CHECK_DELAY,
@@ -19,7 +18,7 @@ from gossipchat.node.maintenance import (
     StoreMaintenance,
     shorten_log,
 )
-from gossipchat.replication.events import CorruptionFound, Salvaged, UptimeCounted
+from gossipchat.replication.events import Salvaged, UptimeCounted
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId
 from tests.unit.node.builders import Reactor
@@ -28,7 +27,6 @@ from tests.unit.store.builders import make_author, make_entry
 MIB = 2**20
 AUTHOR = make_author()
 BATCHES = [AUTHOR.compose([make_entry()]) for _ in range(4)]
-CORRUPTION = CorruptionFound(AUTHOR.feed, Segment.of(BATCHES[2]))
 
 
 class Harness(Reactor):
@@ -44,7 +42,6 @@ class Harness(Reactor):
         self.results = list(results)
         self.fed: list[Any] = []
         self.ok = True
-        self.reader = None
         store: Any = self
         self.maintenance = StoreMaintenance(
             reactor=self, store=store, feed=self.fed.append, warnings={}
@@ -67,27 +64,6 @@ class Harness(Reactor):
 
     def end_salvage(self) -> None:
         self.fed.append("salvage ended")
-
-
-@pytest.mark.parametrize(
-    ("last_step", "expected_warnings"),
-    [
-        pytest.param(None, [], id="finishes"),
-        pytest.param(StoreError("disk error"), ["disk error"], id="fails"),
-    ],
-)
-def test_database_check_runs_once_in_small_steps_and_reports_corrupt_batches(
-    last_step: object, expected_warnings: list[str]
-) -> None:
-    harness = Harness([CORRUPTION], last_step, "never read")
-
-    harness.start(harness.maintenance.check(last_n=100))
-    assert len(harness.results) == 2
-
-    harness.pump([STEP_PAUSE] * 9)
-    assert harness.results == ["never read"]
-    assert harness.fed == [CORRUPTION]
-    assert list(harness.maintenance.warnings.values()) == expected_warnings
 
 
 def test_retention_job_keeps_running_after_a_failure() -> None:

@@ -22,7 +22,6 @@ from gossipchat.replication.events import Event, Load, Loaded, SendFrames
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
-from gossipchat.store.repair import verify_batches
 from gossipchat.store.startup import read_state
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId
@@ -34,7 +33,7 @@ from tests.unit.replication.builders import (
     batches_frame,
     key,
 )
-from tests.unit.store.builders import WALL, make_entry, persist_request
+from tests.unit.store.builders import WALL, corrupt_batches, make_entry, persist_request
 
 SEEDS = range(20)
 NODE_COUNT = 3
@@ -151,7 +150,7 @@ class Node:
 
     def check_database(self) -> None:
         """Check that the batches are intact, and that a restart changes nothing."""
-        assert not any(verify_batches(self._reader, last_n=10**9))
+        assert not corrupt_batches(self._reader)
         digest = self.digest()
         self.start()
         assert self.digest() == digest

@@ -29,18 +29,18 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.search_query import parse_query
 from gossipchat.identity.person import OWNER, AccountId, person_id
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry
+from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import Author
-from gossipchat.replication.events import FloorRaised
+from gossipchat.replication.events import CorruptionFound, FloorRaised
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import SHARD_SIZE, fetch_value
+from gossipchat.store.database import SHARD_SIZE, fetch_value, to_unsigned
 from gossipchat.store.reader import Reader, Scope
 from gossipchat.store.rows import conversation_from_id
 from gossipchat.store.search import indexed_up_to, search
 from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
 from gossipchat.store.tables import Fact
-from gossipchat.types import AuthorKey, EntryId, Reference, RoomName
+from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName
 
 T = TypeVar("T")
 
@@ -278,6 +278,17 @@ class BlockingStore:
         """Wait until all entries are in the search index."""
         last_n = self.fetch_value("SELECT max(n) FROM entries")
         wait_until(lambda: self.read(lambda r: indexed_up_to(r.database)) >= last_n)
+
+
+def corrupt_batches(reader: Reader) -> list[CorruptionFound]:
+    """Read every stored batch, and return the reports of the corrupt ones."""
+    reports: list[CorruptionFound] = []
+    checker = Reader(reader.database, reader.path)
+    checker.on_corruption = reports.append
+    feeds = reader.database.execute("SELECT author, epoch FROM feeds").fetchall()
+    for author, epoch in feeds:
+        checker.batches(FeedId(author, to_unsigned(epoch)), 1, MAX_SEQ, 1 << 40)
+    return reports
 
 
 def call_and_wait(method: Callable[..., None], *args: object) -> Any:

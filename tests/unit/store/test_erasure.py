@@ -3,7 +3,6 @@
 import os
 from collections.abc import Iterator
 from contextlib import suppress
-from itertools import chain
 
 import pytest
 from msgspec.structs import replace
@@ -27,10 +26,9 @@ from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, Segment, branch_of, derive_deletion_key
-from gossipchat.replication.events import BatchesErased
+from gossipchat.replication.events import BatchesErased, CorruptionFound
 from gossipchat.store.database import get_mark
 from gossipchat.store.erasure import MAX_BATCHES_PER_STEP
-from gossipchat.store.repair import verify_batches
 from gossipchat.types import AuthorKey, FeedId, Reference
 from tests.unit.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
@@ -41,6 +39,7 @@ from tests.unit.store.builders import (
     LOBBY,
     WALL,
     BlockingStore,
+    corrupt_batches,
     make_author,
     make_entry,
     persist_request,
@@ -117,7 +116,7 @@ def assert_is_erased_from_files(store: BlockingStore) -> None:
     """
     wait_until(lambda: not store.fetch_value("SELECT count(*) FROM erasure_queue"))
     wait_until(lambda: not store.read(lambda r: get_mark(r.database, "unerased")))
-    corrupt = store.read(lambda reader: list(chain(*verify_batches(reader, MAX_SEQ))))
+    corrupt = store.read(corrupt_batches)
     assert not corrupt
     assert not is_in_files(store)
 
@@ -305,8 +304,11 @@ def test_repaired_batch_does_not_bring_a_deleted_body_back(
     ann = Sender()
     message = ann.send(SENSITIVE)
     store.put(message)
-    store.restart("UPDATE runs SET encoded = x'00'")
+    store.restart("UPDATE runs SET encoded = CAST(x'00' || encoded AS BLOB)")
+    reports: list[CorruptionFound] = []
+    store.reader.on_corruption = reports.append
     store.put(ann.delete(message))
+    wait_until(lambda: reports)
 
     assert store.put(message).already_stored == (0,)
 

@@ -10,7 +10,6 @@ from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.replication.events import Load, Loaded
-from gossipchat.store.repair import verify_batches
 from gossipchat.types import EntryId, FeedId, Reference
 from tests.unit.replication.builders import ReplicationHarness
 from tests.unit.store.builders import (
@@ -20,6 +19,7 @@ from tests.unit.store.builders import (
     WALL,
     BlockingStore,
     call_and_wait,
+    corrupt_batches,
     make_author,
     make_entry,
     persist_request_with,
@@ -196,7 +196,7 @@ def deliver(
 
 
 def report_corruption(replication: ReplicationHarness, store: BlockingStore) -> None:
-    for corruption in next(verify_batches(store.reader, last_n=9)):
+    for corruption in corrupt_batches(store.reader):
         replication.handle(corruption)
 
 
@@ -243,4 +243,4 @@ def test_same_entries_with_other_batch_boundaries_are_a_fork(
         branch_id(whole): ((1, 3),),
         branch_id(TRUNK): ((1, 2),),
     }
-    assert not any(verify_batches(store.reader, last_n=9))
+    assert not corrupt_batches(store.reader)

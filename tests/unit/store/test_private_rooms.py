@@ -45,11 +45,12 @@ from gossipchat.log.clock import MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
-from gossipchat.store.repair import move_aside, verify_batches
+from gossipchat.store.repair import move_aside
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables, read_rule_changes
 from gossipchat.types import AuthorKey, RoomName, batched
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
+from tests.unit.store.builders import corrupt_batches
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 
 MEMBER = TeamRank.MEMBER
@@ -94,7 +95,7 @@ def test_invited_person_sees_the_inviter_and_can_join_or_decline() -> None:
     assert ann.members() == "ann bob"
     assert not dan.chat.private_rooms.by_name
     for node in (ann, bob, cat, dan):
-        assert not any(verify_batches(node.reader, 10**6))
+        assert not corrupt_batches(node.reader)
 
 
 def test_invitation_shares_history_only_on_request() -> None:

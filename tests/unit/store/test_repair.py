@@ -14,12 +14,14 @@ from gossipchat.log.feed import Segment
 from gossipchat.membership.events import PersistCounter
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.store.database import SCHEMA_VERSION, get_mark
+from gossipchat.store.local_feed import MARKER_SUFFIX
 from gossipchat.store.migrations import FIRST_VERSION
-from gossipchat.store.repair import salvage, verify_batches
+from gossipchat.store.repair import salvage
 from tests.unit.store.builders import (
     LOBBY,
     WALL,
     BlockingStore,
+    corrupt_batches,
     make_author,
     make_entry,
     persist_request_with,
@@ -57,21 +59,11 @@ def batches(store: BlockingStore) -> list[Batch]:
 
 
 def find_corruption(store: BlockingStore) -> list[CorruptionFound]:
-    return store.read(lambda reader: list(chain(*verify_batches(reader, last_n=999))))
+    return store.read(corrupt_batches)
 
 
 def salvaged_batches(path: Path | None) -> list[Batch]:
     return list(chain(*salvage(path))) if path else []
-
-
-def test_intact_batches_are_verified_in_small_steps(
-    store: BlockingStore, batches: list[Batch]
-) -> None:
-    for _ in range(6):
-        store.write(*["long"] * 256)
-
-    assert list(verify_batches(store.reader, last_n=64)) == [[]] * 2
-    assert list(verify_batches(store.reader, last_n=9999)) == [[]] * 12
 
 
 @pytest.mark.parametrize(
@@ -91,6 +83,8 @@ def test_corrupt_batch_is_repaired_without_changing_its_messages(
     batch = batches[seq - 1]
     store.restart(f"UPDATE runs SET encoded = {corrupt_value} WHERE first = {seq}")
     assert find_corruption(store) == [CorruptionFound(batch.feed, Segment.of(batch))]
+    intact = [other for other in batches if other != batch]
+    assert store.reader.batches(batch.feed, 1, 300, max_bytes=10**6) == intact
 
     # The batch is reported as already stored, so that users do not see it twice.
     assert store.put(batch).already_stored == (0,)
@@ -117,17 +111,25 @@ def test_corruption_found_by_a_query_causes_a_rebuild_at_the_next_startup(
     store.wait_for_index()
     state = store.restart(*CORRUPTION_MISSED_AT_STARTUP[corruption])
 
-    # SQLite 3.44 and later detect some of these cases at startup.
-    if sqlite3.sqlite_version_info < (3, 44) or not state.salvage_from:
-        with pytest.raises(StoreCorruptError, match="restart the node"):
-            find_corruption(store)
-            store.search("hello")
-            store.read(
-                lambda reader: reader.history(LOBBY, None, None, 999, False, None)
-            )
-        store.restart()
+    assert state.salvage_from is None
+
+    with pytest.raises(StoreCorruptError, match="restart the node"):
+        find_corruption(store)
+        store.search("hello")
+        store.read(lambda reader: reader.history(LOBBY, None, None, 999, False, None))
+    wait_until(lambda: "restart the node" in store.raw.corruption)
+    store.restart()
 
     assert salvaged_batches(store.state.salvage_from) == batches
+
+
+def test_corrupt_hash_at_the_end_of_a_feed_causes_a_rebuild_at_startup(
+    store: BlockingStore, batches: list[Batch]
+) -> None:
+    """The feed's next batch would otherwise look like a fork."""
+    state = store.restart("UPDATE runs SET tip = zeroblob(32) WHERE first = 300")
+
+    assert salvaged_batches(state.salvage_from) == batches
 
 
 def test_messages_are_still_stored_if_indexing_fails(store: BlockingStore) -> None:
@@ -241,6 +243,8 @@ def test_salvage_recovers_every_batch_outside_the_corrupt_pages(
     row_id_offset = content.rindex(b"\x81\x17", 0, content.rindex(batches[150].encoded))
     content[row_id_offset] = 255
     store.path.write_bytes(content)
+    # The node checks the whole file only if it looks like a restored backup.
+    Path(f"{store.path}{MARKER_SUFFIX}").unlink()
     old_path = store.path.with_name("chat.db.damaged-20260921-141320")
 
     state = store.restart()

@@ -1,0 +1,223 @@
+"""Tests that routine operations do no more work in a long history than a short one."""
+
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from gossipchat.chat.attachments import Attachment
+from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, Say
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.search_query import parse_query
+from gossipchat.identity.person import PersonId
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.store.database import get_mark
+from gossipchat.store.reader import Readable, Reader, Scope
+from gossipchat.store.search import search
+from gossipchat.store.unread import UnreadQuery, count_unread, recent_mentions
+from gossipchat.types import Reference, RoomName
+from tests.unit.store.builders import (
+    ANN_ID,
+    BOB,
+    BOB_ID,
+    LOBBY,
+    WALL,
+    BlockingStore,
+    make_author,
+    make_entry,
+    open_store,
+    wait_until,
+)
+from tests.unit.store.test_erasure import Sender
+
+MESSAGES_PER_SHARD = 500
+SHORT_SHARDS = 2
+LONG_SHARDS = 8
+PAGE = 20
+
+MESSAGE_INTERVAL_MS = 3_600_000
+OLDEST_ID = make_author().feed.entry(1)
+QUIET = PublicRoom(RoomName("#quiet"))
+CARL_ID = PersonId("c" * 32)
+"""A person who is mentioned only once, in the oldest message."""
+EVERYTHING = Readable(person=BOB_ID)
+ATTACHMENT = Attachment(size=1, digest=bytes(32), key=bytes(32), name="notes")
+
+IO_COUNTERS = Path("/proc/self/io")
+
+Histories = tuple[BlockingStore, BlockingStore]
+
+
+def entry_number(number: int, age: int) -> Entry:
+    """Build a message. Every few of them have a mention, a file or a parent."""
+    wall_ms = WALL - age * MESSAGE_INTERVAL_MS
+    if number == 0:
+        oldest = Say(text="@carl common rare", mentions={"carl": CARL_ID})
+        return make_entry(body=oldest, wall_ms=wall_ms, token="first")
+    if number == 1:
+        return make_entry("the topic", kind="topic", wall_ms=wall_ms)
+    text = f"common word{number}"
+    oldest_hlc = (wall_ms - number * MESSAGE_INTERVAL_MS) << 16
+    bodies = [
+        Say(text=f"@bob {text}", mentions={"bob": BOB_ID}),
+        Say(text=text, attachment=ATTACHMENT),
+        Say(text=text, reply_to=Reference(OLDEST_ID, oldest_hlc)),
+        Say(text=text),
+    ]
+    return make_entry(body=bodies[number % 4], wall_ms=wall_ms, token=f"t{number}")
+
+
+def write_history(store: BlockingStore, shards: int) -> None:
+    """Write one message per batch in a single feed, which has a gap near its end."""
+    count = shards * MESSAGES_PER_SHARD
+    long_ago_ms = WALL - (count + 1) * MESSAGE_INTERVAL_MS
+    quiet = make_entry("common", room=QUIET.id, wall_ms=long_ago_ms)
+    store.write(quiet, by=make_author(BOB))
+    for first in range(0, count, MESSAGES_PER_SHARD):
+        numbers = range(first, first + MESSAGES_PER_SHARD)
+        batches = [store.ann.compose([entry_number(n, count - n)]) for n in numbers]
+        store.put(*batches, is_local=True)
+        store.start_next_shard()
+    store.ann.compose([make_entry("lost")])
+    store.write("after the gap")
+    store.wait_for_index()
+    store.restart()
+
+
+@pytest.fixture(scope="module")
+def histories(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Histories]:
+    directory = tmp_path_factory.mktemp("histories")
+    with (
+        open_store(directory / "short") as short,
+        open_store(directory / "long") as long,
+    ):
+        write_history(short, SHORT_SHARDS)
+        write_history(long, LONG_SHARDS)
+        yield short, long
+
+
+def count_steps(store: BlockingStore, query: Callable[[Reader], object]) -> int:
+    """Return the number of instructions that SQLite executes for a query."""
+    steps = 0
+
+    def on_step() -> None:
+        nonlocal steps
+        steps += 1
+
+    assert store.read(query), "the query found nothing"
+    store.reader.database.set_progress_handler(on_step, 1)
+    try:
+        store.read(query)
+    finally:
+        store.reader.database.set_progress_handler(None, 1)
+    return steps
+
+
+def bytes_read_by(operation: Callable[[], object]) -> int:
+    def total() -> int:
+        return int(re.findall(r"rchar: (\d+)", IO_COUNTERS.read_text())[0])
+
+    before = total()
+    operation()
+    return total() - before
+
+
+def search_for(
+    reader: Reader,
+    words: str,
+    scope: Scope = EVERYTHING,
+    sender: PersonId | None = None,
+) -> object:
+    terms = parse_query(words).terms if words else ()
+    return search(reader, terms, scope, PAGE, sender)
+
+
+def unread_of(reader: Reader, person: PersonId) -> object:
+    query = UnreadQuery(person=person, conversation=LOBBY, read_marker=0)
+    return count_unread(reader, query, newest=MAX_SEQ).mentions
+
+
+def mentions_of(reader: Reader, person: PersonId) -> object:
+    readable = Readable(person=person)
+    return recent_mentions(reader, readable, devices=(), muted=frozenset(), limit=PAGE)
+
+
+A_WEEK_AGO = WALL - 168 * MESSAGE_INTERVAL_MS
+
+QUERIES: dict[str, Callable[[Reader], object]] = {
+    "conversations": lambda r: r.conversations(EVERYTHING),
+    "open a room": lambda r: r.history(LOBBY, None, None, PAGE, False, HISTORY_KINDS),
+    "topic": lambda r: r.history(LOBBY, None, None, 1, False, [MessageKind.TOPIC]),
+    "after a message": lambda r: r.history(LOBBY, OLDEST_ID, None, PAGE, True, None),
+    "after a date": lambda r: r.history(LOBBY, A_WEEK_AGO, None, PAGE, True, None),
+    "before a date": lambda r: r.history(LOBBY, None, A_WEEK_AGO, PAGE, False, None),
+    "latest arrivals": lambda r: r.messages(EVERYTHING, None, PAGE),
+    "resume a stream": lambda r: r.messages(LOBBY, 5, PAGE),
+    "last arrival": lambda r: r.last_arrival(LOBBY, None, A_WEEK_AGO)[0],
+    "message": lambda r: r.message(OLDEST_ID, EVERYTHING),
+    "token": lambda r: r.find_by_token(ANN_ID, "t400"),
+    "batches": lambda r: r.batches(OLDEST_ID.feed, 500, MAX_SEQ, max_bytes=5000),
+    "files": lambda r: r.attachments(EVERYTHING, None, PAGE),
+    "files in a room": lambda r: r.attachments(LOBBY, None, PAGE),
+    "no files": lambda r: not r.attachments(QUIET, None, PAGE),
+    "many unread mentions": lambda r: unread_of(r, BOB_ID),
+    "one unread mention": lambda r: unread_of(r, CARL_ID),
+    "many mentions": lambda r: mentions_of(r, BOB_ID),
+    "one mention": lambda r: mentions_of(r, CARL_ID),
+    "common word": lambda r: search_for(r, "common"),
+    "common word in a room": lambda r: search_for(r, "common", LOBBY),
+    "common word from someone": lambda r: search_for(r, "common", sender=ANN_ID),
+}
+
+EXHAUSTIVE_SEARCHES: dict[str, Callable[[Reader], object]] = {
+    "rare word": lambda r: search_for(r, "rare"),
+    "absent word": lambda r: not search_for(r, "absent"),
+    "quiet room": lambda r: search_for(r, "common", QUIET),
+    "quiet sender": lambda r: search_for(r, "", sender=BOB_ID),
+}
+
+
+@pytest.mark.parametrize("name", QUERIES)
+def test_query_does_the_same_work_in_a_longer_history(
+    histories: Histories, name: str
+) -> None:
+    short, long = (count_steps(store, QUERIES[name]) for store in histories)
+    assert long < 1.2 * short
+
+
+@pytest.mark.parametrize("name", EXHAUSTIVE_SEARCHES)
+def test_search_with_few_results_visits_each_shard_but_not_each_message(
+    histories: Histories, name: str
+) -> None:
+    short, long = (count_steps(store, EXHAUSTIVE_SEARCHES[name]) for store in histories)
+    assert long - short < (LONG_SHARDS - SHORT_SHARDS) * MESSAGES_PER_SHARD
+
+
+@pytest.mark.skipif(not IO_COUNTERS.exists(), reason="requires Linux's I/O counters")
+def test_restart_reads_no_more_of_a_longer_history(histories: Histories) -> None:
+    short, long = (bytes_read_by(store.restart) for store in histories)
+    assert long < 1.3 * short
+
+
+@pytest.mark.skipif(not IO_COUNTERS.exists(), reason="requires Linux's I/O counters")
+def test_deleting_a_message_reads_no_more_of_a_longer_history(
+    histories: Histories,
+) -> None:
+    def bytes_to_delete(store: BlockingStore) -> int:
+        sender = Sender(make_author(epoch=8))
+        message = sender.send("delete me")
+        store.put(message)
+        store.wait_for_index()
+        store.restart()
+
+        def delete() -> None:
+            store.put(sender.delete(message))
+            wait_until(
+                lambda: not store.read(lambda r: get_mark(r.database, "unerased"))
+            )
+
+        return bytes_read_by(delete)
+
+    short, long = map(bytes_to_delete, histories)
+    assert long < 1.3 * short
