@@ -19,7 +19,7 @@ from gossipchat.node.rooms import RoomService
 from gossipchat.store.reader import ConversationScope, PartialRoom, Readable
 from gossipchat.types import AuthorKey
 
-MAX_FORMER_DEVICES = 32
+MAX_FORMER_DEVICES = 256
 """Maximum number of a person's former devices that are checked for replies. A reply to
 a message from one of these devices counts as a mention of the person."""
 

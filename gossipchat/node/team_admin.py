@@ -11,13 +11,14 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
 from twisted.internet.defer import DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
 from gossipchat.errors import GossipChatError, RefusedError, StoreError, short_repr
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.changes import sign_device_list
+from gossipchat.identity.roster.changes import CutoffsTooLargeError, sign_device_list
 from gossipchat.identity.roster.edits import (
     NotPermittedError,
     NotPrimaryDeviceError,
@@ -33,14 +34,13 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     public_key_of,
 )
-from gossipchat.log.chains import CutoffTip
+from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.node.async_utils import Unsubscribe, Watchers, call_in_worker, deferred
 from gossipchat.node.data_dir import read_json, write_json
 from gossipchat.node.member import RunningMember
 from gossipchat.node.people import PeopleService
 from gossipchat.node.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.roster_text import RosterText
-from gossipchat.team.budgets import has_room_for_automatic_removal
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey
@@ -117,6 +117,8 @@ class TeamAdmin:
         self._watchers: Watchers[None] = Watchers()
         self._is_removing_leavers = False
         self._is_stopped = False
+        self._lossy_edit: RosterEdit | None = None
+        """The edit for which the user was last warned that it hides messages."""
 
     # --- Reading ----------------------------------------------------------------------
 
@@ -201,6 +203,12 @@ class TeamAdmin:
         warnings = [
             f"{change.text} See `gossipchat team`." for change in self.void_changes()
         ]
+        if self._team.is_nearly_full:
+            warnings.append(
+                "the team's roster is nearly full, so people who ask to leave are no"
+                " longer removed automatically; the owner can make room by removing"
+                " whoever flooded it, with `gossipchat remove NICK --discard all`"
+            )
         path = self.stored_recovery_key()
         if path is not None:
             warnings.append(
@@ -223,7 +231,8 @@ class TeamAdmin:
 
         An edit can undo earlier changes. The caller then shows the returned
         ``PendingReview`` to the user, and calls again with ``keep`` set to the changes
-        that should stay in effect.
+        that should stay in effect. That call can return a second review, if the edit
+        turns out to hide messages.
 
         Args:
             edit: The edit.
@@ -289,7 +298,7 @@ class TeamAdmin:
                 leaving=[
                     tip
                     for proof in entry.devices
-                    for tip in editor.tips[proof.device][:1]
+                    for tip in self._latest_tip(proof.device)
                 ],
             )
             await self._publish([request])
@@ -327,14 +336,20 @@ class TeamAdmin:
         return key
 
     def _editor(self, recovery_key: Ed25519PrivateKey | None) -> RosterEditor:
-        cutoff_tips = self._member.peer.replication.cutoff_tips
+        tips_of = self._member.peer.replication.cutoff_tips
         return RosterEditor(
             roster=self.roster,
             person=self._people.owner,
             key=self._member.transport.identity,
-            tips={device: cutoff_tips(device) for device in self.roster.devices},
+            tips={device: tips_of(device) for device in self.roster.devices},
             recovery_key=recovery_key,
         )
+
+    def _latest_tip(self, device: AuthorKey) -> list[CutoffTip]:
+        """Return the tip of a device's newest entry, as a list that may be empty."""
+        feeds = self._member.peer.replication.feeds_by(device)
+        newest = sorted(feeds, key=lambda feed: feed.last_hlc)[-1:]
+        return sorted(cutoff_tips(newest))[-1:]
 
     async def _apply(
         self, editor: RosterEditor, edit: RosterEdit, keep: Collection[str] | None
@@ -343,12 +358,22 @@ class TeamAdmin:
         in_thread = self._member.transport.in_thread
         review: list[RosterStatement] = await in_thread(editor.review, edit)
         deposed = editor.deposed_owner(edit)
-        if keep is None and (review or deposed):
-            return self._describe_review(review, deposed)
+        if keep is None:
+            self._lossy_edit = None
+            if review or deposed:
+                return self._describe_review(review, deposed)
 
         ratified = set(keep or ())
         approved = {item.id for item in review if item.id.hex() in ratified}
-        await self._publish(await in_thread(editor.sign, edit, approved))
+        editor = replace(editor, may_truncate=edit == self._lossy_edit)
+        try:
+            statements = await in_thread(editor.sign, edit, approved)
+        except CutoffsTooLargeError as exc:
+            self._lossy_edit = edit
+            kept = [item for item in review if item.id in approved]
+            pending = self._describe_review(kept, deposed=None)
+            return pending._replace(warning=f"{str(exc).capitalize()}.")
+        await self._publish(statements)
         discarded = [item.id.hex() for item in review if item.id not in approved]
         if discarded:
             # The edit has succeeded, even if the disk is now full.
@@ -446,8 +471,7 @@ class TeamAdmin:
         signer = self.roster.people.get(self._people.owner)
         if signer is None or signer.primary != self._member.key:
             return False
-        is_admin = signer.role >= TeamRank.ADMIN
-        return is_admin and has_room_for_automatic_removal(self.roster, signer)
+        return signer.role >= TeamRank.ADMIN and not self._team.is_nearly_full
 
     def _has_entries(self, person: PersonId, tips: Iterable[CutoffTip]) -> bool:
         """
@@ -457,11 +481,11 @@ class TeamAdmin:
         leave. A removal preserves only the entries that its signer has, so signing it
         before they all arrive would hide the person's latest messages.
         """
-        cutoff_tips = self._member.peer.replication.cutoff_tips
+        tips_of = self._member.peer.replication.cutoff_tips
+        devices = self._people.devices_of(person)
+        # The order leaves the highest sequence number of each feed.
         stored = {
-            tip.epoch: tip.seq
-            for device in self._people.devices_of(person)
-            for tip in cutoff_tips(device)
+            tip.epoch: tip.seq for device in devices for tip in sorted(tips_of(device))
         }
         return all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
 

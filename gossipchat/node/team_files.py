@@ -9,6 +9,7 @@ therefore leaves either the old state or the new one.
 
 import os
 import shutil
+from hashlib import sha256
 from pathlib import Path
 from threading import Lock
 
@@ -22,7 +23,7 @@ from gossipchat.platforms import move_file, sync_directory
 from gossipchat.team.stored import StoredTeam, TeamRevision
 
 STATE_FILE = "state.msgpack"
-FORMAT_VERSION = 1
+FORMAT_VERSION = 2
 
 
 class _Header(Struct):
@@ -31,6 +32,8 @@ class _Header(Struct):
 
 class _State(_Header):
     team: StoredTeam
+    checksum: bytes
+    """Detects corruption, because the statements are not verified again at startup."""
 
 
 class TeamFile:
@@ -99,11 +102,14 @@ def read_team(data: Path) -> StoredTeam | None:
                 f"{path} has format {version}, but this version of gossipchat reads"
                 f" format {FORMAT_VERSION}; run the version that wrote it"
             )
-        return msgpack.decode(content, type=_State).team
+        state = msgpack.decode(content, type=_State)
     except OSError as exc:
         raise StoreError(f"cannot read {path}: {exc.strerror}") from None
     except (msgspec.DecodeError, ValueError, RecursionError):
         raise corrupt_team_error(data) from None
+    if state.checksum != _checksum(state.team):
+        raise corrupt_team_error(data)
+    return state.team
 
 
 def write_team(data: Path, stored: StoredTeam) -> None:
@@ -152,4 +158,9 @@ def corrupt_team_error(data: Path) -> StoreError:
 
 
 def _encode(stored: StoredTeam) -> bytes:
-    return msgpack.encode(_State(version=FORMAT_VERSION, team=stored))
+    state = _State(version=FORMAT_VERSION, team=stored, checksum=_checksum(stored))
+    return msgpack.encode(state)
+
+
+def _checksum(stored: StoredTeam) -> bytes:
+    return sha256(msgpack.encode(stored)).digest()

@@ -5,18 +5,25 @@ The roster's rules limit the statements under each grant, but not the number of 
 Each rank therefore has a budget of its own, so a flood at one rank displaces nothing at
 another. Within a budget, the grants that use the most space lose statements first.
 
-Unlike a ``gossipchat.memory.Budget``, the choice depends only on the statements and not
-on the order in which they arrived. Otherwise nodes would disagree about the roster.
+The choice depends only on the statements and not on the order in which they arrived.
+Otherwise nodes would disagree about the roster.
 """
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
-from gossipchat.identity.roster.evaluation import RosterPerson, TeamRoster, evaluate
+from gossipchat.identity.roster.evaluation import (
+    MAX_LARGE_STATEMENTS,
+    SMALL_STATEMENT_BYTES,
+    TeamRoster,
+    evaluate,
+)
 from gossipchat.identity.roster.statements import (
+    MAX_RATIFIED,
     DeviceList,
+    RosterGrant,
     RosterStatement,
     StatementId,
     Team,
@@ -33,26 +40,25 @@ class StatementClass(Enum):
     ADMIN = "admin"
     DEVICE_LIST = "device_list"
     VOID = "void"
-    """Statements that have no effect, such as anything that a removed device signs."""
+    """Statements that have no effect, such as anything that a removed device signs, and
+    the device lists of people who have since left or been given a new grant."""
 
 
 StatementLimits = Mapping[StatementClass, int]
 
 DEFAULT_LIMITS: StatementLimits = {
-    StatementClass.ROOT: 2 * MIB,
-    StatementClass.OWNER: 8 * MIB,
-    StatementClass.ADMIN: 8 * MIB,
-    StatementClass.DEVICE_LIST: 4 * MIB,
-    StatementClass.VOID: 2 * MIB,
+    StatementClass.ROOT: 8 * MIB,
+    StatementClass.OWNER: 32 * MIB,
+    StatementClass.ADMIN: 32 * MIB,
+    StatementClass.DEVICE_LIST: 16 * MIB,
+    StatementClass.VOID: 16 * MIB,
 }
-"""The memory limit for each class of statement, as estimated by ``size_of``. 8 MiB hold
-about 3,000 invitations. The statements take at most a quarter as much space on disk."""
+"""The memory limit for each class of statement, as estimated by ``size_of``. Ten years
+of a team of 200 take at most two thirds of any class, even if one person signs
+everything. The statements take at most a quarter as much space on disk."""
 
-MAX_AUTOMATIC_REMOVAL_BYTES = MIB // 2
-"""Once the removals that an admin has signed reach this size (about 200 removals),
-their node stops acting on requests to leave automatically. A malicious admin can invent
-people who ask to leave, and must not use up the space that the owner needs to remove
-that admin."""
+NEARLY_FULL = 0.75
+"""The share of a limit beyond which the roster counts as nearly full."""
 
 _GRANT_CLASSES = {
     TeamRank.ROOT: StatementClass.ROOT,
@@ -107,19 +113,27 @@ def fits(
     )
 
 
-def has_room_for_automatic_removal(roster: TeamRoster, signer: RosterPerson) -> bool:
+def is_nearly_full(roster: TeamRoster, limits: StatementLimits) -> bool:
     """
-    Return whether an admin's node may still remove people who ask to leave.
+    Return whether the valid statements are approaching any of the roster's limits.
 
-    The node does so automatically, until the removals that the admin has signed reach
-    ``MAX_AUTOMATIC_REMOVAL_BYTES``.
+    Nodes then warn their users, and stop removing the people who ask to leave. A
+    malicious admin can invent such people, and must not use up the space that the owner
+    needs to remove that admin.
     """
-    used = sum(
-        size_of(statement)
-        for statement in roster.counting.values()
-        if statement.body.authority == signer.grant and not statement.body.devices
+    sizes: Counter[StatementClass] = Counter()
+    grants = 0
+    large = 0
+    for statement in roster.counting.values():
+        sizes[_class_of(roster, statement)] += size_of(statement)
+        grants += isinstance(statement.body, RosterGrant)
+        large += len(statement.encoded) > SMALL_STATEMENT_BYTES
+    # The number of grants also bounds what any one signer has used of their own limit.
+    return (
+        grants > NEARLY_FULL * MAX_RATIFIED
+        or large > NEARLY_FULL * MAX_LARGE_STATEMENTS
+        or any(size > NEARLY_FULL * limits[key] for key, size in sizes.items())
     )
-    return used < MAX_AUTOMATIC_REMOVAL_BYTES
 
 
 def size_of(statement: RosterStatement) -> int:

@@ -2,10 +2,11 @@
 Synchronize the roster statements and the cluster key of two linked nodes.
 
 Each node sends a ``RosterDigest`` when the link opens and whenever its statements
-change. If the digests differ, it makes a *pass* over the space of statement IDs: a
-``RosterQuery`` lists the IDs that it has in a range, and the peer responds with the
-statements that are not listed. A node drops statements whose signers it does not know
-yet, so it makes another pass whenever either digest has changed since the last one
+change. If the digests differ, it makes a *pass* over the ranges of statement IDs whose
+hashes differ: a ``RosterQuery`` lists the IDs that it has in a range, and the peer
+responds with the statements that are not listed. Catching up therefore costs little,
+however many statements there are. A node drops statements whose signers it does not
+know yet, so it makes another pass whenever either digest has changed since the last one
 began. Links are reliable, and a new link starts afresh, so nothing needs a timeout.
 """
 
@@ -13,12 +14,14 @@ from bisect import bisect_right
 
 from msgspec import Struct
 
-from gossipchat.memory import KIB
 from gossipchat.team.keys import ClusterKey
-from gossipchat.team.snapshot import RosterSnapshot
+from gossipchat.team.snapshot import RosterSnapshot, bucket_of
 from gossipchat.wire.frames import (
     MAX_QUERY_IDS,
+    MAX_STATEMENT_FRAME_BYTES,
     MAX_STATEMENTS_PER_FRAME,
+    ROSTER_BUCKET_BYTES,
+    ROSTER_BUCKETS,
     RosterDigest,
     RosterQuery,
     RosterStatements,
@@ -26,8 +29,9 @@ from gossipchat.wire.frames import (
     TeamFrame,
 )
 
-PAGE_BYTES = 64 * KIB
-"""Maximum size of the statements in a response, unless there is only one."""
+PAGE_BYTES = MAX_STATEMENT_FRAME_BYTES
+"""Maximum size of the statements in a response. Pages are large, because a new device
+evaluates the whole roster again after each one."""
 
 FIRST_ID = bytes(32)
 LAST_ID = b"\xff" * 32
@@ -42,6 +46,8 @@ class Exchange(Struct):
     been verified."""
     digest: bytes | None = None
     """The hash of its roster statements that the peer last announced."""
+    buckets: bytes = b""
+    """The hashes of the buckets of statement IDs that came with ``digest``."""
     query: RosterQuery | None = None
     """The peer's query, until we have responded to it."""
     _sent_key: ClusterKey | None = None
@@ -65,28 +71,32 @@ class Exchange(Struct):
             frames.append(SignedKey(encoded=key.encoded))
         if snapshot.digest != self._sent_digest:
             self._sent_digest = snapshot.digest
-            frames.append(RosterDigest(digest=snapshot.digest))
+            frames.append(
+                RosterDigest(digest=snapshot.digest, buckets=snapshot.buckets)
+            )
         return frames
 
     def next_query(self, snapshot: RosterSnapshot) -> RosterQuery | None:
         """Return a query to send, if the peer may have statements that we lack."""
         if self.is_awaiting_response or self.digest in (None, snapshot.digest):
             return None
-        if self._cursor == LAST_ID:
-            digests = (snapshot.digest, self.digest or b"")
-            if digests == self._compared:
-                return None
+        self._skip_equal_buckets(snapshot)
+        digests = (snapshot.digest, self.digest or b"")
+        if self._cursor == LAST_ID and digests != self._compared:
             self._compared = digests
             self._cursor = FIRST_ID
+            self._skip_equal_buckets(snapshot)
+        if self._cursor == LAST_ID:
+            return None
+
+        through = self._end_of_run(snapshot, is_equal=False)
         start = bisect_right(snapshot.ids, self._cursor)
-        held = snapshot.ids[start : start + MAX_QUERY_IDS]
-        is_last = start + MAX_QUERY_IDS >= len(snapshot.ids)
+        held = snapshot.ids[start : bisect_right(snapshot.ids, through)]
+        if len(held) > MAX_QUERY_IDS:
+            held = held[:MAX_QUERY_IDS]
+            through = held[-1]
         self.is_awaiting_response = True
-        return RosterQuery(
-            after=self._cursor,
-            through=LAST_ID if is_last else held[-1],
-            held=b"".join(held),
-        )
+        return RosterQuery(after=self._cursor, through=through, held=b"".join(held))
 
     def finish_query(self, through: bytes | None) -> None:
         """
@@ -98,6 +108,27 @@ class Exchange(Struct):
         self.is_awaiting_response = False
         if through is not None:
             self._cursor = through
+
+    def _skip_equal_buckets(self, snapshot: RosterSnapshot) -> None:
+        self._cursor = self._end_of_run(snapshot, is_equal=True)
+
+    def _end_of_run(self, snapshot: RosterSnapshot, *, is_equal: bool) -> bytes:
+        """
+        Return the last ID in the run of equal, or of unequal, buckets after the cursor.
+
+        The result is the cursor itself if the next bucket is of the other kind.
+        """
+        end = self._cursor
+        for bucket in range(bucket_of(end), ROSTER_BUCKETS):
+            last_id = bytes([(bucket + 1) * 256 // ROSTER_BUCKETS - 1]) + LAST_ID[1:]
+            if last_id == end:
+                continue
+            offset = bucket * ROSTER_BUCKET_BYTES
+            part = slice(offset, offset + ROSTER_BUCKET_BYTES)
+            if (self.buckets[part] == snapshot.buckets[part]) != is_equal:
+                break
+            end = last_id
+        return end
 
 
 def respond_to(query: RosterQuery, snapshot: RosterSnapshot) -> RosterStatements:

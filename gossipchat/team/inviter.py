@@ -17,6 +17,7 @@ from gossipchat.identity.roster.changes import sign_device_list, sign_grant
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     MAX_DEVICES,
+    MAX_ENDORSEMENTS,
     DeviceProof,
     RosterStatement,
     TeamRank,
@@ -96,6 +97,11 @@ class Inviter(Struct, frozen=True, kw_only=True):
             raise RefusedError(
                 f"you already have {MAX_DEVICES} devices, which is the limit; remove"
                 " one with `gossipchat remove NICK --device NAME`"
+            )
+        if is_for_device and len(person.devices[0].endorsements) >= MAX_ENDORSEMENTS:
+            raise RefusedError(
+                f"your primary device has been replaced {MAX_ENDORSEMENTS} times, which"
+                " is the limit; ask an admin to invite you as a new person"
             )
 
     def check(

@@ -29,11 +29,11 @@ from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import StatementId, Team, public_key_of
-from gossipchat.memory import MemoryUsage
+from gossipchat.memory import KIB, MemoryUsage
 from gossipchat.team import events
 from gossipchat.team.budgets import DEFAULT_LIMITS, StatementLimits, fits
 from gossipchat.team.events import AddStatementsRequest, Effect, Event
-from gossipchat.team.exchange import PAGE_BYTES, Exchange, respond_to
+from gossipchat.team.exchange import Exchange, respond_to
 from gossipchat.team.inbox import SMALL_BYTES, StatementInbox
 from gossipchat.team.keys import ClusterKey, TeamKeys, fingerprint_of
 from gossipchat.team.snapshot import RosterSnapshot
@@ -51,6 +51,10 @@ SEND_INTERVAL = 0.02
 """Minimum seconds between rounds of sending keys, digests and statements to peers.
 Changes in between are combined, so a peer cannot make this node send faster by sending
 faster itself."""
+
+BYTES_PER_INTERVAL = 64 * KIB
+"""The bytes of queries and responses that are sent per ``SEND_INTERVAL``. A larger
+response is followed by a longer pause."""
 
 MIN_VERIFY_PAUSE = 0.05
 """Minimum seconds between two tasks that verify received statements. After a task that
@@ -96,7 +100,7 @@ class TeamMachine:
         write_error: Why the latest write failed, or None if it succeeded.
 
     Raises:
-        DecodeError: A stored statement or key is invalid.
+        DecodeError: A stored statement is malformed, or a stored key is invalid.
     """
 
     def __init__(
@@ -157,6 +161,11 @@ class TeamMachine:
     def digest(self) -> bytes:
         """A hash of the stored roster statements, for comparison with other nodes."""
         return self._snapshot.digest
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """Whether the roster is approaching one of its limits."""
+        return self._snapshot.is_nearly_full
 
     @property
     def is_removed(self) -> bool:
@@ -259,6 +268,7 @@ class TeamMachine:
         match frame:
             case frames.RosterDigest():
                 exchange.digest = frame.digest
+                exchange.buckets = frame.buckets
             case frames.RosterQuery():
                 exchange.query = frame
             case frames.RosterStatements():
@@ -499,7 +509,7 @@ class TeamMachine:
         if _Pause.SENDING in self._paused:
             return []
         effects: list[Effect] = []
-        allowance = PAGE_BYTES
+        allowance = BYTES_PER_INTERVAL
         for peer, exchange in list(self._exchanges.items()):
             outgoing = exchange.announcements(self._snapshot, self._keys.chosen)
             if allowance > 0:
@@ -511,7 +521,8 @@ class TeamMachine:
                     self._exchanges[peer] = self._exchanges.pop(peer)
             effects += [SendOverLinks(frame, to=(peer,)) for frame in outgoing]
         if effects:
-            effects += self._pause(_Pause.SENDING, SEND_INTERVAL)
+            intervals = max(1.0, 1 - allowance / BYTES_PER_INTERVAL)
+            effects += self._pause(_Pause.SENDING, intervals * SEND_INTERVAL)
         return effects
 
     def _next_transfers(

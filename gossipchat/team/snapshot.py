@@ -15,9 +15,13 @@ from gossipchat.identity.roster.statements import (
     statement_id,
     statement_signer,
 )
-from gossipchat.team.budgets import size_of
+from gossipchat.team.budgets import StatementLimits, is_nearly_full, size_of
 from gossipchat.types import AuthorKey
-from gossipchat.wire.frames import MAX_EVIDENCE_BYTES
+from gossipchat.wire.frames import (
+    MAX_EVIDENCE_BYTES,
+    ROSTER_BUCKET_BYTES,
+    ROSTER_BUCKETS,
+)
 
 MAX_EVIDENCE_STATEMENTS = 64
 """Maximum number of roster statements sent as proof of a device's membership or
@@ -41,14 +45,18 @@ class RosterSnapshot:
         ids: The IDs of the stored statements, in ascending order.
         encoded: The stored statements.
         digest: A hash of ``ids``.
+        buckets: A short hash of the IDs in each bucket, concatenated.
+        is_nearly_full: Whether the statements are approaching a limit.
         size: The estimated memory that the statements take.
     """
 
-    def __init__(self, roster: TeamRoster) -> None:
+    def __init__(self, roster: TeamRoster, limits: StatementLimits) -> None:
         self.roster = roster
         self.ids = sorted(roster.retained)
         self.encoded = tuple(roster.retained[key].encoded for key in self.ids)
         self.digest = sha256(_DIGEST_DOMAIN + b"".join(self.ids)).digest()
+        self.buckets = _hash_buckets(self.ids)
+        self.is_nearly_full = is_nearly_full(roster, limits)
         self.size = sum(map(size_of, roster.retained.values()))
 
         # For each key that can sign, the people whom it signs or used to sign for.
@@ -129,6 +137,18 @@ class RosterSnapshot:
     def _grants_in_force(self, person: PersonId) -> list[RosterStatement]:
         winners = self.roster.in_force.get(person, ())
         return [item for item in winners if isinstance(item.body, RosterGrant)]
+
+
+def bucket_of(statement_id: bytes) -> int:
+    """Return which of ``ROSTER_BUCKETS`` equal ranges a statement's ID is in."""
+    return statement_id[0] * ROSTER_BUCKETS // 256
+
+
+def _hash_buckets(ids: Iterable[StatementId]) -> bytes:
+    hashes = [sha256(_DIGEST_DOMAIN) for _ in range(ROSTER_BUCKETS)]
+    for key in ids:
+        hashes[bucket_of(key)].update(key)
+    return b"".join(each.digest()[:ROSTER_BUCKET_BYTES] for each in hashes)
 
 
 def _owner_grants(roster: TeamRoster) -> list[RosterStatement]:

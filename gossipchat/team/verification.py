@@ -1,7 +1,7 @@
 """
 Verify new statements and compute the resulting roster.
 
-One statement can take 1,100 signature checks, and evaluation takes time in proportion
+One statement can take 2,600 signature checks, and evaluation takes time in proportion
 to the roster. The state machine therefore hands this work to the driver as a task,
 which reads only immutable values and can run in any thread.
 """
@@ -98,7 +98,7 @@ class VerificationTask(Struct, frozen=True, kw_only=True):
                 *verified.values(),
             ]
             roster, dropped = evaluate_within(team, statements, self.limits)
-            snapshot = RosterSnapshot(roster)
+            snapshot = RosterSnapshot(roster, self.limits)
             new = []
 
         before = self.snapshot.roster.retained
@@ -116,13 +116,13 @@ def load_snapshot(
     team: Team, statements: Iterable[bytes], limits: StatementLimits
 ) -> RosterSnapshot:
     """
-    Verify and evaluate stored statements.
+    Evaluate the statements that this node has saved, without verifying them again.
 
     Raises:
-        DecodeError: A statement is invalid.
+        DecodeError: A statement is malformed.
     """
-    parsed = [RosterStatement.parse(team, encoded) for encoded in statements]
-    return RosterSnapshot(evaluate_within(team, parsed, limits).roster)
+    parsed = [RosterStatement.load(team, encoded) for encoded in statements]
+    return RosterSnapshot(evaluate_within(team, parsed, limits).roster, limits)
 
 
 def _verify_wanted(

@@ -71,7 +71,11 @@ MAX_ROUTED_BYTES = 1400
 MAX_QUERY_IDS = 512
 """Maximum number of statement IDs in a ``RosterQuery`` frame."""
 
-MAX_STATEMENTS_PER_FRAME = 128
+ROSTER_BUCKETS = 64
+"""The number of equal ranges of statement IDs that a ``RosterDigest`` has hashes of."""
+ROSTER_BUCKET_BYTES = 8
+
+MAX_STATEMENTS_PER_FRAME = 512
 MAX_STATEMENT_FRAME_BYTES = 262_144
 """Maximum total size of the roster statements in a frame. It equals the maximum size of
 one statement."""
@@ -437,6 +441,11 @@ class RosterDigest(ArrayMessage, frozen=True, tag=48):
     """A hash of the IDs of all roster statements that the sender stores."""
 
     digest: Hash
+    buckets: Annotated[bytes, Meta(max_length=ROSTER_BUCKETS * ROSTER_BUCKET_BYTES)] = (
+        b""
+    )
+    """The concatenated hashes of the IDs in each bucket. A bucket without a hash is
+    assumed to differ."""
 
 
 class RosterQuery(ArrayMessage, frozen=True, tag=49):

@@ -257,8 +257,12 @@ def _change(
     """
     result = session.client.request(request)
     if not result.is_done:
-        keep = _review(result, options)
-        result = session.client.request(replace(request, keep=keep))
+        request = replace(request, keep=_review(result, options))
+        result = session.client.request(request)
+    while not result.is_done:
+        # The node has found that the change hides messages.
+        _confirm(result.warning, options)
+        result = session.client.request(request)
     session.print_result(result, escape_controls(outcome))
 
 
@@ -275,19 +279,30 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     else:
         discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
-    can_ask = sys.stdin.isatty() and not options.yes
 
     if review.warning:
-        _say(review.warning)
-        if can_ask:
-            click.confirm("Continue?", abort=True, err=True)
+        _confirm(review.warning, options)
     if changes:
         _say("These earlier changes stay in effect only if they are kept:")
         for change in changes:
             _say(_format_change(change))
-    if changes and can_ask and not click.confirm("Keep them all?", True, err=True):
+    if (
+        changes
+        and _can_ask(options)
+        and not click.confirm("Keep them all?", True, err=True)
+    ):
         changes = [change for change in changes if _is_kept(change)]
     return tuple(change.id for change in changes)
+
+
+def _confirm(warning: str, options: _ReviewOptions) -> None:
+    _say(warning)
+    if _can_ask(options):
+        click.confirm("Continue?", abort=True, err=True)
+
+
+def _can_ask(options: _ReviewOptions) -> bool:
+    return sys.stdin.isatty() and not options.yes
 
 
 def _is_kept(change: schema.RosterChangeInfo) -> bool:

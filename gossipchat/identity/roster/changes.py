@@ -1,8 +1,10 @@
 """Build the signed statements that change a roster's people, roles and devices."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
+from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError
@@ -13,10 +15,10 @@ from gossipchat.identity.roster.evaluation import (
     select_within_limits,
 )
 from gossipchat.identity.roster.statements import (
-    MAX_FEED_TIPS,
-    MAX_FORMER_DEVICES,
+    HEADER_BYTES,
     MAX_NUMBER,
     MAX_RATIFIED,
+    MAX_STATEMENT_BYTES,
     DeviceList,
     DeviceProof,
     FormerDevice,
@@ -26,6 +28,21 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
 )
 from gossipchat.log.chains import CutoffTip, TipsByDevice
+
+_Body = TypeVar("_Body", RosterGrant, DeviceList)
+
+_ARRAY_GROWTH = 4
+"""The most bytes by which the header of an array grows as items are added."""
+
+
+class CutoffsTooLargeError(RefusedError):
+    """The former devices and cutoff tips of a change do not fit in one statement."""
+
+    def __init__(self, hidden_entries: int) -> None:
+        super().__init__(
+            "the affected devices have more separate logs than one roster change can"
+            f" record, so the change would hide up to {hidden_entries:,} messages"
+        )
 
 
 def statements_to_review(
@@ -87,6 +104,7 @@ def sign_grant(
     handle: str = "",
     team_name: str = "",
     terms: bytes = b"",
+    may_truncate: bool = False,
 ) -> RosterStatement:
     """
     Sign a statement that admits a person, changes their role or removes them.
@@ -109,8 +127,11 @@ def sign_grant(
         handle: The handle of a new person. Anyone else keeps the one that they have.
         team_name: The name of a new team. Later grants by the root repeat it.
         terms: In a room, the encoded ``RoomTerms``.
+        may_truncate: Whether to leave out the cutoff tips that do not fit, which hides
+            the entries that they cover.
 
     Raises:
+        CutoffsTooLargeError: The tips do not fit, and ``may_truncate`` is False.
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
     """
     rank = TeamRank.ROOT if signer is None else _role_of(roster, signer)
@@ -151,7 +172,7 @@ def sign_grant(
     former += _lapsed_records(approved, outcome)
     statement = draft
     if former:
-        body = replace(body, former=_truncate(former))
+        body = _with_former(body, former, may_truncate=may_truncate)
         statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
     if former and not is_stepping_down:
@@ -170,6 +191,7 @@ def sign_device_list(
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
     leaving: Sequence[CutoffTip] | None = None,
+    may_truncate: bool = False,
 ) -> RosterStatement:
     """
     Link or remove other devices, as a person's primary device.
@@ -182,8 +204,10 @@ def sign_device_list(
         tips: The last valid log entries of each device that this change removes.
         leaving: If not None, the statement also asks for the person's removal. See
             ``DeviceList``.
+        may_truncate: As for ``sign_grant``.
 
     Raises:
+        CutoffsTooLargeError: The tips do not fit, and ``may_truncate`` is False.
         UsageError: The change is invalid, exceeds a limit, or would not take effect.
     """
     _role_of(roster, person)
@@ -200,9 +224,9 @@ def sign_device_list(
         number=_increment(previous.number) if isinstance(previous, DeviceList) else 0,
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
-        former=_truncate(former),
         leaving=None if leaving is None else tuple(leaving),
     )
+    body = _with_former(body, former, may_truncate=may_truncate)
     statement = RosterStatement.sign(roster.team, key, body)
     _require_space(roster, statement)
     outcome = evaluate(roster.team, [*roster.retained.values(), statement])
@@ -398,17 +422,50 @@ def _lapsed_records(before: TeamRoster, after: TeamRoster) -> list[FormerDevice]
     ]
 
 
-def _truncate(records: Iterable[FormerDevice]) -> tuple[FormerDevice, ...]:
+def _with_former(
+    body: _Body, records: Sequence[FormerDevice], *, may_truncate: bool
+) -> _Body:
     """
-    Cut the records of former devices down to what fits in one statement.
+    Add the records of former devices to a statement, as far as they fit.
 
-    Otherwise, a person could create so many devices or feeds that their removal would
-    be too large to sign.
+    Truncation has to be possible, or a person could create so many devices or feeds
+    that their removal would be too large to sign.
     """
-    truncated = []
-    space = MAX_FEED_TIPS
-    for record in list(records)[:MAX_FORMER_DEVICES]:
-        tips = record.tips[:space]
-        space -= len(tips)
-        truncated.append(replace(record, tips=tips))
-    return tuple(truncated)
+    space = MAX_STATEMENT_BYTES - HEADER_BYTES - len(msgpack.encode(body))
+    fitting = _truncate(records, space - _ARRAY_GROWTH)
+    if fitting != tuple(records) and not may_truncate:
+        raise CutoffsTooLargeError(_covered_by(records) - _covered_by(fitting))
+    return replace(body, former=fitting)
+
+
+def _truncate(records: Sequence[FormerDevice], space: int) -> tuple[FormerDevice, ...]:
+    """
+    Shorten the records of former devices to ``space`` bytes.
+
+    The devices take turns, so that one with many feeds does not displace the others.
+    """
+    turns = sorted(
+        (position, index)
+        for index, record in enumerate(records)
+        for position in range(len(record.tips) or 1)
+    )
+    tip_counts: dict[int, int] = {}
+    for position, index in turns:
+        record = records[index]
+        if position == 0:
+            with_first_tip = replace(record, tips=record.tips[:1])
+            space -= len(msgpack.encode(with_first_tip)) + _ARRAY_GROWTH
+        else:
+            space -= len(msgpack.encode(record.tips[position]))
+        if space < 0:
+            break
+        tip_counts[index] = position + 1
+    return tuple(
+        replace(records[index], tips=records[index].tips[:count])
+        for index, count in tip_counts.items()
+    )
+
+
+def _covered_by(records: Sequence[FormerDevice]) -> int:
+    """Return an upper bound on the log entries that the records keep valid."""
+    return sum(tip.seq for record in records for tip in record.tips)

@@ -81,6 +81,8 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
     tips: TipsByDevice
     """For any device that the edit removes, the last log entries that stay valid."""
     recovery_key: Ed25519PrivateKey | None = None
+    may_truncate: bool = False
+    """Whether the user has agreed to hide the entries whose cutoff tips do not fit."""
 
     def review(self, edit: RosterEdit) -> list[RosterStatement]:
         """
@@ -220,6 +222,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             person=edit.person,
             devices=_devices_after(edit, self.roster),
             tips=self.tips,
+            may_truncate=self.may_truncate,
         )
 
     def _sign_grant(
@@ -245,6 +248,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             devices=devices,
             tips=self.tips,
             handle=edit.handle,
+            may_truncate=self.may_truncate,
         )
 
     def _hand_over(

@@ -26,7 +26,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.types import AuthorKey
 
-MAX_SMALL_STATEMENTS = 2048
+MAX_SMALL_STATEMENTS = 6000
 """Maximum number of statements of up to ``SMALL_STATEMENT_BYTES`` that a person can
 sign on the authority of one grant of a role."""
 
@@ -35,7 +35,7 @@ MAX_LARGE_STATEMENTS = 64
 the authority of one grant. With a single limit in bytes instead, the result would
 depend on arrival order once a node had discarded a statement for lack of space."""
 
-SMALL_STATEMENT_BYTES = 8192
+SMALL_STATEMENT_BYTES = 65536
 
 _LABEL_DOMAIN = b"gossipchat roster label 1\0"
 

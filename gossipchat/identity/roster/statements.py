@@ -19,14 +19,19 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
 
 MAX_STATEMENT_BYTES = 262144
-"""Maximum size of an encoded statement. A statement that reaches all the other limits
-still fits, so that a person cannot make their own removal too large to sign."""
+"""Maximum size of an encoded statement. This is also the only limit on its former
+devices and their cutoff tips, of which about 5,500 fit."""
 
 MAX_DEVICES = 16
-MAX_ENDORSEMENTS = 16
-MAX_FORMER_DEVICES = 48
-MAX_FEED_TIPS = 1024
-MAX_RATIFIED = 2048
+
+MAX_ENDORSEMENTS = 64
+"""Maximum length of a device's chain of endorsements. The chain grows by one each time
+that a person's primary device is succeeded by a device that it linked."""
+
+MAX_RATIFIED = 6000
+"""Maximum number of statements that one grant ratifies. Ten years of a team of 200 take
+about 3,000 grants, and a new owner's grant has to ratify them all."""
+
 MAX_NUMBER = 2**53
 MAX_NAME_CHARACTERS = 64
 MAX_EXTENSION_BYTES = 1024
@@ -35,6 +40,10 @@ StatementId = NewType("StatementId", bytes)
 """The hash of a statement, including its signature."""
 
 _KEY_BYTES = 32
+
+HEADER_BYTES = _KEY_BYTES + SIGNATURE_BYTES
+"""The size of the signer's key and the signature, which precede a statement's body."""
+
 _Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
 _Id = Annotated[StatementId, Meta(min_length=32, max_length=32)]
 _Signature = Annotated[bytes, Meta(min_length=64, max_length=64)]
@@ -158,9 +167,7 @@ class _Change(Struct, frozen=True, array_like=True, kw_only=True):
     """The statements about the person that were in effect when this one was signed."""
     devices: Annotated[tuple[DeviceProof, ...], Meta(max_length=MAX_DEVICES)] = ()
     """All of the person's devices, starting with the primary device."""
-    former: Annotated[
-        tuple[FormerDevice, ...], Meta(max_length=MAX_FORMER_DEVICES)
-    ] = ()
+    former: tuple[FormerDevice, ...] = ()
     extension: Annotated[bytes, Meta(max_length=MAX_EXTENSION_BYTES)] = b""
     """Reserved for later versions. This version stores and forwards it, but ignores it,
     so it must never affect who is on the roster or with which role."""
@@ -210,7 +217,7 @@ class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
 
 class RosterStatement(Struct, frozen=True, kw_only=True):
     """
-    A verified, signed change to a roster. Create one only with ``parse`` or ``sign``.
+    A verified, signed change to a roster. Create one only with the class methods.
     """
 
     id: StatementId
@@ -233,24 +240,34 @@ class RosterStatement(Struct, frozen=True, kw_only=True):
         if len(encoded) > MAX_STATEMENT_BYTES:
             expected = f"at most {MAX_STATEMENT_BYTES} bytes"
             raise DecodeError("statement", len(encoded), expected)
-        body_start = _KEY_BYTES + SIGNATURE_BYTES
         signer = statement_signer(encoded)
-        signature = encoded[_KEY_BYTES:body_start]
-        payload = encoded[body_start:]
+        signature = encoded[_KEY_BYTES:HEADER_BYTES]
+        payload = encoded[HEADER_BYTES:]
         message = _STATEMENT_DOMAIN + team.id + signer + payload
         if not is_valid_signature(signer, signature, message):
             raise DecodeError("statement.signature", signature, "a valid signature")
-        body = _decode_body(payload)
+        statement = cls.load(team, encoded)
+        body = statement.body
         if isinstance(body, RosterGrant):
             _check_ranks(body)
             _check_admission(team, body)
         _check_devices(team, body)
         _check_proofs(team, body)
+        return statement
+
+    @classmethod
+    def load(cls, team: Team, encoded: bytes) -> RosterStatement:
+        """
+        Decode a statement that this node verified before it saved it.
+
+        Raises:
+            DecodeError: The statement is malformed.
+        """
         return cls(
             id=statement_id(team, encoded),
             team_id=team.id,
-            signer=signer,
-            body=body,
+            signer=statement_signer(encoded),
+            body=_decode_body(encoded[HEADER_BYTES:]),
             encoded=encoded,
         )
 
@@ -285,11 +302,10 @@ def statement_signer(encoded: bytes) -> AuthorKey:
 
 def statement_id(team: Team, encoded: bytes) -> StatementId:
     """Return the ID of an encoded statement, without verifying it."""
-    body_start = _KEY_BYTES + SIGNATURE_BYTES
-    signed = _STATEMENT_DOMAIN + team.id + encoded[:_KEY_BYTES] + encoded[body_start:]
+    signed = _STATEMENT_DOMAIN + team.id + encoded[:_KEY_BYTES] + encoded[HEADER_BYTES:]
     # The signature makes the ID unpredictable. Otherwise, a lower rank could name a
     # future removal as replaced, and so undo it in advance.
-    return StatementId(sha256(signed + encoded[_KEY_BYTES:body_start]).digest())
+    return StatementId(sha256(signed + encoded[_KEY_BYTES:HEADER_BYTES]).digest())
 
 
 def public_key_of(key: Ed25519PrivateKey) -> AuthorKey:
@@ -385,9 +401,6 @@ def _check_devices(team: Team, body: RosterGrant | DeviceList) -> None:
     keys = {proof.device for proof in body.devices}
     if len(keys) != len(body.devices):
         raise DecodeError("statement.devices", body.person, "distinct devices")
-    tip_count = sum(len(former.tips) for former in body.former)
-    if tip_count > MAX_FEED_TIPS:
-        raise DecodeError("statement.tips", tip_count, f"at most {MAX_FEED_TIPS}")
 
 
 def _check_proofs(team: Team, body: RosterGrant | DeviceList) -> None:

@@ -120,27 +120,42 @@ def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budge
 ) -> None:
     """
     A malicious admin invites fake people who ask to leave. Each removal has to list the
-    person's former devices and takes about 200 kB, so the owner's node must stop
-    removing them automatically while it still has room for other roster changes.
+    person's former devices and takes about 1 MB, so the owner's node must not remove
+    them automatically while the roster is nearly full.
     """
     team = TeamBuilder.of("anna", "bert", "evil", admins=["evil"])
-    for number in range(8):
+    feeds = [(2**40 + epoch, 1) for epoch in range(5500)]
+    for number in range(14):
         team.invite(f"puppet{number}", by="evil")
         puppet = HostileSigner(team, f"puppet{number}")
-        former = [puppet.invent_former_device(MANY_FEEDS)]
+        former = [puppet.invent_former_device(feeds)]
         team.statements.append(puppet.device_list(former, is_leaving=True))
     (anna,) = lab.start_team(team, "anna")
 
-    def leaving() -> int:
-        return len(anna.stream("team")[0]["leaving"])
-
-    lab.wait_for(lambda: leaving() <= 5)
     # An edit waits for any automatic removal that is in progress.
     assert anna.request("role", user="bert", role="admin")["is_done"]
-    assert leaving() == 5
+    assert len(anna.stream("team")[0]["leaving"]) == 14
+    assert "roster is nearly full" in str(anna.request("status")["warnings"])
 
     assert anna.run_in_process("remove", "evil", "--discard", "all").returncode == 0
     assert nicks_on(anna) == {"anna", "bert"}
+    assert "roster is nearly full" not in str(anna.request("status")["warnings"])
+
+
+def test_person_with_too_many_feeds_is_removed_after_a_warning(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "evil")
+    evil = HostileSigner(team, "evil")
+    feeds = [(2**40 + epoch, 1) for epoch in range(3000)]
+    for _ in range(2):
+        team.statements.append(evil.device_list([evil.invent_former_device(feeds)]))
+    (anna,) = lab.start_team(team, "anna")
+
+    assert not anna.request("remove", user="evil", keep=[])["is_done"]
+    assert "evil" in nicks_on(anna)
+
+    result = anna.run_in_process("remove", "evil")
+    assert "would hide up to" in result.stderr
+    assert nicks_on(anna) == {"anna"}
 
 
 def test_removal_by_id_ignores_a_device_that_is_named_after_that_id(lab: Lab) -> None:

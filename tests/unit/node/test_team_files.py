@@ -5,7 +5,6 @@ from typing import Any
 
 import pytest
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.node.bootstrap import make_team
@@ -44,7 +43,7 @@ def test_saving_team_state_fails_after_the_node_has_left_the_team(
 
 @pytest.mark.parametrize(
     ("content", "error"),
-    [(b"", "is corrupt"), (msgpack.encode({"version": 2}), "has format 2")],
+    [(b"", "is corrupt"), (msgpack.encode({"version": 9}), "has format 9")],
 )
 def test_unreadable_team_state_file_is_refused_and_left_unchanged(
     tmp_path: Path, content: bytes, error: str
@@ -61,7 +60,9 @@ def test_unreadable_team_state_file_is_refused_and_left_unchanged(
 def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> None:
     team = TeamBuilder()
     stored = team.stored("anna")
-    write_team(tmp_path, replace(stored, statements=(stored.statements[0][:-1],)))
+    write_team(tmp_path, stored)
+    path = tmp_path / "team" / "state.msgpack"
+    path.write_bytes(path.read_bytes().replace(b"anna", b"anne"))
 
     with pytest.raises(StoreError, match="is corrupt"):
         make_team(NodeSettings(data_dir=tmp_path), team.identities["anna"])

@@ -255,7 +255,7 @@ def test_device_can_prove_membership_after_inviter_is_removed_and_owner_changes(
         team.invite(team.owner, TeamRank.MEMBER)
     team.grant(None, heir.person, TeamRank.OWNER, [heir])
 
-    evidence = RosterSnapshot(team.roster()).evidence_for(laptop.device)
+    evidence = RosterSnapshot(team.roster(), DEFAULT_LIMITS).evidence_for(laptop.device)
 
     parsed = [RosterStatement.parse(team.team, encoded) for encoded in evidence]
     assert evaluate(team.team, parsed).devices[laptop.device] == member.person
@@ -464,6 +464,23 @@ def test_devices_that_got_different_parts_of_a_roster_flood_still_converge(
 
     assert len({device.machine.digest for device in devices}) == 1
     assert devices[0].machine.memory_usage()[0].used <= 3 * 40_000
+
+
+def test_roster_is_nearly_full_while_a_removal_still_fits() -> None:
+    team = TeamBuilder.of("anna", "evil", admins=["evil"])
+    network = TeamNetwork(team, limits=SMALL_LIMITS)
+    anna = network.start("anna")
+    for number in range(100):
+        if anna.machine.is_nearly_full:
+            break
+        anna.add(team.invite(f"person{number}"))
+        network.settle()
+
+    anna.add(team.remove("evil"))
+    network.settle()
+
+    assert len(anna.outcomes) > 5
+    assert set(anna.outcomes.values()) == {None}
 
 
 def test_local_statement_that_exceeds_the_memory_budget_is_rejected() -> None:

@@ -28,7 +28,7 @@ from tests.unit.identity.roster.builders import FakeTeam
 
 STEPS = 12
 LOWER_ROLES = (TeamRank.MEMBER, TeamRank.ADMIN)
-PADDING = (StatementId(bytes(32)),) * 250
+PADDING = (StatementId(bytes(32)),) * 2000
 """Enough ratified IDs to make a statement large."""
 
 

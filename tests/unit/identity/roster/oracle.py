@@ -109,8 +109,8 @@ class Oracle:
         return max(keys, key=strength, default=None)
 
     def _limited(self, keys: list[StatementId]) -> set[StatementId]:
-        large = {key for key in keys if len(self.statements[key].encoded) > 8192}
-        return {*sorted(large)[:64], *sorted(set(keys) - large)[:2048]}
+        large = {key for key in keys if len(self.statements[key].encoded) > 65536}
+        return {*sorted(large)[:64], *sorted(set(keys) - large)[:6000]}
 
     def _counting(self, rank: int) -> set[StatementId]:
         if rank == ROOT:

@@ -332,7 +332,7 @@ def test_known_weakness_admin_can_undo_their_removal_of_a_member_by_flooding(
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(team.owner, MEMBER)
     # Many feeds make the removal large, and fewer large statements fit.
-    team.tips[member.device] = [replace(FORGED_TIP, epoch=n) for n in range(300)]
+    team.tips[member.device] = [replace(FORGED_TIP, epoch=n) for n in range(2000)]
     removal = team.grant(admin, member.person, None)
     filler = replace(removal.body, person=admin.person, former=(), ratified=PADDING)
     flood: set[StatementId] = set()

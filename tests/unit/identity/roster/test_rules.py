@@ -7,7 +7,8 @@ from msgspec.structs import replace
 from gossipchat.errors import DecodeError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster import statements as limits
-from gossipchat.identity.roster.changes import sign_grant
+from gossipchat.identity.roster.changes import CutoffsTooLargeError, sign_grant
+from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.evaluation import (
     MAX_SMALL_STATEMENTS,
     VoidReason,
@@ -276,17 +277,62 @@ def test_statement_flood_is_limited_and_cannot_displace_an_approved_invitation(
         team.grant(admin, member.person, None, view=team.roster(without=[removal]))
 
 
-def test_device_with_too_many_feeds_can_still_be_removed(team: FakeTeam) -> None:
-    member = team.invite(team.owner, MEMBER)
-    tips = [CutoffTip(epoch=epoch, seq=1, hash=bytes(32)) for epoch in range(5000)]
-    team.tips[member.device] = tips
-    team.grant(team.owner, member.person, None)
-
-    recorded = team.roster().former_devices[member.person, member.device].tips
-    assert list(recorded) == tips[: limits.MAX_FEED_TIPS]
+def tips_of_feeds(count: int) -> list[CutoffTip]:
+    return [CutoffTip(2**63 + epoch, seq=20, hash=bytes(32)) for epoch in range(count)]
 
 
-def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() -> None:
+def test_removal_keeps_every_feed_of_ten_years_of_daily_restores(
+    team: FakeTeam,
+) -> None:
+    laptop = team.invite(team.owner, MEMBER)
+    desktop = team.new_device(laptop)
+    team.list_devices([laptop, desktop])
+    team.tips[laptop.device] = team.tips[desktop.device] = tips_of_feeds(2500)
+    team.grant(team.owner, laptop.person, None)
+
+    records = team.roster().former_devices.values()
+    assert [list(record.tips) for record in records] == [tips_of_feeds(2500)] * 2
+
+
+def test_removal_keeps_the_cutoffs_of_all_earlier_devices(team: FakeTeam) -> None:
+    laptop = team.invite(team.owner, MEMBER)
+    for _ in range(60):
+        team.list_devices([laptop, team.new_device(laptop)])
+    team.grant(team.owner, laptop.person, None)
+
+    records = team.roster().former_devices
+    assert len(records) == 61
+    assert all(list(records[key].tips) == team.tips[key[1]] for key in records)
+
+
+def test_person_with_too_many_feeds_is_removed_only_if_the_loss_is_accepted(
+    team: FakeTeam,
+) -> None:
+    """The flooding device does not displace the cutoff of the person's other one."""
+    flooder = team.invite(team.owner, MEMBER)
+    honest = team.new_device(flooder)
+    team.list_devices([flooder, honest])
+    team.tips[flooder.device] = tips_of_feeds(7000)
+    editor = RosterEditor(
+        roster=team.roster(),
+        person=team.owner.person,
+        key=team.keys[team.owner.device],
+        tips=team.tips,
+    )
+    edit = RosterEdit(person=flooder.person, is_removal=True)
+
+    with pytest.raises(CutoffsTooLargeError) as refusal:
+        editor.sign(edit, keep=())
+    team.statements += replace(editor, may_truncate=True).sign(edit, keep=())
+
+    roster = team.roster()
+    assert flooder.person not in roster.people
+    kept = len(roster.former_devices[flooder.person, flooder.device].tips)
+    assert f"hide up to {20 * (7000 - kept):,} messages" in str(refusal.value)
+    assert roster.former_devices[honest.person, honest.device].tips
+
+
+def test_largest_removal_has_room_for_a_device_with_the_longest_proof() -> None:
     key = AuthorKey(bytes(32))
     statement_id = StatementId(bytes(32))
     endorsement = DeviceEndorsement(device=key, signature=bytes(64))
@@ -295,16 +341,13 @@ def test_statement_with_every_field_at_its_maximum_is_within_the_size_limit() ->
         endorsements=(endorsement,) * limits.MAX_ENDORSEMENTS,
         consent=bytes(64),
     )
-    tip = CutoffTip(epoch=2**64 - 1, seq=2**64 - 1, hash=bytes(32))
-    tips_each = limits.MAX_FEED_TIPS // limits.MAX_FORMER_DEVICES + 1
-    former = FormerDevice(proof=proof, is_removed=True, tips=(tip,) * tips_each)
+    former = FormerDevice(proof=proof, is_removed=True, tips=tuple(tips_of_feeds(500)))
     grant = RosterGrant(
         authority=statement_id,
         person=proof.person,
         rank=OWNER,
-        role=ADMIN,
-        devices=(proof,) * limits.MAX_DEVICES,
-        former=(former,) * limits.MAX_FORMER_DEVICES,
+        role=None,
+        former=(former,),
         ratified=(statement_id,) * limits.MAX_RATIFIED,
         extension=bytes(limits.MAX_EXTENSION_BYTES),
     )
