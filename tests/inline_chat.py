@@ -103,6 +103,7 @@ class CompleteLog:
     def __init__(self) -> None:
         self._feeds: dict[FeedId, Feed] = {}
         self._registers: dict[FeedId, Batch] = {}
+        self._tips: dict[EntryId, bytes] = {}
 
     def add(self, batch: Batch) -> Event:
         """Record a batch, and return the event that reports it to chat."""
@@ -110,6 +111,7 @@ class CompleteLog:
             self._registers[batch.feed] = batch
             return RegisterChanged(batch.feed, batch)
         segment = Segment.of(batch)
+        self._tips[batch.feed.entry(batch.last)] = batch.tip
         if batch.feed not in self._feeds:
             self._feeds[batch.feed] = Feed(batch.feed, root=segment.root)
         self._feeds[batch.feed].add(segment)
@@ -127,6 +129,16 @@ class CompleteLog:
 
     def contiguous_end(self, feed: FeedId) -> int:
         return self._feeds[feed].segments[0].last if feed in self._feeds else 0
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        feed = self._feeds.get(entry.feed)
+        return None if feed is None else feed.segment_up_to(entry.seq)
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        return self._tips.get(entry)
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        return True
 
     def with_current_feed(self, batch: Batch) -> Batch:
         return batch

@@ -48,9 +48,9 @@ from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, Segment
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
@@ -59,6 +59,9 @@ RECENT_MS = 30_000
 CLOCK_CHECK_INTERVAL = 60.0
 """Maximum seconds between checks for future-dated messages that are due. A single long
 timer would not notice if the wall clock were adjusted."""
+
+HOLD_CHECK_INTERVAL = 0.25
+"""Seconds between checks whether the automatic entries of a start can be signed."""
 
 MIN_REVEAL_DELAY = 1.0
 """Minimum seconds between those checks, and between checks for held replies."""
@@ -125,7 +128,7 @@ class Chat:
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
-            state, self._persisted_up_to, self.room_actions.access.member_nodes
+            state, self._persisted_range, self.room_actions.access.member_nodes
         )
         self._typing = TypingHints(
             state,
@@ -236,6 +239,7 @@ class Chat:
 
     def _handle_started(self, _: effects.Started) -> list[Effect]:
         self._state.correct_clock()
+        self._local_feed.start()
         if self._had_held_replies:
             self._reply_wait.extend(BACKFILL_WAIT)
         for name in self.private_rooms.by_name:
@@ -345,6 +349,8 @@ class Chat:
         """Sign and persist the queued entries, as soon as the signing rate allows."""
         if self._state.is_scheduled(self._sign):
             return []
+        if self._local_feed.is_holding_back():
+            return self._state.call_later(HOLD_CHECK_INTERVAL, self._sign_held_entries)
         wait = self._local_feed.signing_delay()
         if wait:
             return self._state.call_later(wait, self._sign)
@@ -358,6 +364,10 @@ class Chat:
         if shared := self.handovers.items_in(stored.batch):
             stored = replace(stored, shared=shared)
         return [*self._write([stored], is_local=True), *rejections]
+
+    def _sign_held_entries(self) -> list[Effect]:
+        """Sign again, on a timer of its own so that a request need not wait for it."""
+        return self._sign()
 
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
         """Publish a persisted batch, complete its requests and sign the next batch."""
@@ -719,13 +729,21 @@ class Chat:
                 self._unwritten.put(entry, None)
         return [effects.BatchesNotPersisted(batches)]
 
-    def _persisted_up_to(self, feed: FeedId) -> int:
-        """Return the sequence number up to which a feed is on disk without gaps."""
-        unpersisted = self._buffer.waiting(feed) + self._decoder.waiting()
+    def _persisted_range(self, entry: EntryId) -> Segment | None:
+        """Return the part of ``LogView.segment_up_to`` that is already on disk."""
+        segment = self._log.segment_up_to(entry)
+        if segment is None:
+            return None
+        unpersisted = self._buffer.waiting(entry.feed) + self._decoder.waiting()
         for write in self._pending_writes.values():
             unpersisted += _batches_of(write)
-        ends = [batch.first - 1 for batch in unpersisted if batch.feed == feed]
-        return min([self._log.contiguous_end(feed), *ends])
+        for batch in map(self._log.with_current_feed, unpersisted):
+            if (
+                batch.feed == entry.feed
+                and segment.first <= batch.first <= segment.last
+            ):
+                segment = replace(segment, last=batch.first - 1, tip=batch.prev)
+        return segment if segment.first <= segment.last else None
 
     # --- Rules ------------------------------------------------------------------------
 

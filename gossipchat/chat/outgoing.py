@@ -73,6 +73,9 @@ SINGLE_MESSAGE_COST = 0.8
 """Tokens spent on a batch of one message. It is less than one, so that a sender at
 exactly the signing rate gradually refills the bucket and stops being delayed."""
 
+MAX_HOLD_AFTER_START = 5.0
+"""Seconds after a restart for which automatic entries wait for a neighbor."""
+
 UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest
 """The requests that ``say_rate`` does not apply to. Recreating a room invites all of
 its members in one burst, and membership changes have a quota of their own."""
@@ -145,6 +148,7 @@ class LocalFeed:
         self._needs_introduction = not state.log.feeds_by(state.local_key)
         """Whether to write the feed's first entry, which announces this node's name,
         even if there is nothing else to send. Only a node's first start needs this."""
+        self._hold_until = -inf
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
@@ -155,6 +159,24 @@ class LocalFeed:
             MAX_RATE_LIMITED_PEOPLE
         )
         """Each local person's rate limiter. The least recently active is evicted."""
+
+    def start(self) -> None:
+        """
+        Begin to hold back automatic entries, if an earlier feed is being continued.
+
+        The disk may have been restored from a snapshot. Writing before a neighbor has
+        had the chance to reveal that would fork the feed. A fork loses nothing, so this
+        is never worth delaying a person's message.
+        """
+        if self._author.next_seq > 1:
+            self._hold_until = self._state.now + MAX_HOLD_AFTER_START
+
+    def is_holding_back(self) -> bool:
+        """Return whether the queued entries wait for a neighbor. See ``start``."""
+        state = self._state
+        if not self._waiting or state.now >= self._hold_until:
+            return False
+        return not state.log.is_caught_up(self._author.feed, state.now)
 
     def enqueue(self, request: WriteRequest) -> None:
         """
@@ -175,6 +197,7 @@ class LocalFeed:
         if isinstance(request, SendRequest):
             self._deletion_headers.check(request)
         self._push(self._drafter.prepare(request))
+        self._hold_until = -inf
         if limiter is not None:
             limiter.spend(self._state.now)
 

@@ -1,9 +1,10 @@
 """
 Track which nodes have persisted a message.
 
-Each member reports to an author, over UDP, the sequence number up to which it has the
-author's feed on disk without gaps. The author tallies these reports for its own
-messages, and any node can ask which members have a given entry.
+Each member reports to an author, over UDP, a range of the author's feed that it has on
+disk, and the hash at the end of that range. The author tallies these reports for its
+own messages, and any node can ask which members have a given entry. A report counts
+only if its hash matches ours, because a fork gives two entries the same ID.
 
 The sender of a datagram is not authenticated (see ``wire.datagrams``), so receipts are
 only shown to users. No protocol decision depends on them.
@@ -16,6 +17,8 @@ from heapq import nsmallest
 from itertools import islice
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from gossipchat.chat import events
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.events import Effect, Receipt
@@ -26,6 +29,8 @@ from gossipchat.effects import (
     RequestCompleted,
     RequestRejected,
 )
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import Segment
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
@@ -87,20 +92,20 @@ class Receipts:
 
     Args:
         state: The shared chat state.
-        persisted_up_to: Returns the sequence number up to which a feed is on disk
-            without gaps.
+        persisted_range: Returns the last range of a feed that is on disk and starts at
+            or before an entry.
         room_nodes: Returns the nodes in a private room.
     """
 
     def __init__(
         self,
         state: ChatState,
-        persisted_up_to: Callable[[FeedId], int],
+        persisted_range: Callable[[EntryId], Segment | None],
         room_nodes: Callable[[PrivateRoom], frozenset[AuthorKey]],
     ) -> None:
         self._state = state
         self._local_key = state.local_key
-        self._persisted_up_to = persisted_up_to
+        self._persisted_range = persisted_range
         self._room_nodes = room_nodes
         self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
         """The members that have not left."""
@@ -165,7 +170,8 @@ class Receipts:
         sender = received.sender
         datagram = received.datagram
         if isinstance(datagram, ReceiptQueryDatagram):
-            return [self._send_receipt(sender, datagram.feed)]
+            entry = datagram.feed.entry(datagram.seq)
+            return [self._send_receipt(sender, entry, datagram.end)]
         if isinstance(datagram, ReceiptDatagram):
             return [
                 *self._update_tallies(sender, datagram),
@@ -196,16 +202,59 @@ class Receipts:
         self._reported.update(due)
         effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
         for author in due:
-            effects.append(self._send_receipt(author, self._unreported.pop(author)))
+            newest = self._unreported.pop(author).entry(MAX_SEQ)
+            effects.append(self._send_receipt(author, newest))
         return effects
 
     def _end_interval(self) -> list[Effect]:
         self._reported.clear()
         return self._report()
 
-    def _send_receipt(self, to: AuthorKey, feed: FeedId) -> SendDatagram:
-        receipt = ReceiptDatagram(feed=feed, end=self._persisted_up_to(feed))
+    def _send_receipt(
+        self, to: AuthorKey, entry: EntryId, their_end: int = MAX_SEQ
+    ) -> SendDatagram:
+        feed = entry.feed
+        part = self._persisted_range(entry)
+        if part is None:
+            return SendDatagram(to, ReceiptDatagram(feed, first=0, end=0, tip=b""))
+        receipt = ReceiptDatagram(feed, first=part.first, end=part.last, tip=part.tip)
+        if part.first <= their_end < part.last:
+            tip = self._state.log.tip_at(feed.entry(their_end))
+            if tip is not None:
+                receipt = replace(receipt, end=their_end, tip=tip)
         return SendDatagram(to, receipt)
+
+    # --- Checking receipts ------------------------------------------------------------
+
+    def _query(self, to: AuthorKey, id: EntryId) -> SendDatagram:
+        part = self._state.log.segment_up_to(id)
+        end = 0 if part is None else part.last
+        return SendDatagram(to, ReceiptQueryDatagram(id.feed, seq=id.seq, end=end))
+
+    def _confirms(self, receipt: ReceiptDatagram, id: EntryId) -> bool | None:
+        """Return whether a receipt covers an entry, or None if we cannot tell."""
+        if receipt.feed != id.feed:
+            return None
+        if id.seq > receipt.end or receipt.first > self._first_required(id):
+            return False
+        tip = self._state.log.tip_at(id.feed.entry(receipt.end))
+        return None if tip is None else tip == receipt.tip
+
+    def _first_required(self, id: EntryId) -> int:
+        """
+        Return the entry from which a member needs a feed for an entry to be confirmed.
+
+        Clients apply the receipt for a local message to the earlier ones too. Entries
+        that we can no longer send are exempt, because they may be gone for good.
+        """
+        if id.author != self._local_key:
+            return id.seq
+        log = self._state.log
+        for feed in log.feeds_of(log.signed_feed(id.feed)):
+            for first, last in feed.ranges:
+                if feed.id == id.feed and first <= id.seq <= last:
+                    return first
+        return id.seq
 
     # --- Tracking local messages ------------------------------------------------------
 
@@ -231,9 +280,7 @@ class Receipts:
     ) -> list[Effect]:
         effects: list[Effect] = []
         for id, tally in self.tallies.items():
-            if sender in tally.has:
-                continue
-            if id.seq <= receipt.end and id.feed == receipt.feed:
+            if sender not in tally.has and self._confirms(receipt, id):
                 tally.has[sender] = True
                 effects.append(self._notify(tally))
         return effects
@@ -260,7 +307,7 @@ class Receipts:
             for tally in newest_by_room.values()
             for key in self._unresponsive(tally)
         )
-        effects: list[Effect] = [_query(key, overdue[-1].id) for key in recipients]
+        effects: list[Effect] = [self._query(key, overdue[-1].id) for key in recipients]
         if self.tallies:
             effects += self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
         return effects
@@ -279,7 +326,8 @@ class Receipts:
         if len(self.pending_requests) >= MAX_TALLIES:
             reason = "too many receipt requests are in progress; try again later"
             return [RequestRejected(request.request_id, reason)]
-        is_here = self._persisted_up_to(request.id.feed) >= request.id.seq
+        part = self._persisted_range(request.id)
+        is_here = part is not None and part.last >= request.id.seq
         self.pending_requests[request.request_id] = Tally(
             id=request.id, room=request.room, has={self._local_key: is_here}
         )
@@ -303,15 +351,16 @@ class Receipts:
             request_id,
             attempts + 1,
         )
-        return [*(_query(key, tally.id) for key in unresponsive), *timer]
+        return [*(self._query(key, tally.id) for key in unresponsive), *timer]
 
     def _update_requests(
         self, sender: AuthorKey, receipt: ReceiptDatagram
     ) -> list[Effect]:
         effects: list[Effect] = []
         for request_id, tally in list(self.pending_requests.items()):
-            if sender not in tally.has and tally.id.feed == receipt.feed:
-                tally.has[sender] = tally.id.seq <= receipt.end
+            has_entry = self._confirms(receipt, tally.id)
+            if sender not in tally.has and has_entry is not None:
+                tally.has[sender] = has_entry
                 if not self._unresponsive(tally):
                     effects.append(self._respond(request_id))
         return effects
@@ -396,7 +445,3 @@ def _rank(author: AuthorKey, member: AuthorKey) -> bytes:
     The members with the lowest hashes are chosen to send receipts.
     """
     return sha256(author + member).digest()
-
-
-def _query(to: AuthorKey, id: EntryId) -> SendDatagram:
-    return SendDatagram(to, ReceiptQueryDatagram(id.feed, id.seq))

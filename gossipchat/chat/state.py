@@ -17,7 +17,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
 TimerCallback = Callable[..., list[Effect]]
@@ -46,6 +46,19 @@ class LogView(Protocol):
 
         Entries that are not yet persisted count as present.
         """
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        """
+        Return the last range of a feed that starts at or before an entry.
+
+        Entries that are not yet persisted, or that retention has deleted, are included.
+        """
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        """Return the hash of the batch that ends with an entry, if it is in memory."""
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        """Return whether a neighbor has compared logs, and none has more of a feed."""
 
     def with_current_feed(self, batch: Batch) -> Batch:
         """
@@ -103,7 +116,9 @@ class ChatState:
         self.ahead_ms: int | None = None
         """Milliseconds by which the median of our clock and our neighbors' clocks is
         ahead of our clock, or None before the first ``ClocksCompared``."""
-        self.clock = HybridClock(stored.highest_hlc, stored.highest_local_hlc)
+        self.clock = HybridClock(
+            stored.highest_hlc, stored.highest_local_hlc, step=author.clock_step
+        )
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
         self.hidden = HiddenEntries(roster, self.local_key)

@@ -41,7 +41,7 @@ class HybridClock:
         highest_seen: The highest timestamp received from another node or from disk.
     """
 
-    def __init__(self, value: int = 0, local: int = 0) -> None:
+    def __init__(self, value: int = 0, local: int = 0, step: int = 1) -> None:
         """
         Restore the clock from the timestamps on disk.
 
@@ -49,7 +49,9 @@ class HybridClock:
             value: The highest timestamp that is known to be trustworthy.
             local: The highest timestamp of our own entries, if that is higher.
                 ``correct`` discards it if it came from a faulty wall clock.
+            step: The amount by which a tick advances the counter.
         """
+        self._step = step
         self.value = 0
         self.highest_seen = 0
         self.witness(value)
@@ -61,7 +63,7 @@ class HybridClock:
         """Return a new, higher timestamp that is no earlier than ``wall_ms``."""
         clamped_ms = clamp_wall_ms(wall_ms)
         wall_timestamp = clamped_ms << COUNTER_BITS
-        self.value += 1
+        self.value += self._step
         if wall_timestamp > self.value:
             self.value = wall_timestamp
             self._from_wall_clock = wall_timestamp

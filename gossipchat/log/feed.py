@@ -31,6 +31,7 @@ from typing import NamedTuple
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.log.batch import Batch, sign_batch
 from gossipchat.log.entry import DELETION_KEY_BYTES, GENESIS, Entry
@@ -50,6 +51,9 @@ MAX_BRANCHES = 128
 """Number of branches of one feed at which a node accepts no new ones. An honest device
 adds a branch each time it writes offline after a snapshot is restored, and then leaves
 the feed, so only restoring the same snapshot that many times reaches the limit."""
+
+MAX_CLOCK_STEP = 256
+"""See ``Author.clock_step``."""
 
 REGISTERS = range(2**62, 2**62 + 64)
 """The epochs that are reserved for registers."""
@@ -211,6 +215,19 @@ class Feed:
             return self.segments[index]
         return None
 
+    def segment_up_to(self, seq: int) -> Segment | None:
+        """
+        Return the last segment that starts at or before an entry.
+
+        The entries that retention has deleted count as present.
+        """
+        segments = list(self.segments)
+        if segments and self.floor and segments[0].first == self.floor + 1:
+            segments[0] = replace(segments[0], first=1, prev=GENESIS)
+        elif self.floor:
+            segments.insert(0, Segment(1, self.floor, GENESIS, self.floor_tip or b""))
+        return next((part for part in reversed(segments) if part.first <= seq), None)
+
     def tip_at(self, seq: int) -> bytes | None:
         """
         Return the hash of entry ``seq`` if it ends a segment or is at the floor.
@@ -362,6 +379,10 @@ class Author:
         feed: The ID of the feed that is being written.
         next_seq: The sequence number of the next entry.
         tip: The hash of the last batch, to which the next one is chained.
+        clock_step: The amount by which this process advances its hybrid clock while the
+            clock is ahead of wall time. It is random, so that a restored snapshot does
+            not repeat the timestamps of the entries that it has lost. References and
+            deletion keys tell the two sides of a fork apart by their timestamps.
     """
 
     def __init__(
@@ -384,11 +405,13 @@ class Author:
         self.feed = FeedId(AuthorKey(key.public_key().public_bytes_raw()), epoch)
         self.next_seq = 1
         self.tip = GENESIS
+        self.clock_step = 1
         self._salt = epoch.to_bytes(8)
         if resume is not None and resume.feed.author == self.feed.author:
             self.feed = resume.feed
             self.next_seq = resume.last + 1
             self.tip = resume.tip
+            self.clock_step += epoch % MAX_CLOCK_STEP
 
     def compose(self, entries: Sequence[Entry]) -> Batch:
         """

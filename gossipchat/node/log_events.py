@@ -85,9 +85,10 @@ UDP_BLOCKED_WARNING = (
 )
 
 COPIED_KEY_WARNING = (
-    "another process is signing messages with this node's identity, so either this host"
-    " was cloned while running or its key was stolen. Messages from both are stored and"
-    " flagged. Stop one of the two, or move its identity.json aside"
+    "another process has signed messages with this node's identity. If this host was"
+    " restored from a snapshot, no action is needed, and a restart clears this warning."
+    " Otherwise it was cloned or its key was stolen: stop one of the two copies, or"
+    " move its identity.json aside. Messages from both are kept"
 )
 
 
@@ -146,7 +147,7 @@ class EventLog:
                 self._warn_once(
                     f"author {feed.author.hex()[:8]}/{feed.epoch}",
                     f"signed two different entries with sequence number {seq}; its host"
-                    " was cloned or its key was stolen",
+                    " was restored from a snapshot or cloned, or its key was stolen",
                 )
 
     def _log_status_change(self, change: MemberChanged) -> None:

@@ -240,7 +240,8 @@ class ForkSeen(Struct, frozen=True):
     """
     A notification that a feed has forked at or before entry ``seq``.
 
-    A fork means that a host was cloned or an identity key was stolen.
+    A fork means that a host was restored from a snapshot or cloned, or that an identity
+    key was stolen.
     """
 
     feed: FeedId

@@ -50,6 +50,9 @@ from gossipchat.wire.datagrams import DatagramMessage, DialBack, DigestDatagram
 REQUEST_CHECK_INTERVAL = 1.0
 """Seconds between checks for requests that have timed out."""
 
+COMPARISON_TIME = 1.0
+"""Seconds after a link opens by which the neighbor has normally answered our digest."""
+
 MAX_GAPS = 512
 """Maximum number of gaps that ``Replication.gaps`` returns. This limits a call to a few
 milliseconds."""
@@ -210,6 +213,25 @@ class Replication:
         stored = self._inventory[feed]
         first_segment = stored.segment_at(stored.floor + 1)
         return first_segment.last if first_segment else stored.floor
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        """Return the last range of a feed that starts at or before an entry."""
+        return self._inventory[entry.feed].segment_up_to(entry.seq)
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        """Return the hash of the batch that ends with an entry, if it is in memory."""
+        cached = self._inventory.cache.find(entry.feed, entry.seq)
+        if cached is not None and cached.last == entry.seq:
+            return cached.tip
+        return self._inventory[entry.feed].tip_at(entry.seq)
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        """Return whether a neighbor has compared logs, and none has more of a feed."""
+        neighbors = self.state.neighbors
+        has_compared = any(
+            now >= each.opened_at + COMPARISON_TIME for each in neighbors
+        )
+        return has_compared and not self._missing(feed)
 
     def with_current_feed(self, batch: Batch) -> Batch:
         """

@@ -64,9 +64,14 @@ class _FeedDatagram(ArrayMessage, frozen=True):
 class ReceiptDatagram(_FeedDatagram, frozen=True, tag=2):
     """A delivery receipt that reports how much of a feed the sender has on disk."""
 
+    first: Seq
+    """The start of a range that the sender has without gaps. Entries that retention has
+    deleted count as present."""
     end: Seq
-    """The highest sequence number up to which the sender has every entry, apart from
-    any that retention has deleted. 0 means that it has none."""
+    """The end of that range, or 0 if the sender has nothing to report."""
+    tip: Annotated[bytes, Meta(max_length=32)]
+    """The hash of the batch that ends at ``end``. It shows which side of a fork the
+    sender has, even if neither node knows yet that the feed has forked."""
 
 
 class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
@@ -75,6 +80,8 @@ class ReceiptQueryDatagram(_FeedDatagram, frozen=True, tag=3):
     """
 
     seq: Seq
+    end: Seq
+    """The last entry that the sender has. It cannot check the hash of a later one."""
 
 
 class ReachabilityReply(ArrayMessage, frozen=True, tag=4):

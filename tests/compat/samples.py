@@ -73,8 +73,8 @@ DATAGRAMS: list[datagrams.Datagram] = [
     *HOPS,
     datagrams.DigestDatagram(digest=b"d" * 32, is_response=True),
     datagrams.DialBack(requester=ANNA, target=BERT),
-    datagrams.ReceiptDatagram(feed=FEED, end=5),
-    datagrams.ReceiptQueryDatagram(feed=FEED, seq=5),
+    datagrams.ReceiptDatagram(feed=FEED, first=1, end=5, tip=2 * KEY),
+    datagrams.ReceiptQueryDatagram(feed=FEED, seq=5, end=6),
     datagrams.TypingDatagram(box=b"box"),
     datagrams.TransferCall(hop=ANNA),
 ]

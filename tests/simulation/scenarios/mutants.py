@@ -29,7 +29,7 @@ from gossipchat.effects import (
     RequestCompleted,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author, Feed, FeedEnd
+from gossipchat.log.feed import Author, Feed, FeedEnd, Segment
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.machine import Membership
@@ -227,18 +227,19 @@ class SendsReceiptsBeforePersisting(Chat):
     """A mutant that sends a receipt for a batch before writing the batch to disk."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
-        self._received_up_to: dict[FeedId, int] = {}
+        self._received: dict[FeedId, Segment] = {}
         super().__init__(*args, **kwargs)
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         effects = super().handle(event, moment)
         if isinstance(event, BatchesArrived):
-            self._received_up_to |= {batch.feed: batch.last for batch in event.batches}
-            effects += self.receipts.handle_persisted(self._received_up_to)
+            self._received |= {batch.feed: Segment.of(batch) for batch in event.batches}
+            effects += self.receipts.handle_persisted(self._received)
         return effects
 
-    def _persisted_up_to(self, feed: FeedId) -> int:
-        return max(super()._persisted_up_to(feed), self._received_up_to.get(feed, 0))
+    def _persisted_range(self, entry: EntryId) -> Segment | None:
+        received = self._received.get(entry.feed)
+        return None if received is None else replace(received, first=1)
 
 
 class DeduplicatesByText(Chat):
@@ -299,6 +300,15 @@ class _LogThatHoldsEverything:
 
     def contiguous_end(self, feed: FeedId) -> int:
         return self._log.contiguous_end(feed)
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        return self._log.segment_up_to(entry)
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        return self._log.tip_at(entry)
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        return self._log.is_caught_up(feed, now)
 
     def with_current_feed(self, batch: Batch) -> Batch:
         return self._log.with_current_feed(batch)

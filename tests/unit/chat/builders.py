@@ -29,7 +29,7 @@ from gossipchat.effects import (
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author, Feed
+from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
@@ -100,8 +100,14 @@ class FakeLog:
 
     def __init__(self) -> None:
         self.held: set[EntryId] = set()
+        self.batches: dict[EntryId, Batch] = {}
+        self.has_compared_logs = False
         self.last_backfill_at = -inf
         self.registers: dict[FeedId, Batch] = {}
+
+    def add(self, batch: Batch) -> None:
+        self.held |= entry_ids(batch)
+        self.batches[batch.feed.entry(batch.last)] = batch
 
     def holds(self, entry: EntryId) -> bool:
         return entry in self.held
@@ -109,6 +115,20 @@ class FakeLog:
     def contiguous_end(self, feed: FeedId) -> int:
         """Return 1 if the log has the feed's first entry, and otherwise 0."""
         return int(feed.entry(1) in self.held)
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        segments = [
+            Segment.of(batch)
+            for last, batch in self.batches.items()
+            if last.feed == entry.feed and last in self.held
+        ]
+        return Feed(entry.feed, segments).segment_up_to(entry.seq)
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        return self.batches[entry].tip if entry in self.batches else None
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        return self.has_compared_logs
 
     def with_current_feed(self, batch: Batch) -> Batch:
         return batch
@@ -138,6 +158,7 @@ class FakeChatNode:
         key: The node's identity.
         stored: The fields of ``StoredChat``.
         name: The node's name, which is also its owner's default handle.
+        author: The writer of the local feed. The default starts an empty feed.
         **settings: The fields of ``ChatConfig``.
     """
 
@@ -146,6 +167,7 @@ class FakeChatNode:
         key: Ed25519PrivateKey = ANN,
         stored: Mapping[str, Any] | None = None,
         name: str = "node",
+        author: Author | None = None,
         **settings: Any,
     ) -> None:
         self.key = key_of(key)
@@ -162,7 +184,7 @@ class FakeChatNode:
         self.is_busy = False
 
         self.chat = Chat(
-            author=Author(key, 7),
+            author=author or Author(key, 7),
             introduction=AuthorIntroduction(name),
             config=ChatConfig(**{"speaker_linger": 0} | settings),
             stored=events.StoredChat(**(stored or {})),
@@ -187,6 +209,8 @@ class FakeChatNode:
             self.effects += effects
             for timer in of_type(StartTimer, effects):
                 self.timers[timer.key] = until + timer.delay
+            for publish in of_type(Publish, effects):
+                self.log.add(publish.batch)
             if not self.is_busy:
                 for write in of_type(Persist, effects):
                     self.finish_write(write)
@@ -217,7 +241,7 @@ class FakeChatNode:
 
     def receive(self, *batches: Batch) -> list[Effect]:
         for batch in batches:
-            self.held |= entry_ids(batch)
+            self.log.add(batch)
         return self.feed(BatchesArrived(batches))
 
     def catch_up(self, *others: "FakeChatNode") -> None:

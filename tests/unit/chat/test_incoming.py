@@ -284,9 +284,9 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     slow = Author(BOB, 9).compose([lobby_entry(Say(text=text))] * 100)
     ann.receive(slow)
     ann.receive(BATCHES["other"])
-    query = DatagramMessage(slow.feed.author, ReceiptQueryDatagram(slow.feed, 1))
+    query = DatagramMessage(slow.feed.author, ReceiptQueryDatagram(slow.feed, 1, 1))
     (receipt,) = of_type(SendDatagram, ann.feed(query))
-    assert receipt.datagram == ReceiptDatagram(slow.feed, 0)
+    assert receipt.datagram == ReceiptDatagram(slow.feed, 0, 0, b"")
 
     turns = 0
     while len(ann.messages) < 101:
@@ -431,13 +431,15 @@ def test_old_batches_resent_after_a_failed_write_are_shown_in_order() -> None:
 def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> None:
     ann = FakeChatNode()
     feed = BATCHES["answer"].feed
-    query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1))
+    query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1, 1))
     ann.receive(BATCHES["answer"])
     results = ann.feed(query)
     write = ann.begin_write(BATCHES["question"])
     results += ann.feed(query) + ann.finish_write(write) + ann.feed(query)
     ends = [send.datagram for send in of_type(SendDatagram, results)]
-    assert ends == [ReceiptDatagram(feed, end) for end in (0, 0, 1)]
+    nothing = ReceiptDatagram(feed, first=0, end=0, tip=b"")
+    answer = ReceiptDatagram(feed, first=1, end=1, tip=BATCHES["answer"].tip)
+    assert ends == [nothing, nothing, answer]
 
 
 def test_tracking_of_failed_writes_uses_bounded_memory() -> None:

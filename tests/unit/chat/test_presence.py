@@ -29,7 +29,7 @@ from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author, Feed
+from gossipchat.log.feed import REGISTER_ENTRY_BYTES, REGISTERS, Author, Feed, Segment
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
 
 LOBBY = RoomName("#lobby")
@@ -61,6 +61,15 @@ class RegisterLog:
 
     def contiguous_end(self, feed: FeedId) -> int:
         return 0
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        return None
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        return None
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        return True
 
     def with_current_feed(self, batch: Batch) -> Batch:
         return batch

@@ -4,9 +4,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat.events import Effect, ReceiptChanged, ReceiptRequest, SendRequest
 from gossipchat.effects import MemberForgotten, MemberIdentified, RequestCompleted
+from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.types import FeedId, NodeName
-from gossipchat.wire.datagrams import DatagramMessage, ReceiptDatagram, SendDatagram
+from gossipchat.wire.datagrams import (
+    DatagramMessage,
+    ReceiptDatagram,
+    ReceiptQueryDatagram,
+    SendDatagram,
+)
 from tests.unit.chat.builders import (
     ADDRESS,
     FakeChatNode,
@@ -43,8 +49,9 @@ def member(number: int, **status: bool) -> MemberIdentified:
     return MemberIdentified(NodeName(str(number)), KEYS[number], ADDRESS, **status)
 
 
-def receipt_from(number: int, end: int, feed: FeedId = LOCAL_FEED) -> DatagramMessage:
-    return DatagramMessage(KEYS[number], ReceiptDatagram(feed, end))
+def receipt_from(number: int, batch: Batch) -> DatagramMessage:
+    receipt = ReceiptDatagram(batch.feed, first=1, end=batch.last, tip=batch.tip)
+    return DatagramMessage(KEYS[number], receipt)
 
 
 def sent_to(effects: list[Effect]) -> list[int]:
@@ -87,13 +94,41 @@ def test_delivery_count_ignores_duplicate_receipts_and_those_for_other_messages(
     None
 ):
     node = node_in_cluster(3)
+    node.feed(send("hi"))
     node.feed(
-        send("hi"),
-        receipt_from(1, 1),
-        receipt_from(2, 9, FeedId(KEYS[1], 7)),
-        *2 * [receipt_from(2, 9)],
+        receipt_from(1, next_batch(Author(SIGNING_KEYS[0], 7), "earlier")),
+        receipt_from(1, next_batch(Author(SIGNING_KEYS[1], 7), "another feed")),
+        *2 * [receipt_from(2, node.published[-1])],
     )
     assert receipts(node) == ["0/3", "0 2/3"]
+
+
+def test_receipt_for_the_other_side_of_a_fork_confirms_nothing() -> None:
+    """The node was restored from a snapshot, and the others have what it lost."""
+    node = node_in_cluster(3)
+    original = Author(SIGNING_KEYS[0], 7)
+    lost = [next_batch(original, "before the restore") for _ in range(3)]
+    node.feed(send("after the restore"))
+    id = LOCAL_FEED.entry(node.published[-1].last)
+    assert id.seq == lost[1].last
+
+    node.feed(ReceiptRequest("who", id))
+    node.feed(receipt_from(1, lost[1]), receipt_from(2, lost[2]))
+    node.feed(after=60)
+
+    assert receipts(node) == ["0/3", "0/3"]
+
+
+def test_member_that_is_ahead_reports_a_hash_that_the_asking_node_can_check() -> None:
+    node = node_in_cluster(3)
+    author = Author(SIGNING_KEYS[1], 9)
+    batches = [next_batch(author, "hi") for _ in range(3)]
+    node.receive(*batches)
+
+    query = ReceiptQueryDatagram(author.feed, seq=1, end=2)
+    (sent,) = of_type(SendDatagram, node.feed(DatagramMessage(KEYS[2], query)))
+
+    assert sent.datagram == receipt_from(0, batches[1]).datagram
 
 
 def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
@@ -104,7 +139,8 @@ def test_live_members_that_sent_no_receipt_are_queried_for_30_seconds() -> None:
     a receipt for it anyway.
     """
     node = node_in_cluster(4)
-    node.feed(send("one"), receipt_from(1, 2), member(3, reachable=False))
+    node.feed(send("one"))
+    node.feed(receipt_from(1, node.published[-1]), member(3, reachable=False))
     node.feed(send("two"), after=1.5)
     assert sent_to(node.feed(after=0.5)) == [2]
     assert sent_to(node.feed(after=60)) == 14 * [1, 2]
@@ -122,15 +158,16 @@ def test_receipt_total_includes_dead_members_but_not_members_that_left() -> None
 
 def test_receipt_request_queries_unresponsive_members_three_times() -> None:
     node = node_in_cluster(3)
-    feed = FeedId(KEYS[1], 9)
-    request = ReceiptRequest("who", feed.entry(1))
+    batch = next_batch(Author(SIGNING_KEYS[1], 9), "hi")
+    node.log.add(batch)
+    request = ReceiptRequest("who", batch.feed.entry(1))
+    nothing = ReceiptDatagram(batch.feed, first=0, end=0, tip=b"")
 
-    assert sent_to(node.feed(request, receipt_from(1, 1, feed))) == [1, 2]
+    assert sent_to(node.feed(request, receipt_from(1, batch))) == [1, 2]
     assert not receipts(node)
     assert sent_to(node.feed(after=2)) == [2, 2]
-    node.held.add(request.id)
-    node.feed(request, receipt_from(1, 1, feed), receipt_from(2, 0, feed))
-    assert receipts(node) == ["1/3", "1 0/3"]
+    node.feed(request, receipt_from(1, batch), DatagramMessage(KEYS[2], nothing))
+    assert receipts(node) == ["1 0/3", "1 0/3"]
     assert node.feed(after=2) == []
 
 

@@ -64,8 +64,8 @@ def instances_of(*classes: Any, **overrides: Strategy) -> Strategy:
 # --- memberlist -----------------------------------------------------------------------
 
 gossipchat_datagrams = (
-    st.builds(datagrams.ReceiptDatagram, feeds, u63)
-    | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63)
+    st.builds(datagrams.ReceiptDatagram, feeds, u63, u63, st.binary(max_size=32))
+    | st.builds(datagrams.ReceiptQueryDatagram, feeds, u63, u63)
     | st.builds(datagrams.DigestDatagram, hashes, st.booleans())
     | st.builds(frames.Routed, keys, keys, u32, st.tuples(bodies), u32)
     | st.builds(datagrams.TypingDatagram, hashes)
