@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy, deepcopy
 from random import Random
-from typing import Self
+from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
@@ -55,6 +55,20 @@ Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
 
 COMMIT_LATENCY = 0.001
 """Seconds that a healthy disk takes for a read or a commit."""
+
+
+class Fingerprint(NamedTuple):
+    """Identifies an entry even if a fork changes its ID or gives the ID to another."""
+
+    author: AuthorKey
+    seq: int
+    hlc: int
+    wall_ms: int
+
+    @classmethod
+    def of(cls, message: ChatMessage) -> Fingerprint:
+        """Return the fingerprint of a message's entry."""
+        return cls(message.id.author, message.id.seq, message.hlc, message.wall_ms)
 
 
 class SimulatedDisk:
@@ -477,6 +491,23 @@ class SimulatedDisk:
         """Return whether an entry is stored."""
         feed = self._feeds.get(entry_id.feed)
         return feed is not None and feed.holds(entry_id.seq)
+
+    def fingerprint(self, entry_id: EntryId) -> Fingerprint | None:
+        """Return the fingerprint of the entry that is now stored under an ID."""
+        author, _, seq = entry_id
+        for batch in reversed(self._batches.get(entry_id.feed, {}).values()):
+            if batch.first <= seq <= batch.last:
+                entry = batch.entries()[seq - batch.first]
+                return Fingerprint(author, seq, entry.hlc, entry.wall_ms)
+        return None
+
+    def has_entry(self, entry: Fingerprint) -> bool:
+        """Return whether an entry is stored under any ID."""
+        return any(
+            self.fingerprint(feed.entry(entry.seq)) == entry
+            for feed in self._batches
+            if feed.author == entry.author
+        )
 
     def batches(self) -> list[Batch]:
         """Return every stored batch that is not corrupt."""

@@ -21,6 +21,7 @@ from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, EntryId, Reference
 from simulator.cluster import SimulatedCluster, SimulatedNode
+from simulator.disk import Fingerprint
 
 FORGED_PREFIX = "forged: "
 """The prefix that marks the text of every forged message."""
@@ -76,7 +77,7 @@ class Violation:
 class CausalReply(NamedTuple):
     """A message that must sort after ``parent``, which its sender had already seen."""
 
-    parent: EntryId
+    parent: Fingerprint
     """The message that was delivered first."""
     hostname: str
     request_id: Hashable
@@ -92,6 +93,8 @@ class InvariantChecker:
 
     Attributes:
         violations: The violations found so far.
+        acknowledged: The entry of each acknowledged message, by hostname and request.
+        reverted: The nodes that were restored from a snapshot, which may reuse IDs.
         lost_entries: Acknowledged entries whose every copy the scenario has destroyed.
         replies: The replies whose order is checked at the end.
         secrets: Maps each unique text to the message that contains it, originally or
@@ -106,14 +109,17 @@ class InvariantChecker:
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.violations: list[Violation] = []
-        self.lost_entries: set[EntryId] = set()
+        self.acknowledged: dict[tuple[str, Hashable], Fingerprint] = {}
+        self.reverted: set[AuthorKey] = set()
+        self.lost_entries: set[Fingerprint] = set()
         self.replies: list[CausalReply] = []
         self.secrets: dict[str, Reference] = {}
         self.links_may_drop_until: dict[str, float] = {}
-        self.delivered: dict[str, dict[EntryId, ChatMessage]] = defaultdict(dict)
-        self.loaded_at_startup: dict[str, set[EntryId]] = defaultdict(set)
+        self.delivered: dict[str, dict[Fingerprint, ChatMessage]] = defaultdict(dict)
+        self.loaded_at_startup: dict[str, set[Fingerprint]] = defaultdict(set)
         self._cluster = cluster
         self._members_that_lost_data: set[str] = set()
+        self._awaiting_receipts: dict[tuple[str, int, EntryId], Fingerprint | None] = {}
         self._true_since: dict[Hashable, float] = {}
 
     def shared_entries(self, node: SimulatedNode) -> list[tuple[int, EntryId, bytes]]:
@@ -124,7 +130,7 @@ class InvariantChecker:
 
     def node_started(self, node: SimulatedNode) -> None:
         """Record which messages a node finds on its disk at startup."""
-        stored = {message.id for message in node.disk.messages}
+        stored = set(map(Fingerprint.of, node.disk.messages))
         self.loaded_at_startup[node.hostname] |= stored
 
     def messages_delivered(
@@ -134,25 +140,29 @@ class InvariantChecker:
         delivered = self.delivered[node.hostname]
         for message in messages:
             prefix = f"{node.name} delivered {message.text!r}"
-            if not node.disk.holds(message.id):
+            entry = Fingerprint.of(message)
+            if not node.disk.has_entry(entry):
                 self._report(
                     Guarantee.DURABILITY, f"{prefix}, which is not on its disk"
                 )
-            if message.id in delivered:
+            if entry in delivered:
                 self._report(Guarantee.CONSISTENT_DELIVERY, f"{prefix} twice")
             if message.text.startswith(FORGED_PREFIX):
                 self._report(Guarantee.SECURITY, f"{prefix}, which is forged")
-            delivered[message.id] = message
+            delivered[entry] = message
 
     def send_acknowledged(
         self, node: SimulatedNode, request_id: Hashable, entry_id: EntryId
     ) -> None:
         """Check that an acknowledged message is on the sender's disk."""
-        if not node.disk.holds(entry_id):
+        entry = node.disk.fingerprint(entry_id)
+        if entry is None:
             self._report(
                 Guarantee.DURABILITY,
                 f"{node.name} acknowledged request {request_id} before persisting it",
             )
+        else:
+            self.acknowledged[node.hostname, request_id] = entry
 
     def send_refused(
         self, node: SimulatedNode, request_id: Hashable, reason: str
@@ -230,11 +240,17 @@ class InvariantChecker:
     def _check_receipt(
         self, node: SimulatedNode, entry_id: EntryId, receipt: Receipt
     ) -> None:
+        # The first receipt lists only the author, and precedes any change of the ID.
+        entry = self._awaiting_receipts.setdefault(
+            (node.hostname, node.host.generation, entry_id),
+            node.disk.fingerprint(entry_id),
+        )
         for name in receipt.have:
             if name in self._members_that_lost_data:
                 # The receipt may have been true when the member sent it.
                 continue
-            if not any(other.disk.holds(entry_id) for other in self._nodes_named(name)):
+            disks = [other.disk for other in self._nodes_named(name)]
+            if entry is None or not any(disk.has_entry(entry) for disk in disks):
                 self._report(
                     Guarantee.HONEST_STATUS,
                     f"{node.name} wrongly reported that {name} has {entry_id}",
@@ -281,12 +297,12 @@ class InvariantChecker:
         self._members_that_lost_data.add(node.name)
         hostname = node.hostname
         self.delivered[hostname] = {
-            entry_id: message
-            for entry_id, message in self.delivered[hostname].items()
-            if node.disk.holds(entry_id)
+            entry: message
+            for entry, message in self.delivered[hostname].items()
+            if node.disk.has_entry(entry)
         }
         loaded = self.loaded_at_startup[hostname]
-        self.loaded_at_startup[hostname] = set(filter(node.disk.holds, loaded))
+        self.loaded_at_startup[hostname] = set(filter(node.disk.has_entry, loaded))
 
     # --- Periodic checks --------------------------------------------------------------
 
@@ -409,7 +425,7 @@ def check_final_state(
         (Guarantee.DURABILITY, _missing_messages(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _undelivered_messages(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _diverged_logs(cluster, checker)),
-        (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster)),
+        (Guarantee.CONSISTENT_DELIVERY, _reused_ids(cluster, checker)),
         (Guarantee.CONSISTENT_DELIVERY, _misordered_replies(cluster, checker)),
         (Guarantee.SECURITY, _unerased_secrets(cluster, checker)),
     ]
@@ -462,16 +478,15 @@ def _wrong_statuses(cluster: SimulatedCluster) -> Iterator[str]:
 def _missing_messages(
     cluster: SimulatedCluster, checker: InvariantChecker
 ) -> Iterator[str]:
-    for sender in cluster.nodes.values():
-        for request_id, entry_id in sender.sent_ids.items():
-            if entry_id in checker.lost_entries:
-                continue
-            for node in cluster.running_nodes:
-                if not node.disk.holds(entry_id):
-                    yield (
-                        f"{sender.name} acknowledged request {request_id}, but"
-                        f" {node.name} does not have the message"
-                    )
+    for (sender, request_id), entry in checker.acknowledged.items():
+        if entry in checker.lost_entries:
+            continue
+        for node in cluster.running_nodes:
+            if not node.disk.has_entry(entry):
+                yield (
+                    f"{sender} acknowledged request {request_id}, but {node.name} does"
+                    " not have the message"
+                )
 
 
 def _undelivered_messages(
@@ -481,7 +496,7 @@ def _undelivered_messages(
         loaded = checker.loaded_at_startup[node.hostname]
         visible = loaded.union(checker.delivered[node.hostname])
         for message in node.disk.messages:
-            if message.id not in visible:
+            if Fingerprint.of(message) not in visible:
                 yield f"{node.name} stored {message.text!r} but never delivered it"
 
 
@@ -513,44 +528,52 @@ def _unerased_secrets(
                 yield f"{node.hostname} still has the deleted text {secret!r}"
 
 
-def _reused_ids(cluster: SimulatedCluster) -> Iterator[str]:
+def _reused_ids(cluster: SimulatedCluster, checker: InvariantChecker) -> Iterator[str]:
     uses = Counter(
         entry_id
         for node in cluster.nodes.values()
         for entry_id in node.sent_ids.values()
     )
     for entry_id, count in uses.items():
-        if count > 1:
+        if count > 1 and entry_id.author not in checker.reverted:
             yield f"{count} messages were acknowledged with the same ID, {entry_id}"
     for _, observer, fork in cluster.notifications_of(ForkSeen):
-        yield f"{observer} found two entries with the same ID: {fork}"
+        if fork.feed.author not in checker.reverted:
+            yield f"{observer} found two entries with the same ID: {fork}"
 
 
 def _misordered_replies(
     cluster: SimulatedCluster, checker: InvariantChecker
 ) -> Iterator[str]:
     for node in cluster.running_nodes:
-        stored = _positions(entry_id for _, entry_id, _ in node.disk.entries())
+        ids = (entry_id for _, entry_id, _ in node.disk.entries())
+        stored = _positions(filter(None, map(node.disk.fingerprint, ids)))
         messages = list(checker.delivered[node.hostname].values())
-        delivered = _positions(message.id for message in messages)
+        delivered = _positions(map(Fingerprint.of, messages))
+        forked = {Fingerprint.of(each) for each in node.disk.messages if each.fork}
         for parent, hostname, request_id in checker.replies:
-            reply = cluster.nodes[hostname].sent_ids.get(request_id)
+            reply = checker.acknowledged.get((hostname, request_id))
             if reply is None:
                 continue
             if _precedes(stored, reply, parent):
                 yield f"{node.name} sorts reply {request_id} before its parent"
             if _precedes(delivered, reply, parent):
+                if parent in forked and messages[delivered[reply]].reply_to is None:
+                    # Only an explicit reply says which side of a fork it follows.
+                    continue
                 # This is allowed if users have been warned that a message is missing.
                 up_to_reply = messages[: delivered[reply] + 1]
                 if not any(message.gap for message in up_to_reply):
                     yield f"{node.name} delivered reply {request_id} before its parent"
 
 
-def _positions(entry_ids: Iterable[EntryId]) -> dict[EntryId, int]:
-    return {entry_id: position for position, entry_id in enumerate(entry_ids)}
+def _positions(entries: Iterable[Fingerprint]) -> dict[Fingerprint, int]:
+    return {entry: position for position, entry in enumerate(entries)}
 
 
-def _precedes(positions: dict[EntryId, int], first: EntryId, second: EntryId) -> bool:
+def _precedes(
+    positions: dict[Fingerprint, int], first: Fingerprint, second: Fingerprint
+) -> bool:
     if first not in positions or second not in positions:
         return False
     return positions[first] < positions[second]

@@ -34,7 +34,7 @@ from gossipchat.replication.events import LinkOpened
 from gossipchat.types import AuthorKey, FeedId, Reference
 from gossipchat.wire.frames import Batches
 from simulator.cluster import EPOCH_MS, SimulatedCluster, SimulatedNode
-from simulator.disk import COMMIT_LATENCY, SimulatedDisk, WriteBackDisk
+from simulator.disk import COMMIT_LATENCY, Fingerprint, SimulatedDisk, WriteBackDisk
 from simulator.invariants import (
     FORGED_PREFIX,
     CausalReply,
@@ -305,10 +305,9 @@ class FaultScenario:
     def record_lost_entries(self) -> None:
         """Tell the checker which acknowledged messages are no longer on any disk."""
         nodes = self.cluster.nodes.values()
-        for sender in nodes:
-            for entry_id in sender.sent_ids.values():
-                if not any(node.disk.holds(entry_id) for node in nodes):
-                    self.checker.lost_entries.add(entry_id)
+        for entry in self.checker.acknowledged.values():
+            if not any(node.disk.has_entry(entry) for node in nodes):
+                self.checker.lost_entries.add(entry)
 
     def _twins(self) -> list[SimulatedNode]:
         """Return the original node and its clone, if a clone has been started."""
@@ -358,20 +357,36 @@ def say(scenario: FaultScenario) -> None:
 
 
 def reply(scenario: FaultScenario) -> None:
-    """Reply to the latest message that a node has received from another node."""
+    """Answer the latest message that a node has received from another node."""
+    _answer(scenario, is_threaded=False)
+
+
+def reply_in_thread(scenario: FaultScenario) -> None:
+    """Like ``reply``, but with an explicit reference to the message."""
+    _answer(scenario, is_threaded=True)
+
+
+def _answer(scenario: FaultScenario, *, is_threaded: bool) -> None:
     node = scenario.random_node()
     received = [
-        message.id
+        message
         for message in scenario.checker.delivered[node.hostname].values()
         if message.id.author != node.key
+        and (isinstance(message.body, Say) or not is_threaded)
     ]
     if not received:
         return
+    parent = received[-1]
     request_id = next(scenario.request_ids)
     scenario.checker.replies.append(
-        CausalReply(parent=received[-1], hostname=node.hostname, request_id=request_id)
+        CausalReply(
+            parent=Fingerprint.of(parent), hostname=node.hostname, request_id=request_id
+        )
     )
-    scenario.cluster.say(node.hostname, f"answer {request_id}", request_id)
+    reference = Reference(id=parent.id, hlc=parent.hlc) if is_threaded else None
+    body = Say(text=f"answer {request_id}", reply_to=reference)
+    scenario.cluster.record_action("say", node.hostname, body.text)
+    node.send(parent.conversation, body, request_id)
 
 
 def edit(scenario: FaultScenario) -> None:
@@ -499,6 +514,14 @@ def restart(scenario: FaultScenario) -> None:
             return
 
 
+def reboot(scenario: FaultScenario) -> None:
+    """Kill a node's process and start it again at once."""
+    node = scenario.random_node()
+    if not node.disk.is_failing:
+        scenario.kill(node)
+        scenario.start(node)
+
+
 def pause(scenario: FaultScenario) -> None:
     """Pause a node's process for up to 12 seconds."""
     node = scenario.random_node()
@@ -606,6 +629,35 @@ def restore(scenario: FaultScenario) -> None:
             return
 
 
+def revert_to_snapshot(scenario: FaultScenario) -> None:
+    """
+    Restore a node from a snapshot of its disk, which the node cannot detect.
+
+    The node first sends a message that the snapshot lacks. It usually sends another
+    before it reconnects, which forks its feed.
+    """
+    cluster = scenario.cluster
+    node = scenario.random_node()
+    hostname = node.hostname
+    if node.disk.write_error or not scenario.can_stop_a_node():
+        return
+    snapshot = scenario.backups.setdefault(hostname, node.disk.snapshot())
+    cluster.say(hostname, "before the restore", next(scenario.request_ids))
+    cluster.run(scenario.rng.uniform(0.0, 1.0))
+
+    scenario.kill(node)
+    scenario.checker.reverted.add(node.key)
+    scenario.replace_disk(node, snapshot.snapshot())
+    if scenario.rng.random() < 0.5:
+        scenario.allow_link_drops(list(cluster.nodes), until_healed=True)
+        cluster.partition(
+            [hostname], [name for name in cluster.nodes if name != hostname]
+        )
+    scenario.start(node)
+    cluster.run(scenario.rng.choice([0.0, 0.0, 2.0]))
+    cluster.say(hostname, "after the restore", next(scenario.request_ids))
+
+
 # --- Scripts --------------------------------------------------------------------------
 #
 # A script maps each action to its relative weight. Any change to a script changes what
@@ -653,6 +705,13 @@ FOURTH_SCRIPT: dict[Action, int] = {
     delete: 6,
 }
 
+FIFTH_SCRIPT: dict[Action, int] = {
+    **FOURTH_SCRIPT,
+    reply_in_thread: 4,
+    reboot: 2,
+    revert_to_snapshot: 3,
+}
+
 PAUSE_SCRIPT: dict[Action, int] = {
     say: 6,
     pause_around_the_limit: 6,
@@ -662,5 +721,5 @@ PAUSE_SCRIPT: dict[Action, int] = {
 }
 """A script without partitions, which would excuse most verdicts on paused members."""
 
-SCRIPT = FOURTH_SCRIPT
+SCRIPT = FIFTH_SCRIPT
 """The default script, which includes every kind of fault."""

@@ -167,7 +167,10 @@ class TeamScenario(FaultScenario):
 
         for node in self.team.outsiders:
             # What a removed device sent is not guaranteed to reach anyone.
-            self.checker.lost_entries.update(node.sent_ids.values())
+            sent = self.checker.acknowledged.values()
+            self.checker.lost_entries.update(
+                entry for entry in sent if entry.author == node.key
+            )
             self.destroyed.add(node.hostname)
             self.kill(node)
         return violations or [*super().check_recovery(), *self._check_hidden_messages()]
