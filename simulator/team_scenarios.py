@@ -23,6 +23,7 @@ from gossipchat.membership.events import MemberChanged
 from gossipchat.types import EntryId, FeedId
 from simulator import scenarios
 from simulator.cluster import SimulatedCluster, SimulatedNode
+from simulator.disk import Fingerprint
 from simulator.invariants import Guarantee, InvariantChecker, Violation
 from simulator.scenarios import POLL_INTERVAL, RECOVERY_TIMEOUT, Action, FaultScenario
 from simulator.teams import OWNER_HOST, RosterChangeId, SimulatedTeam
@@ -88,8 +89,9 @@ class TeamChecker(InvariantChecker):
             # Users no longer see these messages. If they become valid again, the node
             # has to deliver them again.
             for message in event.messages:
-                self.delivered[node.hostname].pop(message.id, None)
-                self.loaded_at_startup[node.hostname].discard(message.id)
+                entry = Fingerprint.of(message)
+                self.delivered[node.hostname].pop(entry, None)
+                self.loaded_at_startup[node.hostname].discard(entry)
 
     def messages_delivered(
         self, node: SimulatedNode, messages: tuple[ChatMessage, ...]

@@ -231,7 +231,7 @@ class Replication:
         has_compared = any(
             now >= each.opened_at + COMPARISON_TIME for each in neighbors
         )
-        return has_compared and not self._missing(feed)
+        return has_compared and not self._missing(feed, neighbors)
 
     def with_current_feed(self, batch: Batch) -> Batch:
         """
