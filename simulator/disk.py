@@ -285,8 +285,9 @@ class SimulatedDisk:
                 self.members.pop(name, None)
             case PersistCounter(name, value):
                 self.counters[name] = value
-            case PersistPeople(records=records, forgotten=forgotten):
-                for person in forgotten:
+            case PersistPeople(records=records, unloaded=unloaded, forgotten=forgotten):
+                # Only frontends read the records of unloaded people.
+                for person in (*forgotten, *(record.id for record in unloaded)):
                     self.people.pop(person, None)
                 self.people.update((record.id, record) for record in records)
 

@@ -10,6 +10,8 @@ from gossipchat.chat.bodies import (
     Amendment,
     Body,
     Emote,
+    Invitation,
+    Kick,
     MarkedUp,
     MessageKind,
     ModeChanges,
@@ -18,9 +20,9 @@ from gossipchat.chat.bodies import (
     attachment_of,
     text_of,
 )
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.conversation import Conversation, DirectConversation
 from gossipchat.chat.replies import ParentState, ReplyParent, excerpt_of
-from gossipchat.chat.spans import Spans, Text
+from gossipchat.chat.spans import Spans, Text, mentioned_people
 from gossipchat.identity.person import PersonId
 from gossipchat.types import EntryId, Reference, SortPosition
 
@@ -119,6 +121,20 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     def position(self) -> SortPosition:
         """The message's position in the order that all nodes share."""
         return SortPosition(hlc=self.hlc, id=self.id)
+
+    @property
+    def people(self) -> set[PersonId]:
+        """The sender, and everyone else whose name is shown with the message."""
+        people = {self.sender}
+        if self.formatting is not None:
+            people.update(mentioned_people(self.formatting))
+        if isinstance(self.conversation, DirectConversation):
+            people.update(self.conversation.people)
+        if isinstance(self.body, Invitation | Kick):
+            people.add(self.body.person)
+        elif isinstance(self.body, ModeChanges):
+            people.update(each.person for each in self.body.changes if each.person)
+        return people
 
     @property
     def content_size(self) -> int:

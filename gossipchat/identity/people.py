@@ -1,5 +1,9 @@
 """
-The table of everyone that this node knows, online or not.
+The table of the people that this node knows, online or not.
+
+The table holds everyone who can be addressed, and those who have left most recently.
+The others are *unloaded*: their records are only on disk, and come back with the
+messages that name them (see ``People.recall``).
 
 See docs/explanation/people.md for the rules. The methods that change the table take
 effect immediately and return no effects. The caller collects the changes with
@@ -21,7 +25,6 @@ from gossipchat.errors import (
     UnknownPersonError,
     short_repr,
 )
-from gossipchat.identity.capacity import MAX_LOCAL_PEOPLE, Capacity
 from gossipchat.identity.claims import MIN_SUFFIX_DIGITS, Claim, ClaimIndex, ClaimRank
 from gossipchat.identity.handles import (
     ID_PATTERN,
@@ -49,8 +52,26 @@ from gossipchat.identity.statements import (
     PersistPeople,
     PersonRecord,
 )
-from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.memory import KIB, MemoryUsage
+from gossipchat.types import AuthorKey, BoundedDict, EntryId
+
+MAX_LOCAL_PEOPLE = 1280
+"""Maximum number of current people on this node."""
+
+MAX_REMOTE_PEOPLE = 4096
+"""Maximum number of people on other nodes in the table, apart from a team's roster."""
+
+RESERVED_FOR_OWNERS = 1024
+"""The part of ``MAX_REMOTE_PEOPLE`` that accounts, bots and guests cannot use, so that
+one node cannot keep the owners of new nodes out of the table."""
+
+PERSON_BYTES = 6 * KIB
+"""Memory for a person with the longest names, including the indexes. A typical person
+takes a quarter of this."""
+
+MAX_RECALLED_PEOPLE = 4096
+"""Number of unloaded people whose names are cached. This is several times the number of
+messages in the longest page that a client can ask for."""
 
 MAX_FORMER_HANDLES = 3
 """Number of a person's former handles that are still recognized as theirs."""
@@ -128,7 +149,13 @@ class People:
         self._local: dict[PersonId, AccountId] = {}
         self._online_guests: set[PersonId] = set()
         self._claims = ClaimIndex()
-        self._capacity = Capacity()
+        self._remote: set[PersonId] = set()
+        """The people who count toward ``MAX_REMOTE_PEOPLE``."""
+        self._offline_guests: dict[PersonId, None] = {}
+        self._removed: dict[PersonId, None] = {}
+        """The other remote people who can be unloaded. Both are in order of leaving."""
+        self._overflows = 0
+        self._recalled = BoundedDict[PersonId, PersonRecord](MAX_RECALLED_PEOPLE)
         self._known_as: dict[tuple[bytes, bool], list[PersonId]] = {}
         """The sorted IDs of everyone who has or had a handle. The key is the handle's
         skeleton, and whether the people are bots."""
@@ -140,6 +167,7 @@ class People:
         self._restorations = 0
         self._changed: dict[PersonId, None] = {}
         self._unsaved: dict[PersonId, None] = {}
+        self._unloaded: dict[PersonId, PersonRecord] = {}
         self._unpublished: dict[PersonId, None] = {}
 
         for record in sorted(stored, key=lambda record: record.first_seen):
@@ -167,6 +195,8 @@ class People:
         person = self._people.get(id)
         if person is not None:
             return person
+        if id in self._recalled:
+            return self._describe_unloaded(self._recalled[id])
         nick = UNKNOWN_HANDLE + SUFFIX_SEPARATOR + id[:UNKNOWN_SUFFIX_DIGITS]
         devices = (self._local_key,) if id == self.owner else ()
         return Person(id=id, handle=UNKNOWN_HANDLE, nick=nick, devices=devices)
@@ -433,7 +463,22 @@ class People:
 
     def memory_usage(self) -> MemoryUsage:
         """Return the estimated size and limit, in bytes, of remote people's records."""
-        return self._capacity.usage()
+        return MemoryUsage(
+            name="people",
+            used=len(self._remote) * PERSON_BYTES,
+            limit=MAX_REMOTE_PEOPLE * PERSON_BYTES,
+            overflows=self._overflows,
+            # Nobody is refused as long as someone can be unloaded.
+            is_cache=bool(self._offline_guests or self._removed),
+        )
+
+    def recall(self, records: Iterable[PersonRecord]) -> None:
+        """Cache the stored records of unloaded people, so that ``get`` names them."""
+        for record in records:
+            id = record.id
+            if id not in self._records:
+                # A cached record may have changed since the stored one was read.
+                self._recalled.put(id, self._recalled.get(id, record))
 
     # --- Changes by local users -------------------------------------------------------
 
@@ -565,7 +610,7 @@ class People:
             return
         if self.is_disqualified(statement, device):
             return
-        known = self._records.get(id)
+        known = self._records.get(id) or self._recalled.get(id)
         if known is None or self._supersedes(statement, known.statement):
             record = self._updated_record(known, device, statement)
         elif (device, statement) == (known.device, known.statement):
@@ -574,7 +619,7 @@ class People:
         else:
             return
         is_local = device == self._local_key
-        if is_local and known is None and not self._has_room_for_local_person():
+        if is_local and id not in self and not self._has_room_for_local_person():
             return
         if is_local or self._team is not None:
             record = replace(record, entry=entry)
@@ -608,7 +653,7 @@ class People:
             affected += [id for id, record in records if record.device in devices]
         for id in dict.fromkeys(affected):
             if id in self._records:
-                self._refresh(self._claims.add(self._claim_of(self._records[id])))
+                self._update_claim(self._records[id])
 
     def retract(self, id: PersonId) -> None:
         """
@@ -633,8 +678,6 @@ class People:
             )
             self._put(reset)
         elif id != self.owner:
-            if record.statement.account != OWNER:
-                self._capacity.remove(record)
             self._forget(id)
 
     def name_device(self, device: AuthorKey, name: str) -> None:
@@ -686,7 +729,7 @@ class People:
             # Presence can arrive before the statement that says who is a guest.
             self._online_guests.add(id)
         if record is not None and record.statement.kind is PersonKind.GUEST:
-            self._refresh(self._claims.add(self._claim_of(record)))
+            self._update_claim(record)
 
     def take_changes(self) -> Changes:
         """Return and clear the pending changes to the table of people."""
@@ -712,11 +755,14 @@ class People:
         if not self._unsaved:
             return None
         records = self._records
+        absent = [id for id in self._unsaved if id not in records]
         write = PersistPeople(
             records=tuple(records[id] for id in self._unsaved if id in records),
-            forgotten=tuple(id for id in self._unsaved if id not in records),
+            unloaded=tuple(self._unloaded.values()),
+            forgotten=tuple(id for id in absent if id not in self._unloaded),
         )
         self._unsaved.clear()
+        self._unloaded.clear()
         return write
 
     @property
@@ -834,7 +880,7 @@ class People:
                 f"this node already has {MAX_LOCAL_PEOPLE} accounts, bots and guests,"
                 " which is the limit"
             )
-        self._forget(oldest)
+        self._unload(self._records[oldest])
 
     def _has_room_for_local_person(self) -> bool:
         return len(self._local) < MAX_LOCAL_PEOPLE
@@ -943,6 +989,9 @@ class People:
         id = record.id
         previous = self._records.get(id)
         self._unsaved[id] = None
+        if previous is None and not self._admit(record):
+            self._unload(record)
+            return
         if previous is not None:
             if replace(previous, entry=record.entry) == record:
                 # Only the entry differs, and no index depends on it.
@@ -952,19 +1001,62 @@ class People:
         self._records[id] = record
         for key in _index_keys(record):
             insort(self._known_as.setdefault(key, []), id)
-        self._refresh(self._claims.add(self._claim_of(record)))
-
-        # The roster has its own size limit, and people on the roster must never be
-        # evicted.
-        is_on_roster = self._team is not None and record.statement.account == OWNER
-        if record.device == self._local_key or id == self.owner:
+        self._update_claim(record)
+        if self._is_local(record):
             self._local[id] = record.statement.account
-        elif previous is None and not is_on_roster:
-            dropped = self._capacity.add(record)
-            if dropped is not None:
-                self._forget(dropped)
+
+    def _is_local(self, record: PersonRecord) -> bool:
+        return record.device == self._local_key or record.id == self.owner
+
+    def _admit(self, record: PersonRecord) -> bool:
+        """
+        Make room for a new person in the table, and return whether that was possible.
+
+        Only people who have left are unloaded. If a flood of invented people could
+        displace others, an impostor could then take their handles without a warning.
+        """
+        is_owner = record.statement.account == OWNER
+        # The roster has its own size limit.
+        is_on_roster = self._team is not None and is_owner
+        if not is_on_roster and not self._is_local(record):
+            limit = MAX_REMOTE_PEOPLE - (0 if is_owner else RESERVED_FOR_OWNERS)
+            if len(self._remote) >= limit:
+                # Guests go first, because anyone may reuse their handles anyway.
+                departed = next(iter(self._offline_guests or self._removed), None)
+                if departed is None:
+                    self._overflows += 1
+                    return False
+                self._unload(self._records[departed])
+            self._remote.add(record.id)
+        self._recalled.pop(record.id, None)
+        self._unloaded.pop(record.id, None)
+        return True
+
+    def _update_claim(self, record: PersonRecord) -> None:
+        """Recompute a person's claim to their handle, and whether they have left."""
+        id = record.id
+        claim = self._claim_of(record)
+        self._offline_guests.pop(id, None)
+        self._removed.pop(id, None)
+        if claim.rank is ClaimRank.LAPSED and id in self._remote:
+            is_guest = record.statement.kind is PersonKind.GUEST
+            departed = self._offline_guests if is_guest else self._removed
+            departed[id] = None
+        self._refresh(self._claims.add(claim))
+
+    def _unload(self, record: PersonRecord) -> None:
+        """Keep a person's record on disk, but not in the table."""
+        id = record.id
+        if id in self._records:
+            self._forget(id)
+        self._recalled.put(id, record)
+        self._unloaded[id] = record
+        self._changed[id] = None
 
     def _forget(self, id: PersonId) -> None:
+        self._remote.discard(id)
+        self._offline_guests.pop(id, None)
+        self._removed.pop(id, None)
         self._unindex(self._records.pop(id))
         del self._by_nick[casefold_handle(self._people.pop(id).nick)]
         if self._local.pop(id, None) is not None:
@@ -1016,6 +1108,22 @@ class People:
             role=None if self._team is None else self._team.role_of(id),
             is_removed=self._is_removed(record),
             has_changed_key=record.has_changed_key,
+        )
+
+    def _describe_unloaded(self, record: PersonRecord) -> Person:
+        """Describe a person who has no devices, and no claim to their handle."""
+        statement = record.statement
+        nick = statement.handle
+        if any(self._claims.on(statement.handle)):
+            nick += SUFFIX_SEPARATOR + self._claims.suffix(record.id)
+        return Person(
+            id=record.id,
+            handle=statement.handle,
+            nick=nick,
+            name=statement.name,
+            kind=statement.kind,
+            devices=(),
+            is_removed=self._is_removed(record),
         )
 
     def _holds_handle(self, id: PersonId) -> bool:

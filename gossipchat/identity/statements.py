@@ -118,4 +118,6 @@ class PersistPeople(Struct, frozen=True, kw_only=True):
     """Ask the store to save some records and to delete others."""
 
     records: tuple[PersonRecord, ...] = ()
+    unloaded: tuple[PersonRecord, ...] = ()
+    """Records that are saved, but are no longer loaded at startup."""
     forgotten: tuple[PersonId, ...] = ()

@@ -20,7 +20,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.access import Access
 from gossipchat.node.accounts import Accounts
-from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.enrollment import Enrollment
 from gossipchat.node.file_links import FileLinks
@@ -39,6 +39,7 @@ from gossipchat.node.user_files import MuteTarget, PreferenceFiles
 from gossipchat.node.web_access import WebAccess
 from gossipchat.platforms import cpu_architecture
 from gossipchat.replication.events import BatchesErased
+from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
 from gossipchat.types import hash_arguments
 
@@ -182,7 +183,7 @@ class ChatNode(RunningMember):
         )
         self._closers.append(self.accounts.flush)
         self.room_service = RoomService(self, self._read, self._reactor)
-        self.message_service = MessageService(self, self._reactor, self._read)
+        self.message_service = MessageService(self, self._reactor, self._read_messages)
         self.file_service = self._make_file_service()
         self.driver.on_file_effect = self.file_service.perform
         self.store.on_erased = self._batches_erased
@@ -286,6 +287,13 @@ class ChatNode(RunningMember):
     def _history_trimmed(self) -> None:
         self.file_service.records_changed()
         self._refreshes.mark_all_changed()
+
+    @deferred
+    async def _read_messages(self, query: Callable[[Reader], T]) -> T:
+        """Run a database query, and load the names that its results need."""
+        result, records = await self._read(lambda reader: reader.with_people(query))
+        self.peer.chat.people.recall(records)
+        return result
 
     def _person_changed(self, change: PersonChanged) -> None:
         person = change.person.id

@@ -259,7 +259,14 @@ SCHEMA = f"""
     CREATE INDEX future_by_due ON future (due) WHERE NOT is_hidden;
 
     -- Names, which outlive their batches, as MessagePack. See people.
-    CREATE TABLE people (id TEXT PRIMARY KEY, record BLOB NOT NULL) STRICT;
+    CREATE TABLE people (
+        id TEXT PRIMARY KEY,
+        author BLOB NOT NULL,  -- the device that is charged for the row
+        is_loaded INTEGER NOT NULL,  -- whether the node keeps the record in memory
+        number INTEGER NOT NULL,  -- of the name statement
+        record BLOB NOT NULL
+    ) STRICT;
+    CREATE INDEX loaded_people ON people (is_loaded) WHERE is_loaded;
 
     -- Changes to room rules whose entries have been deleted by retention. In a table
     -- without row IDs, each row over 1 kB would take up a whole overflow page.

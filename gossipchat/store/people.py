@@ -1,18 +1,32 @@
 """
-Persist the table of people.
+Persist the records of people.
 
-The rows mirror ``identity.people``, which limits their number. Retention never deletes
-them, so names outlive the entries that announced them.
+Retention never deletes them, so names outlive the entries that announced them. The rows
+that are marked as loaded mirror the table in ``identity.people``. The others are read
+along with the messages that name them.
 """
 
+import json
 import sqlite3
+from collections.abc import Collection, Iterable
 
 from msgspec import DecodeError, msgpack
 
-from gossipchat.identity.capacity import MAX_PEOPLE
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
 
 _DECODER = msgpack.Decoder(PersonRecord)
+
+# Chat does not know the number of an unloaded person's statement, and history arrives
+# newest first, so an older statement must be stopped here.
+_SAVE_RECORD = """
+    INSERT INTO people (id, author, is_loaded, number, record) VALUES (?, ?, ?, ?, ?)
+    ON CONFLICT DO UPDATE SET
+        is_loaded = excluded.is_loaded,
+        number = excluded.number,
+        record = excluded.record
+    WHERE is_loaded OR excluded.number >= number
+"""
 
 
 def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
@@ -22,31 +36,40 @@ def write_people(database: sqlite3.Connection, request: PersistPeople) -> None:
     database.executemany(
         "DELETE FROM people WHERE id = ?", [(id,) for id in request.forgotten]
     )
-    # A deletion is lost if the write queue is full. The limit holds nevertheless, and
-    # the next startup deletes the leftover rows.
-    (count,) = database.execute("SELECT count(*) FROM people").fetchone()
-    for record in request.records:
-        row = {"id": record.id, "record": msgpack.encode(record)}
-        cursor = database.execute(
-            "UPDATE people SET record = :record WHERE id = :id", row
-        )
-        if not cursor.rowcount and count < 2 * MAX_PEOPLE:
-            database.execute("INSERT INTO people VALUES (:id, :record)", row)
-            count += 1
+    rows = [_row(record, is_loaded=True) for record in request.records]
+    rows += [_row(record, is_loaded=False) for record in request.unloaded]
+    database.executemany(_SAVE_RECORD, rows)
 
 
 def read_people(database: sqlite3.Connection) -> tuple[PersonRecord, ...]:
-    """
-    Return the stored record of every person.
+    """Return the records that are loaded at startup."""
+    return _decode(database.execute("SELECT id, record FROM people WHERE is_loaded"))
 
-    A corrupt record is skipped, because the node can learn it again.
-    """
+
+def read_unloaded_people(
+    database: sqlite3.Connection, ids: Collection[PersonId]
+) -> tuple[PersonRecord, ...]:
+    """Return the records of those of the given people who are only on disk."""
+    rows = database.execute(
+        "SELECT id, record FROM people"
+        " WHERE id IN (SELECT value FROM json_each(?)) AND NOT is_loaded",
+        (json.dumps(list(ids)),),
+    )
+    return _decode(rows)
+
+
+def _row(record: PersonRecord, *, is_loaded: bool) -> tuple[object, ...]:
+    number = record.statement.number
+    return record.id, record.device, is_loaded, number, msgpack.encode(record)
+
+
+def _decode(rows: Iterable[tuple[str, bytes]]) -> tuple[PersonRecord, ...]:
     records = []
-    for id, encoded in database.execute("SELECT id, record FROM people"):
+    for id, encoded in rows:
         try:
             record = _DECODER.decode(encoded)
         except (DecodeError, ValueError, TypeError):
-            continue
+            continue  # The node can learn a corrupt record again.
         if record.id == id:
             records.append(record)
     return tuple(records)

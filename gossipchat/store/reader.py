@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, islice
 from math import inf
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, TypeVar
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -33,13 +33,14 @@ from gossipchat.chat.bodies import (
     Topic,
     Written,
 )
-from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
 from gossipchat.chat.deletions import empty_body
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState, ReplyParent
 from gossipchat.effects import Gap
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
@@ -61,6 +62,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.people import read_unloaded_people
 from gossipchat.store.rows import (
     SELECT_MESSAGES,
     ConversationType,
@@ -75,6 +77,8 @@ from gossipchat.types import (
     SortPosition,
     batched,
 )
+
+T = TypeVar("T")
 
 MAX_CONVERSATIONS = 10_000
 """Maximum number of conversations that are listed, or loaded at startup. A malicious
@@ -214,6 +218,20 @@ class Reader:
         self.database = database
         self.path = path
         self.on_corruption: Callable[[CorruptionFound], None] = lambda _: None
+        self._named: set[PersonId] = set()
+        """The people whom the results of the current query refer to."""
+
+    def with_people(
+        self, query: Callable[[Reader], T]
+    ) -> tuple[T, tuple[PersonRecord, ...]]:
+        """
+        Run a query, and also read the people in its results who are only on disk.
+
+        Pass those to ``People.recall`` before showing the results.
+        """
+        self._named.clear()
+        result = query(self)
+        return result, read_unloaded_people(self.database, self._named)
 
     # --- Messages ---------------------------------------------------------------------
 
@@ -443,7 +461,9 @@ class Reader:
         query = f"{SELECT_MESSAGES} WHERE {where} LIMIT :limit"
         parameters["limit"] = max(limit, 0)
         for row in self.database.execute(query, parameters):
-            yield message_from_row(row)
+            message = message_from_row(row)
+            self._named.update(message.people)
+            yield message
 
     # --- Conversations ----------------------------------------------------------------
 
@@ -471,7 +491,7 @@ class Reader:
             """,
             parameters,
         )
-        return [
+        summaries = [
             ConversationSummary(
                 conversation=conversation_from_id(name),
                 topic=topic or "",
@@ -480,6 +500,10 @@ class Reader:
             )
             for name, topic, newest, last_ms in rows
         ]
+        for summary in summaries:
+            if isinstance(summary.conversation, DirectConversation):
+                self._named.update(summary.conversation.people)
+        return summaries
 
     def last_arrival(
         self, conversation: Conversation, max_n: int | None, max_wall_ms: int | None

@@ -16,8 +16,12 @@ from gossipchat.errors import (
     RefusedError,
     UnknownPersonError,
 )
-from gossipchat.identity import capacity
-from gossipchat.identity.people import MAX_RESTORATIONS, People
+from gossipchat.identity.people import (
+    MAX_LOCAL_PEOPLE,
+    MAX_REMOTE_PEOPLE,
+    MAX_RESTORATIONS,
+    People,
+)
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.statements import NameStatement, PersonRecord
 from gossipchat.types import AuthorKey, EntryId
@@ -79,7 +83,7 @@ class Node:
         write = self.people.take_write()
         if write is not None:
             self.disk |= {record.id: record for record in write.records}
-            for person in write.forgotten:
+            for person in (*write.forgotten, *(each.id for each in write.unloaded)):
                 self.disk.pop(person, None)
         # The store returns records in no particular order.
         self.people = People(device(0), [self.disk[id] for id in sorted(self.disk)])
@@ -448,17 +452,44 @@ def test_flood_of_invented_people_is_bounded_and_displaces_nobody_known_earlier(
     usage = node.people.memory_usage()
     node.restart()
 
-    assert usage.overflows > 0
+    assert usage.is_exhausted
     assert usage.used <= usage.limit
-    assert len(node.disk) <= capacity.MAX_ESTABLISHED + capacity.MAX_RECENT + 2
+    assert len(node.disk) <= MAX_REMOTE_PEOPLE
     assert all(person in node.people for person in [*team, newcomer])
+
+
+def test_years_of_guests_displace_only_guests_who_have_left(node: Node) -> None:
+    """A removed account stays, so that a new key with its handle is still flagged."""
+    node.hear(1, "carl", ACCOUNT, account=0, is_removed=True)
+    regular = node.hear(1, "regular", GUEST, account=1)
+    node.people.set_online(regular, is_online=True)
+
+    guests = [node.hear(1, f"g{n}", GUEST, account=n) for n in range(2, 4000)]
+
+    assert guests[0] not in node.people
+    assert node.people.resolve("g3999").id == guests[-1]
+    assert node.people.resolve("regular").id == regular
+    assert node.is_flagged(node.hear(2, "carl"))
+    assert not node.people.memory_usage().is_exhausted
+
+
+def test_person_who_does_not_fit_in_the_table_cannot_pose_as_someone_in_it(
+    node: Node,
+) -> None:
+    for number in range(MAX_REMOTE_PEOPLE):
+        node.hear(1, f"x{number}", ACCOUNT, account=number)
+
+    impostor = node.hear(2, "anna", ACCOUNT)
+
+    assert node.nick(impostor) == f"anna~{impostor[:4]}"
+    assert node.people.devices_of(impostor) == ()
 
 
 def test_removed_guests_do_not_count_toward_the_limit_on_local_people(
     node: Node,
 ) -> None:
     node.people.remove(node.create(GUEST, "visitor"))
-    for number in range(capacity.MAX_LOCAL_PEOPLE - 1):
+    for number in range(MAX_LOCAL_PEOPLE - 1):
         node.create(ACCOUNT, f"user{number}")
     with pytest.raises(RefusedError, match="already has"):
         node.create(ACCOUNT, "extra")

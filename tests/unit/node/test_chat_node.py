@@ -114,6 +114,7 @@ class MockedNode(ChatNode):
         self.read_count += 1
         reader = MagicMock(history=lambda *_, **__: [], gaps_in=lambda *_: self.gaps)
         reader.find_by_token = lambda _, token: {"stored": "stored id"}.get(token)
+        reader.with_people = lambda inner: (inner(reader), ())
         on_result(query(reader))
 
 
