@@ -878,7 +878,8 @@ class People:
         if oldest is None:
             raise RefusedError(
                 f"this node already has {MAX_LOCAL_PEOPLE} accounts, bots and guests,"
-                " which is the limit"
+                " which is the limit; remove an account or a bot with"
+                " `gossipchat account remove NICK`"
             )
         self._unload(self._records[oldest])
 

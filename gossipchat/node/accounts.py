@@ -207,9 +207,10 @@ class Accounts:
 
     @deferred
     async def remove(self, person: PersonId) -> None:
-        """Remove an account, and disconnect all of its clients. Its messages remain."""
+        """Remove an account or a bot, and end its sessions. Its messages remain."""
         described = self._people.get(person)
-        if not self._is_account(described):
+        is_local = self._people.local_account(person) is not None
+        if not is_local or described.kind not in (PersonKind.ACCOUNT, PersonKind.BOT):
             raise RefusedError(f"{described.nick} has no account on this node")
         self._passwords.pop(person, None)
         self._cancel_links(person)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
+from operator import attrgetter
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -45,9 +46,11 @@ from gossipchat.types import AuthorKey
 
 log = Logger()
 
-MAX_LISTED = 1000
-"""Maximum number of conversations in a person's list. A malicious member can create any
-number of rooms, so the ones that the person has opened or was added to come first."""
+MAX_UNOPENED = 1000
+"""Number of the most recently active public rooms that a person's list has in addition
+to the conversations that the person has open. The same number applies separately to
+private rooms and direct conversations, so that public rooms cannot displace those. A
+conversation returns to the list with its next message, or when it is opened."""
 
 MAX_CHANGED = 100
 """Number of changed conversations above which whole lists are recomputed."""
@@ -156,6 +159,8 @@ class ConversationList:
         self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
         self._states: dict[Conversation, ConversationState] = {}
         self._counts: dict[Conversation, Unread] = {}
+        self._max_states = MAX_UNOPENED
+        """The size at which the list is recomputed, to drop quiet conversations."""
         # Refreshes take turns, so that an older result never replaces a newer one.
         self._lock = DeferredLock()
 
@@ -191,9 +196,11 @@ class ConversationList:
         async with self._lock:
             if changed is not None:
                 changed = [each for each in changed if self._is_relevant(each)]
-                if len(self._states.keys() | changed) > MAX_LISTED:
+                if len(self._states.keys() | changed) > self._max_states:
                     changed = None
             states = await self._compute(changed)
+            if changed is None:
+                self._max_states = len(states) + MAX_UNOPENED
             examined = list(self._states) if changed is None else changed
             self._publish(states, examined)
             if not self.is_watched:
@@ -476,7 +483,17 @@ def _summarize(
     for conversation in wanted - summaries.keys():
         empty = ConversationSummary(conversation=conversation)
         summaries[conversation] = next(iter(reader.conversations(conversation)), empty)
-    order = sorted(
-        summaries, key=lambda each: (each not in chosen, isinstance(each, PublicRoom))
-    )
-    return [summaries[conversation] for conversation in order[:MAX_LISTED]]
+
+    listed: list[ConversationSummary] = []
+    public: list[ConversationSummary] = []
+    private: list[ConversationSummary] = []
+    for summary in sorted(summaries.values(), key=attrgetter("newest"), reverse=True):
+        conversation = summary.conversation
+        is_open = inputs.bookmarks.get(conversation, Bookmark()).is_open
+        if is_open or conversation in inputs.muted_conversations:
+            listed.append(summary)
+        elif isinstance(conversation, PublicRoom):
+            public.append(summary)
+        else:
+            private.append(summary)
+    return [*listed, *private[:MAX_UNOPENED], *public[:MAX_UNOPENED]]

@@ -56,7 +56,7 @@ from gossipchat.node.person_files import PersonFiles
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
 from gossipchat.store.read_positions import newest_hlc
-from gossipchat.store.reader import Deletable, Reader
+from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Deletable, Reader
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
 from gossipchat.types import EntryId, PageBound, Reference
@@ -289,6 +289,7 @@ class PersonView:
         def build(message: ChatMessage) -> Reaction:
             if message.kind not in HISTORY_KINDS:
                 raise _wrong_kind("react to", message)
+            _check_room_for_reaction(message, emoji)
             return Reaction(target=_reference_to(message), emoji=emoji)
 
         return await self._amend(target, build, token, tags)
@@ -936,6 +937,17 @@ def _reject_attachment(body: SendableBody) -> None:
 
 def _reference_to(message: ChatMessage) -> Reference:
     return Reference(id=message.id, hlc=message.hlc)
+
+
+def _check_room_for_reaction(message: ChatMessage, emoji: str) -> None:
+    people_by_emoji = dict(message.reactions)
+    if emoji not in people_by_emoji and len(people_by_emoji) >= MAX_EMOJI:
+        raise RefusedError(
+            f"a message can have at most {MAX_EMOJI} different reactions; choose one"
+            " that it already has"
+        )
+    if sum(map(len, people_by_emoji.values())) >= MAX_REACTIONS:
+        raise RefusedError(f"a message can have at most {MAX_REACTIONS} reactions")
 
 
 def _wrong_kind(action: str, message: ChatMessage) -> RefusedError:

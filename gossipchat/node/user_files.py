@@ -24,14 +24,15 @@ from gossipchat.store.read_positions import ReadPosition
 
 MAX_MUTED = 1000
 
-MAX_BOOKMARKS = 1000
-"""Maximum number of conversations for which a person has a bookmark."""
+MAX_BOOKMARKS = 10_000
+"""Maximum number of conversations for which a person has a bookmark. That is more than
+two new conversations a day for ten years."""
 
 MAX_GUEST_BOOKMARKS = 128
 """Maximum number of bookmarks for a guest. It is lower than ``MAX_BOOKMARKS``, because
 one person can connect as many different guests."""
 
-MAX_AGREED = 4096
+MAX_AGREED = 3 * MAX_BOOKMARKS
 """Maximum number of entries in each of ``Preferences.agreed`` and
 ``Preferences.read_elsewhere``, which track the state of linked devices."""
 

@@ -81,8 +81,8 @@ from gossipchat.types import (
 T = TypeVar("T")
 
 MAX_CONVERSATIONS = 10_000
-"""Maximum number of conversations that are listed, or loaded at startup. A malicious
-member can create hundreds of thousands per day."""
+"""Maximum number of conversations that are listed. That is more than two new rooms a
+day for ten years, but a malicious member can create hundreds of thousands per day."""
 
 MAX_TARGETS_PER_QUERY = 500
 """Maximum number of references that one query looks up amendments for."""
@@ -101,14 +101,16 @@ MAX_SCANNED_FOR_TIME = 10_000
 """Number of a conversation's latest messages that ``last_arrival`` examines. Wall times
 have no index, and an IRC client can ask for any time."""
 
-MAX_EMOJI = 32
-"""Maximum number of different reactions that are reported for a message."""
+MAX_EMOJI = 50
+"""Maximum number of different reactions to a message. Twice as many are reported, which
+leaves room for the additions from both sides of a partition."""
 
-MAX_PEOPLE_PER_EMOJI = 64
+MAX_REACTIONS = 1024
+"""Maximum number of reactions to a message."""
 
-MAX_REACTIONS = MAX_EMOJI * MAX_PEOPLE_PER_EMOJI
-"""Maximum number of reactions to a message that are loaded, in order of arrival. A
-malicious member can send about 400,000 per day."""
+MAX_LOADED_REACTIONS = 2 * MAX_REACTIONS
+"""Maximum number of reactions to a message that are loaded, in order of arrival. This
+includes withdrawn ones. A malicious member can send about 400,000 per day."""
 
 OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
 """The *display order* of messages, which is the same on every node."""
@@ -123,7 +125,7 @@ _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
 """A FROM clause for the trunk and all branches of the feed ``:author``, ``:epoch``."""
 
 _AMENDMENT_QUERIES = [
-    ("kind = 'react' ORDER BY n", MAX_REACTIONS),
+    ("kind = 'react' ORDER BY n", MAX_LOADED_REACTIONS),
     ("kind = 'hide'", 1),
     ("kind = 'redact' AND sender = :sender", 1),
     (f"kind = 'edit' AND sender = :sender {NEWEST_FIRST}", 1),
@@ -471,8 +473,8 @@ class Reader:
         """
         Summarize the conversations that have messages.
 
-        If there are more than ``MAX_CONVERSATIONS``, those that this node saw first are
-        returned, so a flood of new rooms cannot displace the ones in use.
+        If there are more than ``MAX_CONVERSATIONS``, the public rooms that have been
+        quiet the longest are left out first.
         """
         condition, parameters = _conversations_in(scope)
         messages = """
@@ -487,7 +489,13 @@ class Reader:
                  {messages} AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
                 (SELECT n {messages} AND {has_text} ORDER BY n DESC LIMIT 1),
                 (SELECT wall {messages} AND {has_text} {NEWEST_FIRST} LIMIT 1)
-            FROM conversations WHERE {condition} ORDER BY id LIMIT {MAX_CONVERSATIONS}
+            FROM conversations WHERE id IN (
+                SELECT id FROM conversations WHERE {condition}
+                ORDER BY type = '{ConversationType.PUBLIC}',
+                    (SELECT max(n) FROM entries WHERE conversation = conversations.id)
+                    DESC
+                LIMIT {MAX_CONVERSATIONS}
+            ) ORDER BY id
             """,
             parameters,
         )
@@ -889,8 +897,8 @@ def _group_reactions(
             people = people_by_emoji.setdefault(amendment.body.emoji, {})
             people[amendment.sender] = None
     return tuple(
-        (emoji, tuple(people)[:MAX_PEOPLE_PER_EMOJI])
-        for emoji, people in islice(people_by_emoji.items(), MAX_EMOJI)
+        (emoji, tuple(people))
+        for emoji, people in islice(people_by_emoji.items(), 2 * MAX_EMOJI)
     )
 
 

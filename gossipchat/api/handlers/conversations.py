@@ -81,9 +81,7 @@ async def join(caller: Caller, request: schema.JoinRequest) -> schema.Conversati
     for state in await view.conversation_list.refresh([conversation]):
         if state.conversation == conversation:
             return _conversation_info(view.id, state)
-    raise RefusedError(
-        f"cannot open {view.name_of(conversation)}; your conversation list is full"
-    )
+    raise RefusedError(f"you no longer have access to {view.name_of(conversation)}")
 
 
 async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:

@@ -20,6 +20,7 @@ from gossipchat.chat.spans import (
     plain_text,
     replace_text,
 )
+from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 
 MAX_WORDS = 400
@@ -51,6 +52,9 @@ def find_mentions(
     Args:
         text: The text as it was typed.
         find_person: Returns the person who currently has a nick, if there is one.
+
+    Raises:
+        UsageError: The text mentions more than ``MAX_MENTIONS`` people.
     """
     pattern = _word_pattern(text)
     if has_irc_codes(text):
@@ -63,7 +67,12 @@ def find_mentions(
             if person is not None:
                 people[nick.casefold()] = person
                 break
-    return dict(islice(people.items(), MAX_MENTIONS))
+    if len(people) > MAX_MENTIONS:
+        raise UsageError(
+            f"a message can mention at most {MAX_MENTIONS} people, but this one names"
+            f" {len(people)}; split it, or use @here"
+        )
+    return people
 
 
 def add_mentions(spans: Spans, people: Mapping[str, PersonId], text: str) -> Spans:

@@ -19,8 +19,8 @@ from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
 from gossipchat.store.reader import (
     MAX_LISTED_TOPIC_CHARACTERS,
+    MAX_LOADED_REACTIONS,
     MAX_PAGE_BYTES,
-    MAX_REACTIONS,
     ConversationSummary,
     Readable,
 )
@@ -426,9 +426,9 @@ def test_number_of_edits_and_reactions_loaded_per_message_is_limited(
     ann = make_author(ANN)
     bob = make_author(BOB)
     store.write(make_entry("mine"), by=ann)
-    for start in range(0, MAX_REACTIONS + 200, 200):
+    for start in range(0, MAX_LOADED_REACTIONS + 200, 200):
         numbers = range(start, start + 200)
-        emoji = [f"{n if n > MAX_REACTIONS else n % 7}" for n in numbers]
+        emoji = [f"{n if n > MAX_LOADED_REACTIONS else n % 7}" for n in numbers]
         store.put(bob.compose([amendment("react", item, 1) for item in emoji]))
         store.put(ann.compose([amendment("edit", f"{n}", n) for n in numbers]))
     found = store.message(FIRST_ID)

@@ -7,6 +7,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.errors import StoreError
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import Feed, Segment
@@ -154,16 +155,14 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
 def test_number_of_rooms_is_limited_in_the_room_list_and_at_startup(
     store: BlockingStore,
 ) -> None:
-    """
-    The room list has the earliest rooms, while startup loads the most recent ones.
-    """
+    """Both have the rooms that were active most recently."""
     names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
     for chunk in batched(names, 256):
         store.write(*(make_entry(room=name) for name in chunk))
 
     listed = store.reader.conversations(scope=None)
-    assert [summary.conversation.id for summary in listed] == names[:MAX_CONVERSATIONS]
-    assert list(store.restart().conversations) == names[256:]
+    assert [summary.conversation.id for summary in listed] == names[256:]
+    assert list(store.restart().conversations) == names[-MAX_ACTIVE_CONVERSATIONS:]
 
 
 def test_hybrid_clock_is_restored_from_a_local_entry_that_is_not_a_message(

@@ -1,20 +1,21 @@
 /** The dialogs for browsing and creating rooms. */
 
-import { request } from "../api/client.js";
+import { list, request } from "../api/client.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { plainText } from "../conversation/spans.js";
 import { conversations } from "../state/conversations.js";
 import { currentConversation, openConversation } from "../state/navigation.js";
+import { useLoaded } from "../team/controls.js";
 import { openRoomSettings } from "../team/room-settings.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
-import { formatTime, safeText } from "../ui/format.js";
+import { formatTime, safeName, safeText } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { TextField } from "../ui/text-field.js";
 import { errorText } from "../ui/toast.js";
 import { html, useState } from "../vendor/preact.js";
 
-/** @import { ConversationInfo } from "../api/schema.js" */
+/** @import { ConversationInfo, RoomInfo } from "../api/schema.js" */
 
 /** Anyone can create any number of rooms, so the rest are found by searching. */
 const MAX_SHOWN_ROOMS = 100;
@@ -32,18 +33,39 @@ function RoomBrowser({ onClose }) {
       ({ kind, is_listed, name, topic }) =>
         kind !== "direct" && is_listed && `${name} ${topic}`.toLowerCase().includes(typed),
     )
-    .sort((a, b) => +a.is_archived - +b.is_archived || (a.sort_key < b.sort_key ? -1 : 1))
-    .slice(0, MAX_SHOWN_ROOMS);
+    .sort((a, b) => +a.is_archived - +b.is_archived || (a.sort_key < b.sort_key ? -1 : 1));
+  // The list of conversations leaves out rooms that have been quiet for a long time.
+  const directory = useLoaded(() => list("rooms", { archived: true }));
+  const quietRooms = (directory.value ?? []).filter(
+    ({ room, topic }) =>
+      !conversations.get(room) && `${room} ${topic}`.toLowerCase().includes(typed),
+  );
+  const count = rooms.length + quietRooms.length;
+
+  /** @param {string} id */
+  function open(id) {
+    onClose();
+    openConversation(id);
+  }
+
+  /** @param {RoomInfo} room */
+  function renderQuietRoom({ room, kind, topic }) {
+    return html`<li key=${room}>
+      <button type="button" class="option result" onClick=${() => open(room)}>
+        <span class="tile"><${Icon} name=${kind === "private" ? "lock" : "hash"} /></span>
+        <span class="grow">
+          <b class="row"><bdi class="truncate">${safeName(room.slice(1))}</bdi></b>
+          <small class="truncate" dir="auto">${safeText(topic)}</small>
+        </span>
+      </button>
+    </li>`;
+  }
 
   /** @param {ConversationInfo} room */
   function renderRoom(room) {
-    const open = () => {
-      onClose();
-      openConversation(room.id);
-    };
     const activity = room.last ? `Last message ${formatTime(room.last)}` : "No messages yet";
     return html`<li key=${room.id}>
-      <button type="button" class="option result" onClick=${open}>
+      <button type="button" class="option result" onClick=${() => open(room.id)}>
         <span class="tile"><${ConversationIcon} conversation=${room} /></span>
         <span class="grow">
           <b class="row"><${ConversationName} conversation=${room} /></b>
@@ -54,6 +76,8 @@ function RoomBrowser({ onClose }) {
     </li>`;
   }
 
+  const rows = rooms.slice(0, MAX_SHOWN_ROOMS).map(renderRoom);
+  rows.push(...quietRooms.slice(0, MAX_SHOWN_ROOMS - rows.length).map(renderQuietRoom));
   return html`<${Dialog} title="Browse rooms" class="room-browser large" onClose=${onClose}>
     <div class="row">
       <${TextField}
@@ -68,8 +92,9 @@ function RoomBrowser({ onClose }) {
       />
       <${Button} icon="plus" onClick=${() => openCreateRoom(query.trim())}>New room<//>
     </div>
-    <ul class="search-results plain-list">${rooms.map(renderRoom)}</ul>
-    <p class="search-status dim" role="status">${rooms.length === 0 && "No rooms found"}</p>
+    <ul class="search-results plain-list">${rows}</ul>
+    ${count > rows.length && html`<p class="dim">Search to find the other ${count - rows.length}.</p>`}
+    <p class="search-status dim" role="status">${count === 0 && "No rooms found"}</p>
   <//>`;
 }
 

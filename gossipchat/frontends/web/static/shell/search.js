@@ -82,6 +82,7 @@ function SearchDialog({ initialQuery, isPeopleOnly, onClose }) {
       <${Group} title="Messages" options=${messageOptions} />
     </div>
     <p class="search-status dim" role="status">${count === 0 && (error ?? (isLoading ? "Searching…" : "No results"))}</p>
+    ${messages.length === MAX_MESSAGES && html`<p class="small dim">Showing the latest ${MAX_MESSAGES} messages.</p>`}
     ${
       !isPeopleOnly &&
       html`<p class="key-hints"><span>Narrow your search with <b>from:name</b> or <b>in:#room</b></span></p>`

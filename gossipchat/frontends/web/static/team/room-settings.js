@@ -218,6 +218,7 @@ function PublicMembers({ room, change, modes, isOperator }) {
     <${Note} icon="hash">Everyone can find and read this room.<//>
     <h3>${present.length} here now</h3>
     <ul class="item-list room-member-list">${present.slice(0, MAX_MEMBER_ROWS).map(row)}</ul>
+    ${present.length > MAX_MEMBER_ROWS && html`<p class="small dim">and ${present.length - MAX_MEMBER_ROWS} more</p>`}
     ${
       canClaim &&
       html`<p class="small dim">
