@@ -28,6 +28,7 @@ from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.rules import Rules
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -884,7 +885,7 @@ class SimulatedNode(Process):
             restricted_devices=tuple(disk.restricted_devices),
             next_due_ms=disk.next_due_ms,
             has_held_replies=bool(disk.held_replies),
-            rules=tuple(disk.rules),
+            rules=Rules(disk.rules),
         )
         config = self.cluster.chat_config
         machine = self.cluster.components.chat(

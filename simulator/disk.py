@@ -39,6 +39,7 @@ from gossipchat.chat.heads import position_of
 from gossipchat.chat.hidden import valid_names
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.rules import Rules
 from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
@@ -261,7 +262,7 @@ class SimulatedDisk:
         return RemovalApplied(
             hidden=tuple(message.as_void() for message in hidden),
             next_due_ms=self.next_due_ms,
-            rules=tuple(rules),
+            rules=tuple(Rules(rules)),
             names=tuple(
                 name
                 for batch in self.batches()

@@ -18,6 +18,7 @@ from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRo
 from gossipchat.chat.encryption import Envelope
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
+from gossipchat.chat.rules import RoomRule, Rules
 from gossipchat.chat.shared_items import HeldItem, SharedItem
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
@@ -178,8 +179,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     none."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
-    rules: tuple[ChatMessage, ...] = ()
-    """The entries that affect rooms' rules, in message order, up to a total size."""
+    rules: Rules = field(default_factory=Rules)
+    """The current rules of all rooms. Chat takes this table over."""
     private_rooms: tuple[StoredRoom, ...] = ()
     records: tuple[RoomRecord, ...] = ()
     """The complete records of some of the ``private_rooms``. The records of the other
@@ -352,9 +353,9 @@ class RereadDone(Struct, frozen=True):
     remaining: Reread | None
     """The request that continues the reread, or None if the whole feed has been
     read."""
-    rules: tuple[tuple[PrivateRoom, list[ChatMessage]], ...] = ()
+    rules: tuple[tuple[PrivateRoom, Rules], ...] = ()
     """The private rooms in which a rule change turned out to be invalid, each with its
-    rule changes that are still valid."""
+    rules that are still valid."""
     next_due_ms: int | None = None
     """The time at which the next future-dated message is due, if there is one."""
     has_held_replies: bool = False
@@ -375,9 +376,9 @@ class RemovalApplied(Struct, frozen=True, kw_only=True):
     """The position for the next step, or None if this step was the last."""
     next_due_ms: int | None = None
     """The time at which the next message is due. Restored messages are usually due."""
-    rules: tuple[ChatMessage, ...] = ()
-    """The room rule changes made by the device or in the requested rooms. Only the last
-    step returns them."""
+    rules: tuple[RoomRule, ...] = ()
+    """The current rules of the requested rooms, and of those in which a change has
+    become valid again. Only the last step returns them."""
     names: tuple[StoredName, ...] = ()
     """The latest name statements of the requested devices that are not hidden. Only the
     last step returns them."""

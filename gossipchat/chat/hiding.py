@@ -27,6 +27,7 @@ from gossipchat.chat.events import (
     RemovalApplied,
     StoredName,
 )
+from gossipchat.chat.rules import RoomRule
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Notify, ValidEntriesChanged
 from gossipchat.identity.person import PersonId
@@ -242,9 +243,7 @@ class Hiding:
         self._repairs.extend(
             partial(self._repair_name, *item) for item in names.items()
         )
-        self._repairs.extend(
-            partial(self._state.apply_rule, change) for change in applied.rules
-        )
+        self._repairs.extend(partial(self._repair_rule, rule) for rule in applied.rules)
 
         effects = self._repair()
         if self._hidden.set_branch_records(device, applied.branch_records):
@@ -255,6 +254,10 @@ class Hiding:
         for _ in range(min(REPAIRS_PER_TURN, len(self._repairs))):
             self._repairs.popleft()()
         return self._state.call_later(0, self._repair) if self._repairs else []
+
+    def _repair_rule(self, rule: RoomRule) -> None:
+        if not self._hidden.hides(rule.entry):
+            self._state.rules.put(rule)
 
     def _repair_name(self, person: PersonId, names: Iterable[StoredName]) -> None:
         people = self._state.people

@@ -194,7 +194,7 @@ class Chat:
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's tables."""
         return [
-            self.rules.budget.usage(),
+            self.rules.memory.usage(),
             self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]
@@ -578,8 +578,8 @@ class Chat:
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
-        for room, rule_changes in done.rules:
-            counting = (each for each in rule_changes if not self.is_hidden(each.id))
+        for room, rules in done.rules:
+            counting = (rule for rule in rules if not self.is_hidden(rule.entry))
             self.rules.replace(room.name, counting)
             # The backlog may contain a rule change that has just become invalid.
             self._rule_backlog = deque(

@@ -113,6 +113,18 @@ class Moderation:
                 self._authorize_private(sender, conversation, body)
             case DirectConversation() if isinstance(body, RuleChange | Hide):
                 raise UsageError(f"cannot use '{body.kind}' in a direct message")
+        if isinstance(body, RuleChange) and isinstance(conversation, Room):
+            self._check_room_for_rules(conversation, body)
+
+    def _check_room_for_rules(self, room: Room, body: RuleChange) -> None:
+        if isinstance(body, Kick):
+            return  # A kick removes the person even if it leaves no rule behind.
+        if not self._state.rules.has_room_for(self._state.local_key, room, body):
+            raise RefusedError(
+                "this device cannot add any more modes, bans or invitations to rooms,"
+                " because there are too many already; change an existing rule, or use"
+                " another device"
+            )
 
     def _authorize_public(
         self, sender: PersonId, room: PublicRoom, body: SendableBody

@@ -13,6 +13,7 @@ runs a modified node.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import NamedTuple
 
@@ -30,7 +31,7 @@ from gossipchat.chat.masks import matches
 from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import milliseconds
-from gossipchat.memory import MIB, Budget, text_size
+from gossipchat.memory import MIB, MemoryCap, text_size
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 RULE_KINDS = (
@@ -64,11 +65,19 @@ MAX_MASKS = 100
 MAX_VALUE_CHARACTERS = 200
 """Maximum length of a mask or a room key."""
 
-MAX_RULE_BYTES = 8 * MIB
-"""Memory for the rules of all rooms, which is enough for about 9,000 rules."""
+MAX_RULE_BYTES = 32 * MIB
+"""Memory for the rules of all rooms. It is enough for about 45,000 rules, or a dozen
+new ones each day for ten years. Changing a rule takes no further memory."""
 
-REGISTER_BYTES = 850
-"""Approximate memory for one rule and its share of the room, without its text."""
+RULE_BYTES = 600
+"""Approximate memory for one rule, without its text."""
+
+ROOM_BYTES = 400
+"""Approximate memory for each room in which an author has rules, without its name."""
+
+SENDING_MARGIN_BYTES = MIB
+"""Room that must be left for a device to add a rule. Other nodes may already have rules
+that this node lacks, and would then ignore a rule that only just fits here."""
 
 _INVITED = "invited"
 _ARCHIVED = "archived"
@@ -325,21 +334,44 @@ class RoomRules:
 NO_RULES = RoomRules()
 
 
+class RoomRule(NamedTuple):
+    """The current value of one rule of one room."""
+
+    room: RoomName
+    key: RuleKey
+    register: Register
+
+    @property
+    def entry(self) -> EntryId:
+        """The ID of the message that set the value."""
+        return self.register.position[1]
+
+
 class Rules:
     """
-    The rules of all rooms, derived from the messages on this node's disk.
+    The current rules of all rooms, derived from the messages on this node's disk.
+
+    They all stay in memory, because every message and every join is checked against
+    them. A rule is never evicted, since that could lift a ban. If an author floods the
+    table, that author's new rules are ignored instead.
 
     Attributes:
-        budget: Charges each rule to the author who last wrote it.
+        memory: Charges each rule to the author who last wrote it.
     """
 
     def __init__(self, known: Iterable[ChatMessage] = ()) -> None:
         self._rooms: dict[RoomName, RoomRules] = {}
-        self.budget = Budget[AuthorKey, tuple[RoomName, RuleKey]](
-            "room_rules", MAX_RULE_BYTES
-        )
+        self._counts: dict[AuthorKey, Counter[RoomName]] = {}
+        """The number of rules that each author has in each room."""
+        self.memory = MemoryCap[AuthorKey]("room_rules", MAX_RULE_BYTES)
         for message in known:
             self.add(message)
+
+    def __iter__(self) -> Iterator[RoomRule]:
+        """Iterate over the rules of all rooms."""
+        for room, rules in self._rooms.items():
+            for key, register in rules.registers.items():
+                yield RoomRule(room=room, key=key, register=register)
 
     def for_room(self, room: RoomName) -> RoomRules:
         """Return the current rules of a room."""
@@ -352,12 +384,20 @@ class Rules:
         ]
         return [PublicRoom(name) for name in sorted(names)]
 
-    def replace(self, room: RoomName, messages: Iterable[ChatMessage]) -> None:
-        """Rebuild a room's rules from the given messages alone."""
-        for key, register in self._rooms.pop(room, NO_RULES).registers.items():
-            self.budget.release(register.author, (room, key))
-        for message in messages:
-            self.add(message)
+    def has_room_for(self, author: AuthorKey, room: Room, body: RuleChange) -> bool:
+        """Return whether other nodes will have room for a local change's new rules."""
+        known = self.for_room(room.name).registers
+        if all(RuleKey.of(change) in known for change in _writes_of(body, room)):
+            return True
+        free = self.memory.limit - self.memory.used
+        return self.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
+
+    def replace(self, room: RoomName, rules: Iterable[RoomRule]) -> None:
+        """Replace all of a room's rules."""
+        for key in list(self.for_room(room).registers):
+            self._remove(room, key)
+        for rule in rules:
+            self.put(rule)
 
     def forget(
         self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]
@@ -368,12 +408,12 @@ class Rules:
         Returns the names of the affected rooms.
         """
         rooms = set()
-        for room, key in list(self.budget.items_of(author)):
-            _, entry = self._rooms[room].registers[key].position
-            if is_hidden(entry):
-                self.budget.release(author, (room, key))
-                self._remove(room, key)
-                rooms.add(room)
+        for room in list(self._counts.get(author, ())):
+            for key, register in list(self._rooms[room].registers.items()):
+                _, entry = register.position
+                if entry.author == author and is_hidden(entry):
+                    self._remove(room, key)
+                    rooms.add(room)
         return rooms
 
     def add(self, message: ChatMessage) -> None:
@@ -390,28 +430,48 @@ class Rules:
                 sender=message.sender,
                 wall_ms=message.wall_ms,
             )
-            self._write(room.name, RuleKey.of(change), register)
-        for _, (name, key) in self.budget.evict():
-            self._remove(name, key)
+            self.put(
+                RoomRule(room=room.name, key=RuleKey.of(change), register=register)
+            )
+
+    def put(self, rule: RoomRule) -> None:
+        """Set a rule, unless it has a later change or there is no room for it."""
+        room, key, register = rule
+        rules = self._rooms.get(room) or RoomRules()
+        previous = rules.registers.get(key)
+        if previous is None or previous.position <= register.position:
+            growth = _size_of(key, register)
+            if previous is not None:
+                growth -= _size_of(key, previous)
+            if not self.memory.admits_from(register.author, growth):
+                return
+            if previous is not None:
+                self._charge(room, key, previous, count=-1)
+            self._charge(room, key, register, count=1)
+        rules.write(key, register)
+        self._rooms[room] = rules
 
     def _remove(self, room: RoomName, key: RuleKey) -> None:
-        self._rooms[room].forget(key)
-        if not self._rooms[room].registers:
+        rules = self._rooms[room]
+        self._charge(room, key, rules.registers[key], count=-1)
+        rules.forget(key)
+        if not rules.registers:
             del self._rooms[room]
 
-    def _write(self, room: RoomName, key: RuleKey, register: Register) -> None:
-        if room not in self._rooms:
-            self._rooms[room] = RoomRules()
-        rules = self._rooms[room]
-        previous = rules.registers.get(key)
-        rules.write(key, register)
-        if rules.registers[key] is not register:
-            return
-        if previous is not None:
-            self.budget.release(previous.author, (room, key))
-        texts = (room, key.mask, register.value, register.person or "")
-        size = REGISTER_BYTES + sum(map(text_size, texts))
-        self.budget.charge(register.author, (room, key), size)
+    def _charge(
+        self, room: RoomName, key: RuleKey, register: Register, *, count: int
+    ) -> None:
+        """Add a rule to its author's totals, or subtract it if ``count`` is -1."""
+        author = register.author
+        counts = self._counts.setdefault(author, Counter())
+        rooms_before = len(counts)
+        counts[room] += count
+        if not counts[room]:
+            del counts[room]
+        if not counts:
+            del self._counts[author]
+        room_bytes = (len(counts) - rooms_before) * (ROOM_BYTES + text_size(room))
+        self.memory.grow(author, count * _size_of(key, register) + room_bytes)
 
 
 def is_well_formed(change: ModeChange) -> bool:
@@ -435,6 +495,11 @@ def is_well_formed(change: ModeChange) -> bool:
     if change.mode == "l":
         return value.isascii() and value.isdigit()
     return bool(value)
+
+
+def _size_of(key: RuleKey, register: Register) -> int:
+    texts = (key.mask, register.value, register.person or "")
+    return RULE_BYTES + sum(map(text_size, texts))
 
 
 def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:

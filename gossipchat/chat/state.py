@@ -9,8 +9,6 @@ from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.events import Effect, StoredChat
 from gossipchat.chat.heads import Heads
 from gossipchat.chat.hidden import HiddenEntries
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
@@ -122,21 +120,10 @@ class ChatState:
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
         self.hidden = HiddenEntries(roster, self.local_key)
-        self.rules = Rules()
-        for change in stored.rules:
-            self.apply_rule(change)
+        self.rules = stored.rules
         self.people = People(
             self.local_key, stored.people, roster=roster, person=person
         )
-
-    def apply_rule(self, message: ChatMessage) -> None:
-        """
-        Apply a persisted message to the rules of its room, unless it is hidden.
-
-        A message is hidden if the removal of its device from the team invalidated it.
-        """
-        if not self.hidden.hides(message.id):
-            self.rules.add(message)
 
     def call_later(
         self, delay: float, callback: TimerCallback, *args: Hashable

@@ -279,8 +279,10 @@ SCHEMA = f"""
         room TEXT NOT NULL,
         sender TEXT NOT NULL,
         body BLOB NOT NULL,
+        is_hidden INTEGER NOT NULL DEFAULT 0,  -- by the removal of its device
         PRIMARY KEY (author, epoch, seq)
     ) STRICT;
+    CREATE INDEX old_rules_by_room ON old_rules (room);
 
     -- Membership changes and keys of private rooms, which outlive their batches.
     CREATE TABLE room_records (

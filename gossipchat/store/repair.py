@@ -144,7 +144,7 @@ def move_aside(path: Path, wall_ms: int) -> Path:
         for rule in rules:
             with suppress(sqlite3.IntegrityError):
                 new.execute(
-                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 8)})", rule
+                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 9)})", rule
                 )
         for author, keys in deletions.items():
             write_deletions(new, author, keys)
@@ -223,7 +223,7 @@ def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
     with suppress(Exception):
         rules.extend(
             old.execute(
-                "SELECT author, epoch, seq, hlc, wall, room, sender, body"
+                "SELECT author, epoch, seq, hlc, wall, room, sender, body, is_hidden"
                 " FROM old_rules WHERE length(author) = 32 AND seq > 0"
             )
         )

@@ -46,6 +46,7 @@ from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import NEWEST_FIRST
 from gossipchat.store.room_records import read_private_rooms
+from gossipchat.store.rules import read_rules
 from gossipchat.types import AuthorKey, FeedId
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
@@ -126,7 +127,7 @@ def read_state(
         restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),
         has_held_replies=has_held_replies(database),
-        rules=tuple(tables.read_rule_changes(database)),
+        rules=read_rules(database),
         private_rooms=private_rooms,
         records=records,
         room_names=tuple(

@@ -34,7 +34,7 @@ from gossipchat.chat.events import (
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import room_of
 from gossipchat.chat.room_roster import RoomChange
-from gossipchat.chat.rules import RULE_KINDS
+from gossipchat.chat.rules import RULE_KINDS, RoomRule
 from gossipchat.chat.spans import Spans, plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError, StoreError
@@ -44,7 +44,6 @@ from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
-from gossipchat.memory import MIB, Budget
 from gossipchat.store import hiding
 from gossipchat.store.accounting import (
     INDEX_BYTES_PER_TEXT_BYTE,
@@ -74,14 +73,12 @@ from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
-from gossipchat.store.reader import OLDEST_FIRST
-from gossipchat.store.retention import SELECT_RULE_CHANGES, Retention
+from gossipchat.store.retention import Retention
 from gossipchat.store.rows import (
-    body_from_columns,
     content_columns,
     conversation_columns,
-    conversation_from_id,
 )
+from gossipchat.store.rules import hide_old_rules, read_rules
 from gossipchat.store.search import split_words
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
 
@@ -90,12 +87,6 @@ WAL_BYTES_PER_ROW = 1_500
 
 MAX_ENTRIES_PER_STEP = 256
 """Approximate number of entries that are revealed or reread in one transaction."""
-
-MAX_LOADED_RULE_BYTES = 12 * MIB
-"""Memory for the rule changes that are read from disk at one time."""
-
-LOADED_RULE_BYTES = 700
-"""Approximate memory for a loaded rule change, without the contents of its body."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
 """Approximate size of the entries that are revealed or reread in one transaction."""
@@ -502,7 +493,7 @@ class LogTables:
         step_end = self._reread_step_end(request.feed, first, last)
 
         changed: list[tuple[int, ChatMessage]] = []
-        rules: dict[PrivateRoom, list[ChatMessage]] = {}
+        rooms: dict[PrivateRoom, None] = {}
         for feed_row, message in self._decode_again(request, first, step_end):
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
@@ -511,7 +502,7 @@ class LogTables:
                 continue
             room = message.conversation
             if previous_kind in RULE_KINDS and isinstance(room, PrivateRoom):
-                rules[room] = []
+                rooms[room] = None
             self.database.execute(
                 "DELETE FROM entries WHERE feed = ? AND seq = ?",
                 (feed_row, message.id.seq),
@@ -521,15 +512,12 @@ class LogTables:
             marked = replace(message, late=is_late, fork=is_fork)
             changed.append((feed_row, marked))
         shown = self._show_late(changed, request.wall_ms)
-        if rules:
-            for rule_change in read_rule_changes(self.database):
-                room = rule_change.conversation
-                if isinstance(room, PrivateRoom) and room in rules:
-                    rules[room].append(rule_change)
         return events.RereadDone(
             messages=shown,
             remaining=self._next_reread(replace(request, last=last), step_end),
-            rules=tuple(rules.items()),
+            rules=tuple(
+                (room, read_rules(self.database, [room.name])) for room in rooms
+            ),
             next_due_ms=next_due_ms(self.database),
             has_held_replies=self._held.exist(),
         )
@@ -775,19 +763,10 @@ class LogTables:
 
     def _rules_to_apply_again(
         self, request: events.ApplyRemoval
-    ) -> tuple[ChatMessage, ...]:
-        # Hiding does not move the rule changes in ``old_rules``, whose entries
-        # retention has deleted. Chat ignores those of a removed device itself, so it
-        # must see them again in case they have become valid.
-        query = "SELECT 1 FROM old_rules WHERE author = ?"
-        if not request.rooms and not fetch_value(self.database, query, request.device):
-            return ()
-        return tuple(
-            change
-            for change in read_rule_changes(self.database)
-            if change.conversation.id in request.rooms
-            or change.id.author == request.device
-        )
+    ) -> tuple[RoomRule, ...]:
+        restored = hide_old_rules(self.database, request.device, request.valid)
+        rooms = request.rooms | restored
+        return tuple(read_rules(self.database, rooms)) if rooms else ()
 
     # --- Forks ------------------------------------------------------------------------
 
@@ -922,38 +901,6 @@ def next_due_ms(database: sqlite3.Connection) -> int | None:
     query = "SELECT min(due) FROM future WHERE NOT is_hidden"
     due_ms: int | None = fetch_value(database, query)
     return due_ms
-
-
-def read_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
-    """
-    Yield the changes to the rules of rooms in display order.
-
-    If the changes exceed ``MAX_LOADED_RULE_BYTES`` in total, the authors who use the
-    most space have their oldest changes omitted.
-    """
-    budget = Budget[AuthorKey, int]("stored_rules", MAX_LOADED_RULE_BYTES)
-    changes: dict[int, ChatMessage] = {}
-    for index, change in enumerate(_read_all_rule_changes(database)):
-        changes[index] = change
-        size = LOADED_RULE_BYTES + 4 * len(msgpack.encode(change.body))
-        budget.charge(change.id.author, index, size)
-        for _, evicted in budget.evict():
-            del changes[evicted]
-    yield from changes.values()
-
-
-def _read_all_rule_changes(database: sqlite3.Connection) -> Iterator[ChatMessage]:
-    current = SELECT_RULE_CHANGES.format(index="rules")
-    rows = database.execute(f"{current} UNION SELECT * FROM old_rules {OLDEST_FIRST}")
-    for author, epoch, seq, hlc, wall_ms, room, sender, body in rows:
-        yield ChatMessage(
-            id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
-            hlc=to_unsigned(hlc),
-            wall_ms=wall_ms,
-            conversation=conversation_from_id(room),
-            sender=sender,
-            body=body_from_columns("", body),
-        )
 
 
 # --- Facts: members, counters and the state of private rooms --------------------------

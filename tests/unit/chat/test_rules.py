@@ -154,18 +154,32 @@ def test_joining_requires_the_room_key_and_a_free_slot() -> None:
     assert rules.mode_blocking_join(ANN_ON_LAPTOP, "sesame", 1) == ""
 
 
-def test_flood_of_room_rules_evicts_only_the_flooders_rules_even_in_the_same_room() -> (
-    None
-):
+def test_flood_of_rules_is_bounded_and_leaves_other_peoples_rules_alone() -> None:
     table = Rules([message(1, modes("+om ann"))])
     flooder = AuthorKey(b"f" * 32)
 
-    for number in range(2, 11_000):
-        table.add(message(number, modes(f"+b {number}"), author=flooder))
+    for number in range(2, 2000):
+        masks = " ".join(f"{number}-{index}".ljust(200, "x") for index in range(20))
+        table.add(message(number, modes(f"+{'b' * 20} {masks}"), author=flooder))
+    table.add(message(2000, modes("+t")))
 
-    assert table.budget.usage().largest == flooder
-    assert table.for_room(LOBBY.name).operators == [ANN]
-    assert table.for_room(LOBBY.name).has("m")
+    rules = table.for_room(LOBBY.name)
+    assert len(rules.registers) < 20_000
+    assert (rules.operators, rules.flags) == ([ANN], "mt")
+    assert table.memory.usage().largest == flooder
+    assert not table.has_room_for(flooder, LOBBY, modes("+b another"))
+    assert table.has_room_for(flooder, LOBBY, modes("-m"))
+
+
+def test_changing_a_rule_again_and_again_takes_no_more_memory() -> None:
+    table = Rules([message(1, modes("+m"))])
+    used = table.memory.used
+
+    for number in range(2, 100):
+        author = AuthorKey(number.to_bytes(32))
+        table.add(message(number, modes("-m" if number % 2 else "+m"), author=author))
+
+    assert table.memory.used == used
 
 
 def test_one_mode_message_can_change_only_a_limited_number_of_room_rules() -> None:

@@ -89,7 +89,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     store.write(make_entry("+t", kind="mode"), is_local=True)
 
     assert list(map(mode_text, store.messages())) == ["+t"]
-    assert [mode_text(rule) for rule in store.restart().rules] == ["+m", "+t"]
+    assert [rule.key.name for rule in store.restart().rules] == ["m", "t"]
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))
