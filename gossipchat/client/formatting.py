@@ -575,9 +575,9 @@ def _format_reachability(status: schema.StatusInfo) -> str:
     return f"direct, and a relay for {count} {'member' if count == 1 else 'members'}"
 
 
-def _format_memory(budgets: dict[str, schema.MemoryStatus]) -> str:
-    used = sum(budget.bytes for budget in budgets.values())
-    limit = sum(budget.limit for budget in budgets.values())
+def _format_memory(tables: dict[str, schema.MemoryStatus]) -> str:
+    used = sum(table.bytes for table in tables.values())
+    limit = sum(table.limit for table in tables.values())
     return f"{format_size(used)} of at most {format_size(limit)} in memory"
 
 

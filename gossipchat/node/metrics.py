@@ -182,24 +182,24 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
 
     def _memory_metrics(self) -> Iterator[Metric]:
-        budgets = self.status.memory
+        tables = self.status.memory
         yield _labeled(
             "memory_used_bytes",
             "Estimated size of each table that remote input can grow.",
-            "budget",
-            {usage.name: usage.used for usage in budgets},
+            "table",
+            {usage.name: usage.used for usage in tables},
         )
         yield _labeled(
             "memory_limit_bytes",
             "Limit on the size of each of those tables.",
-            "budget",
-            {usage.name: usage.limit for usage in budgets},
+            "table",
+            {usage.name: usage.limit for usage in tables},
         )
         yield _labeled(
             "memory_overflows_total",
             "Items that were evicted or refused because of the limit.",
-            "budget",
-            {usage.name: usage.overflows for usage in budgets},
+            "table",
+            {usage.name: usage.overflows for usage in tables},
         )
 
     def _storage_metrics(self) -> Iterator[Metric]:

@@ -1,9 +1,10 @@
 """
-Tests that a memory budget accounts for every table that a flood can grow.
+Tests that every table that a flood can grow has a limit.
 
 Each flood runs against real state machines while ``tracemalloc`` measures what they
-retain. The result is compared with the growth that the budgets report, so a new table
-without a budget fails here long before it could exhaust a node's memory.
+retain. Filling every table would take minutes, so the real growth is compared with the
+growth that counts toward the limits. A new table without a limit thus fails here long
+before it could exhaust a node's memory. tests/e2e/hostile floods real processes.
 """
 
 import gc
@@ -73,7 +74,7 @@ SOURCE = Address("10.9.9.9", 7946)
 FLOODERS = 50
 
 TOLERANCE = 1.2
-"""Factor by which the real growth may exceed the budgets' estimate."""
+"""Factor by which the real growth may exceed the tables' own estimates."""
 
 UNCOUNTED_BYTES = 64 * KIB
 """Growth that is allowed for small caches and for the resizing of dicts."""
@@ -344,7 +345,7 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
-def test_memory_budgets_account_for_the_memory_that_a_flood_really_uses(
+def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(
     kind: str,
 ) -> None:
     target = Target()
