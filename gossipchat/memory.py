@@ -207,6 +207,7 @@ class MemoryCap(Generic[Key]):
 
     Attributes:
         used: The total size of the items.
+        largest: The author that ``admits_from`` has refused most recently, if any.
     """
 
     def __init__(self, name: str, limit: int) -> None:
@@ -215,7 +216,7 @@ class MemoryCap(Generic[Key]):
         self.used = 0
         self._sizes: dict[Key, int] = {}
         self._overflows = 0
-        self._largest: Key | None = None
+        self.largest: Key | None = None
 
     def size_of(self, key: Key) -> int:
         """Return the size of an item, which is zero if it is not charged."""
@@ -239,7 +240,7 @@ class MemoryCap(Generic[Key]):
         if growth <= 0 or self.size_of(author) + growth <= self.limit - self.used:
             return True
         self._overflows += 1
-        self._largest = author
+        self.largest = author
         return False
 
     def charge(self, key: Key, size: int) -> None:
@@ -277,7 +278,7 @@ class MemoryCap(Generic[Key]):
             used=self.used,
             limit=self.limit,
             overflows=self._overflows,
-            largest=self._largest,
+            largest=self.largest,
         )
 
 

@@ -193,8 +193,13 @@ class Chat:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's tables."""
+        rules = self.rules.memory.usage()
+        flooder = self.rules.memory.largest
+        if flooder is not None and not self.people.is_admitted(flooder):
+            # The device has been removed, so nobody needs to act on its ignored rules.
+            rules = rules._replace(overflows=0, largest=None)
         return [
-            self.rules.memory.usage(),
+            rules,
             self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]

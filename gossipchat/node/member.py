@@ -243,7 +243,7 @@ class RunningMember:
         self._event_log = EventLog(reactor.seconds, self._is_offline)
         self._warnings = ActiveWarnings(reactor.seconds)
         self.memory_sources: list[Callable[[], MemoryUsage]] = []
-        """The ``usage`` method of each budget outside the state machines."""
+        """The ``usage`` method of each table outside the state machines."""
         self.warning_sources: list[Callable[[], list[str]]] = []
         """Functions that return further warnings, which only the node's owner sees."""
         self._inbound = InboundMonitor(
@@ -790,6 +790,7 @@ class RunningMember:
             unreachable=tuple(membership.dead_names()),
             linked=tuple(sorted(name for name in linked if name)),
             warnings=refusals
+            + tuple(memory_warnings(memory))
             + self._warnings.list(
                 *team_warnings(team),
                 *local_network_warnings(
@@ -798,7 +799,6 @@ class RunningMember:
                 *self._reachability_warnings(),
                 *self._storage_warnings(),
                 *file_warnings(self._file_usage()),
-                *memory_warnings(memory),
                 *(self.peer.chat.people.warnings() if self.has_chat else ()),
             )
             + for_owner,
@@ -905,10 +905,10 @@ class RunningMember:
         return FileUsage()
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:
-        budgets = [*self.peer.memory_usage()]
+        tables = [*self.peer.memory_usage()]
         for source in self.memory_sources:
-            budgets.append(source())
-        return tuple(name_contributor(usage, self.peer.name_of) for usage in budgets)
+            tables.append(source())
+        return tuple(name_contributor(usage, self.peer.name_of) for usage in tables)
 
     def _storage_warnings(self) -> list[str]:
         if not self.has_chat:

@@ -40,6 +40,10 @@ MAX_WARNINGS = 100
 """Maximum number of warnings about members. The same limit applies separately to
 warnings about hosts that send undecodable packets."""
 
+LASTING_TABLES = ("people", "room_rules")
+"""The tables whose refused data is not fetched again, so that a node is not healthy
+while they are full."""
+
 MAX_CONTRIBUTOR_CHARACTERS = 64
 """Length at which a name is truncated in a warning about memory."""
 
@@ -176,7 +180,7 @@ class NodeStatus(Struct, frozen=True):
     files: FileUsage = FileUsage()
     """The attachments on this node."""
     memory: tuple[MemoryUsage, ...] = ()
-    """The usage of each memory budget, with the name of the node that uses the most."""
+    """The usage of each memory limit, with the name of the node that uses the most."""
     refused_name: NodeName | None = None
     """The configured name, if it is taken and the node is using a fallback name."""
     is_leaving: bool = False
@@ -255,17 +259,17 @@ def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
 def name_contributor(
     usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
 ) -> MemoryUsage:
-    """Replace the key of a memory budget's largest consumer with that node's name."""
+    """Replace the key of a table's largest consumer with that node's name."""
     if not isinstance(usage.largest, bytes):
         return usage
     key = AuthorKey(usage.largest)
     return usage._replace(largest=name_of(key) or f"node {key.hex()[:8]}")
 
 
-def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
-    """Return a warning for each memory budget that is dropping data."""
+def memory_warnings(tables: Iterable[MemoryUsage]) -> list[StatusWarning]:
+    """Return a warning for each memory limit that is dropping data."""
     warnings = []
-    for usage in budgets:
+    for usage in tables:
         if not usage.is_exhausted:
             continue
         warning = (
@@ -275,7 +279,8 @@ def memory_warnings(budgets: Iterable[MemoryUsage]) -> list[str]:
         if usage.largest is not None:
             name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
             warning += f"; the largest contributor is {name}"
-        warnings.append(warning)
+        is_refusal = usage.name in LASTING_TABLES
+        warnings.append(StatusWarning(member=None, text=warning, is_refusal=is_refusal))
     return warnings
 
 

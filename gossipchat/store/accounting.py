@@ -45,6 +45,7 @@ KEPT_TABLES = {
     "deletions": f"{2 * ROW_BYTES}",
     "room_records": f"{3 * ROW_BYTES} + length({{row}}.body)",
     "old_rules": f"{ROW_BYTES} + length({{row}}.body)",
+    "people": f"{8 * ROW_BYTES}",  # A rename can grow a record to this size.
 }
 """The tables whose rows outlive their batches, with an SQL expression for the size of a
 ``{row}``. Each has an ``author`` column. Triggers charge inserted rows and refund

@@ -27,27 +27,12 @@ from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import IS_RULE_CHANGE, to_unsigned
-from gossipchat.store.rows import ConversationType
+from gossipchat.store.database import to_unsigned
+from gossipchat.store.rules import keep_rules
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_DELETIONS_PER_STEP = 256
 """Maximum number of batches that are deleted in one transaction."""
-
-SELECT_RULE_CHANGES = f"""
-    SELECT author, epoch, seq, hlc, wall, name AS room, sender, body
-    FROM entries INDEXED BY {{index}}
-    JOIN feeds ON feeds.id = feed JOIN conversations ON conversations.id = conversation
-    WHERE {IS_RULE_CHANGE}
-    AND (kind IN ('mode', 'archive') OR type = '{ConversationType.PUBLIC}')
-"""
-"""A query for the entries that change room rules, with the columns of ``old_rules``. In
-a private room, an invitation or kick only announces a membership change."""
-
-_KEEP_RULES = f"""
-    INSERT OR IGNORE INTO old_rules {SELECT_RULE_CHANGES.format(index="entries_by_id")}
-    AND feed = :feed AND seq <= :last
-"""
 
 _SELECT_OLDEST_FEEDS = f"""
     SELECT id, author, hlc AS oldest FROM feeds CROSS JOIN runs
@@ -187,7 +172,7 @@ class Retention:
         """Delete a feed's batches up to ``newest``, and all rows derived from them."""
         execute = self._database.execute
         parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
-        execute(_KEEP_RULES, parameters)
+        keep_rules(self._database, feed_row, newest.last)
         below_floor = "WHERE feed = :feed AND seq <= :last"
         (conversations,) = execute(
             "SELECT json_group_array(DISTINCT conversation)"

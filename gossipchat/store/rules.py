@@ -35,7 +35,7 @@ _ROOMS = "(SELECT value FROM json_each(:rooms))"
 
 
 def read_rules(
-    database: sqlite3.Connection, rooms: Collection[RoomName] | None = None
+    database: sqlite3.Connection, rooms: Collection[str] | None = None
 ) -> Rules:
     """
     Return the current rules of the given rooms, or of all rooms.

@@ -159,7 +159,7 @@ def test_flood_of_rules_is_bounded_and_leaves_other_peoples_rules_alone() -> Non
     flooder = AuthorKey(b"f" * 32)
 
     for number in range(2, 2000):
-        masks = " ".join(f"{number}-{index}".ljust(200, "x") for index in range(20))
+        masks = " ".join(f"{number}-{index}".ljust(190, "x") for index in range(20))
         table.add(message(number, modes(f"+{'b' * 20} {masks}"), author=flooder))
     table.add(message(2000, modes("+t")))
 

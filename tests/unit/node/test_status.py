@@ -7,7 +7,7 @@ from twisted.internet.task import Clock
 
 from gossipchat.effects import LinkLost
 from gossipchat.membership.events import PacketReceived, Status, StreamReceived
-from gossipchat.memory import MIB, Budget
+from gossipchat.memory import MIB, LruCache, MemoryCap
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.status import (
     FIRST_CONTACT_TIMEOUT,
@@ -204,21 +204,21 @@ def test_clock_that_is_far_from_the_median_causes_one_warning(
         assert expected in f"{warning.member}: {getattr(warning, 'message', 'cleared')}"
 
 
-def test_full_memory_budget_causes_a_warning_that_names_the_largest_contributor() -> (
-    None
-):
+def test_refused_room_rules_cause_a_refusal_that_names_their_author() -> None:
     flooder = AuthorKey(b"f" * 32)
-    rules = Budget[AuthorKey, int]("room_rules", 2 * MIB)
-    cache = Budget[AuthorKey, int]("batch_cache", 2 * MIB, is_cache=True)
-    for budget in (rules, cache):
-        for item in range(3):
-            budget.charge(flooder, item, MIB)
-        assert list(budget.evict())
+    rules = MemoryCap[AuthorKey]("room_rules", 2 * MIB)
+    rules.grow(flooder, MIB)
+    assert not rules.admits_from(flooder, 1)
+    cache = LruCache[int, int]("batch_cache", 2 * MIB)
+    for item in range(3):
+        cache.put(item, item, MIB)
 
     names = {flooder: NodeName("mallory")}
-    usages = [name_contributor(budget.usage(), names.get) for budget in (rules, cache)]
+    usages = [name_contributor(table.usage(), names.get) for table in (rules, cache)]
 
-    assert memory_warnings(usages) == [
+    (warning,) = memory_warnings(usages)
+    assert warning.is_refusal
+    assert warning.text == (
         "the memory limit for room rules (2 MiB) has been reached, so some data is"
         " dropped; the largest contributor is mallory"
-    ]
+    )

@@ -46,8 +46,9 @@ from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
 from gossipchat.store.repair import move_aside
+from gossipchat.store.rules import read_rules
 from gossipchat.store.search import search, update_index
-from gossipchat.store.tables import LogTables, read_rule_changes
+from gossipchat.store.tables import LogTables
 from gossipchat.types import AuthorKey, RoomName, batched
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.builders import corrupt_batches
@@ -1144,4 +1145,4 @@ def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:
     ann, *_ = family("ann kick bob")
 
     assert not ann.chat.rules.for_room(ROOM.name).registers
-    assert not list(read_rule_changes(ann.database))
+    assert not list(read_rules(ann.database))

@@ -6,9 +6,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossipchat.chat.events import ApplyRemoval
 from gossipchat.errors import StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
+from gossipchat.log.ranges import span
 from gossipchat.replication.allowance import batch_cost
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
@@ -18,6 +20,7 @@ from tests.unit.store.builders import (
     BOB,
     WALL,
     BlockingStore,
+    call_and_wait,
     make_author,
     make_entry,
     mode_text,
@@ -90,6 +93,29 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
 
     assert list(map(mode_text, store.messages())) == ["+t"]
     assert [rule.key.name for rule in store.restart().rules] == ["m", "t"]
+
+
+def test_removal_undoes_a_rule_change_whose_batch_has_been_deleted(
+    store: BlockingStore,
+) -> None:
+    """A thief lifts the mode. Later, the removal of the device is itself undone."""
+    bob = make_author(BOB)
+    store.write(make_entry("+m", kind="mode", wall_ms=1000), by=bob)
+    store.write(make_entry("-m", kind="mode", wall_ms=2000), by=bob)
+    store.trim(max_age=DAY)
+
+    valid = {bob.feed.epoch: span(1, 1)}
+    removal = ApplyRemoval(
+        device=bob.feed.author, valid=valid, rooms=frozenset({"#lobby"})
+    )
+    (rule,) = call_and_wait(store.raw.apply_removal, removal).rules
+    assert rule.register.is_set
+    assert list(store.restart().rules) == [rule]
+
+    restoration = ApplyRemoval(device=bob.feed.author, valid=None)
+    (rule,) = call_and_wait(store.raw.apply_removal, restoration).rules
+    assert not rule.register.is_set
+    assert list(store.restart().rules) == [rule]
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))

@@ -27,7 +27,8 @@ from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import get_mark
-from gossipchat.store.tables import read_room_records, read_rule_changes
+from gossipchat.store.rules import read_rules
+from gossipchat.store.tables import read_room_records
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName
 from tests.unit.store.builders import (
     ANN_ID,
@@ -38,7 +39,6 @@ from tests.unit.store.builders import (
     BlockingStore,
     make_author,
     make_entry,
-    mode_text,
     persist_request,
     wait_until,
 )
@@ -443,7 +443,7 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
     kept = store.read(
-        lambda r: [mode_text(row) for row in read_rule_changes(r.database)]
+        lambda r: [f"+b:{rule.register.value}" for rule in read_rules(r.database)]
     )
     assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
     assert bodies == [removal.body, key.body]
@@ -459,7 +459,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
     assert state.recovery_notice
-    assert [mode_text(rule) for rule in state.rules] == ["+m"]
+    assert [rule.key.name for rule in state.rules] == ["m"]
 
 
 # --- Erasure --------------------------------------------------------------------------
