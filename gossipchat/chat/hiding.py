@@ -13,7 +13,8 @@ messages, the rules of rooms and the names of people to match, for one device at
    overrode, and chat applies them again.
 
 Both parts proceed in small steps. The work is repeated at every start, which is cheap
-if there is nothing left to move.
+if there is nothing left to move. It is skipped for a device whose stored entries are
+all valid, which is the usual case.
 """
 
 from collections import defaultdict, deque
@@ -34,6 +35,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.chains import ValidRanges
+from gossipchat.log.ranges import NO_RANGES, span
 from gossipchat.types import AuthorKey, RoomName
 
 REPAIRS_PER_TURN = 16
@@ -113,8 +115,11 @@ class Hiding:
     def handle_report(self, report: ValidEntriesChanged) -> list[Effect]:
         """Handle replication's report of which entries of a device remain valid."""
         device = report.device
+        assumed = self._hidden.valid_ranges(device)
         if not self._hidden.set_valid_ranges(device, report.valid):
             return []
+        if report.valid is not None and self._is_unaffected(device, report.valid):
+            return [] if report.valid == assumed else self._on_change(device)
         if report.valid is not None:
             self._restricted[device] = None
         elif device not in self._restricted:
@@ -138,9 +143,11 @@ class Hiding:
         """
         Queue a pass over a device's stored messages to hide or restore them as needed.
 
-        This does nothing unless the device's removal from the team may have hidden
-        some.
+        This does nothing unless the device has been removed from the team, now or in
+        the past.
         """
+        if self._hidden.valid_ranges(device) is not None:
+            self._restricted[device] = None
         if device not in self._restricted:
             return []
         self._queue[device] = 0
@@ -171,6 +178,18 @@ class Hiding:
         else:
             effects += self._finish(request, applied)
         return effects + self._next_step()
+
+    def _is_unaffected(self, device: AuthorKey, valid: ValidRanges) -> bool:
+        """Return whether a removed device has nothing to hide or to restore."""
+        if device in self._restricted:
+            return False
+        for feed in self._state.log.feeds_by(device):
+            received = span(1, feed.end.first - 1)
+            if feed.id != feed.signed or received.minus(
+                valid.get(feed.id.epoch, NO_RANGES)
+            ):
+                return False
+        return not self._misnamed(device)
 
     def _next_step(self) -> list[Effect]:
         if self._running is not None or self._state.is_scheduled(self._next_step):

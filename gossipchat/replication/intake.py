@@ -196,11 +196,23 @@ def publish(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
     return _insert(state, Arrival(batch, None, offered), now)
 
 
-def insert_verified(state: ReplicationState, batch: Batch, now: float) -> list[Effect]:
+def insert_verified(
+    state: ReplicationState, run: Sequence[Batch], now: float
+) -> list[Effect]:
     """
-    Insert a batch. The caller must have verified it and checked the memory limits.
+    Insert consecutive batches that the caller has verified and checked the limits for.
     """
-    return _insert(state, Arrival(batch, FROM_DISK, EncodedBatch.of(batch)), now)
+    feed = state.inventory[run[0].feed]
+    is_simple = feed.signed == feed.id and not state.inventory.has_forked(feed.id)
+    if is_simple and feed.fits(Segment.of_run(run)):
+        intake = _Intake(state, FROM_DISK, EncodedBatch.of_run(run), now)
+        return intake.accept_into_gap(run, feed)
+    effects: list[Effect] = []
+    for batch in run:
+        effects += _insert(
+            state, Arrival(batch, FROM_DISK, EncodedBatch.of(batch)), now
+        )
+    return effects
 
 
 def finish_load(state: ReplicationState, loaded: Loaded, now: float) -> list[Effect]:

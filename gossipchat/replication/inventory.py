@@ -52,10 +52,6 @@ RANGES_PER_HINT = 16
 """``max_link_ranges`` is divided by this number to limit how many unverified reports of
 branches the node remembers. A small table is enough, because forks are rare."""
 
-RESTRICTED_ENTRIES_PER_REQUEST = 48
-"""Number of a removed device's log entries that are requested at a time. They are
-verified and inserted together, in one reactor turn."""
-
 MAX_RECENT_MOVES = 256
 """Number of recent moves of entries between feed IDs that are remembered, because the
 store applies them later and can still report the old IDs."""
@@ -143,7 +139,7 @@ class Inventory:
         """Return the usage of the inventory's tables."""
         usage = [self._register_memory.usage(), *self.cache.memory_usage()]
         if self.restricted is not None:
-            usage.append(self.restricted.unverified.budget.usage())
+            usage.append(self.restricted.unverified.usage())
         return usage
 
     def feeds_by(self, author: AuthorKey) -> list[Feed]:
@@ -421,10 +417,11 @@ class Inventory:
         self, restricted: RestrictedLogs, signed: FeedId, offered: Ranges
     ) -> Ranges:
         """
-        Choose which of a removed device's entries to request next from a neighbor.
+        Return the range of a removed device's entries to fetch next from a neighbor.
 
         Hash chains are verified backward, so nothing is requested unless the neighbor
-        has the latest entry that is still missing from a chain.
+        has the latest entry that is still missing from a chain. The range ends at that
+        entry, and must be requested from the top down.
         """
         feed = restricted.get(signed)
         if feed is None or restricted.is_stale(signed):
@@ -432,9 +429,7 @@ class Inventory:
         if not feed.wanted or not self.has_room_for(signed):
             return NO_RANGES
         for anchor in feed.wanted:
-            window = offered.within(
-                anchor.seq - RESTRICTED_ENTRIES_PER_REQUEST + 1, anchor.seq
-            )
+            window = offered.within(1, anchor.seq)
             if window.highest != anchor.seq:
                 continue
             # Stored entries before a gap usually belong to the chain. If they do not,

@@ -116,9 +116,10 @@ class Replication:
             received: The cost of the batches that each author has had stored so far.
         """
         self.local_key = local_key
-        restricted = (
-            None if roster is None else RestrictedLogs(DeviceLimits(roster, local_key))
-        )
+        restricted = None
+        if roster is not None:
+            limits = DeviceLimits(roster, local_key)
+            restricted = RestrictedLogs(limits, buffer_bytes=config.max_wanted_bytes)
         self._inventory = Inventory(local_key, config, feeds, restricted, received)
         if roster is not None:
             self._inventory.allowances.follow(roster)

@@ -5,8 +5,8 @@ A stolen key can sign anything, so a signature no longer shows that an entry is 
 Only the hash chain back from a *cutoff tip*, an entry that the removal names, does.
 That changes replication in three ways:
 
-- **Fetching runs backward.** A node accepts a batch only if it contains an entry whose
-  hash the node already knows. It then knows the hash of the entry before that batch.
+- **Fetching runs backward.** A node accepts a batch only if it already knows the
+  batch's hash. It then knows the hash of the batch before it.
   Nothing that a thief signs is stored by a node that knows of the removal.
 - **Only valid entries are offered**, and only they are covered by digests. Entries that
   arrived before the removal stay on disk, in case the removal becomes void.
@@ -17,21 +17,19 @@ Chat learns from ``ValidEntriesChanged`` which of the stored entries are valid.
 """
 
 from collections.abc import Iterable
+from contextlib import suppress
 from functools import partial
 
 from gossipchat.effects import Count, RegisterChanged, ValidEntriesChanged
 from gossipchat.identity.roster.device_limits import DeviceLimits
-from gossipchat.log.batch import Batch, verify_batch
+from gossipchat.log.batch import Batch, verify_chained
 from gossipchat.log.chains import Anchor, ChainTrace, ValidRanges, trace_chains
 from gossipchat.log.feed import Feed
 from gossipchat.log.ranges import NO_RANGES, span
 from gossipchat.replication import intake, pull
 from gossipchat.replication.comparison import NotCachedError
 from gossipchat.replication.events import Effect, Link, Load, Loaded
-from gossipchat.replication.inventory import (
-    RESTRICTED_ENTRIES_PER_REQUEST,
-    EncodedBatch,
-)
+from gossipchat.replication.inventory import EncodedBatch
 from gossipchat.replication.restricted import RestrictedFeed, RestrictedLogs
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, FeedId
@@ -69,6 +67,15 @@ class Removals:
         stored = filter(restricted.limits.restricts, self._inventory.authors)
         for author in dict.fromkeys([*stored, *sorted(restricted.limits.tips)]):
             restricted.reset(author)
+        # In an old team, most feeds belong to removed devices. Tracing them before any
+        # link opens keeps them out of the first comparison of digests.
+        for stale in restricted.stale.values():
+            for feed_id in list(stale):
+                feed = restricted.get(feed_id)
+                with suppress(NotCachedError):
+                    if feed is not None:
+                        self._trace(feed_id, feed)
+                    self._mark_current(feed_id)
 
     # --- Changes to the roster --------------------------------------------------------
 
@@ -124,7 +131,7 @@ class Removals:
         from ours.
 
         Raises:
-            DecodeError: The batch is malformed or its signature is invalid.
+            DecodeError: The batch is malformed.
         """
         batch = Batch.parse(encoded)
         offered = EncodedBatch.of(batch)
@@ -134,43 +141,39 @@ class Removals:
 
         feed = self._restricted.get(batch.signed)
         wanted = () if feed is None else feed.wanted
-        nearby = [
-            anchor
-            for anchor in wanted
-            if batch.first <= anchor.seq < batch.last + RESTRICTED_ENTRIES_PER_REQUEST
-        ]
-        if not nearby:
+        if not wanted or batch.last > wanted[0].seq:
             return [Count("dropped.after_removal")]
-        verify_batch(batch)
-        contained = [anchor for anchor in nearby if anchor.seq <= batch.last]
-        matches = Anchor(batch.last, batch.tip) in contained
-        if matches and not self._inventory.cache.admits(batch):
+        # This checks only the entries. Whether the hash is right is decided below.
+        verify_chained(batch, batch.tip)
+        end = Anchor(batch.last, batch.tip)
+        if end in wanted and not self._inventory.cache.admits(batch):
             return [Count("dropped.busy")]
         # Do not ask this neighbor for these entries again. Even if this batch is
         # refused, another request would give the same result.
-        for anchor in contained:
-            sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
-        if not matches:
-            self._restricted.unverified.add(batch, sender.peer)
+        for anchor in wanted:
+            if batch.first <= anchor.seq <= batch.last:
+                sender.unlearn(batch.signed, span(anchor.seq, anchor.seq))
+        if end not in wanted:
+            self._restricted.unverified.put((batch.signed, end), batch, batch.footprint)
             return []
-        return self._accept(batch, now)
+        return self._accept(sender, batch, now)
 
-    def _accept(self, last: Batch, now: float) -> list[Effect]:
+    def _accept(self, sender: Neighbor, last: Batch, now: float) -> list[Effect]:
         """
         Insert a removed device's verified batch, and the buffered batches before it.
         """
         if not self._inventory.has_room_for(last.signed):
             return [Count("dropped.refused")]
-        chain = [last]
-        while len(chain) < RESTRICTED_ENTRIES_PER_REQUEST:
-            previous = self._restricted.unverified.take_before(chain[-1])
-            if previous is None:
-                break
-            chain.append(previous)
-        effects: list[Effect] = []
-        for batch in reversed(chain):
-            effects += intake.insert_verified(self._state, batch, now)
-        return effects
+        run = []
+        batch: Batch | None = last
+        while batch is not None:
+            run.append(batch)
+            previous_end = Anchor(batch.first - 1, batch.prev)
+            batch = self._restricted.unverified.pop((batch.signed, previous_end))
+        run.reverse()
+        sender.last_backfill_at = now
+        self._state.backfill.record(last.last - run[0].first + 1, now)
+        return intake.insert_verified(self._state, run, now)
 
     # --- Tracing ----------------------------------------------------------------------
 
@@ -236,14 +239,18 @@ class Removals:
                 feed.loading = exc.position
                 stored_id, seq = exc.position
                 return [Load(FOR_TRACING, stored_id, first=seq, last=seq, max_bytes=1)]
+        self._mark_current(feed_id)
         self._work_left -= 1
+        return []
+
+    def _mark_current(self, feed_id: FeedId) -> None:
+        """Update a feed's digest and tell the neighbors, once it has been traced."""
         del self._restricted.stale[feed_id.author][feed_id]
         self._inventory.refresh_digest(feed_id)
         for neighbor in self._state.neighbors:
             neighbor.advertise(feed_id)
             if feed_id in neighbor.known:
                 neighbor.offer(feed_id)
-        return []
 
     def _trace(self, signed: FeedId, feed: RestrictedFeed) -> None:
         stored = self._inventory.feeds_of(signed)

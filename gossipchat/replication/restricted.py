@@ -14,17 +14,13 @@ from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed
 from gossipchat.log.ranges import NO_RANGES, Ranges
-from gossipchat.memory import MIB, Budget
+from gossipchat.memory import LruCache
 from gossipchat.types import AuthorKey, FeedId
 
-MAX_TIPS_PER_FEED = 32
-"""Maximum number of entries that a device's removal can list as the last valid ones in
-one feed. If there are more, those with the highest sequence numbers are used. An honest
-node lists one for each segment of each branch."""
-
-MAX_UNVERIFIED_BYTES = 2 * MIB
-"""Memory limit for a removed device's batches that await verification by a later
-batch."""
+MAX_TIPS_PER_FEED = 4096
+"""Maximum number of cutoff tips that are traced in one feed, which bounds the time that
+a trace takes. Only modified software gets there: an honest removal lists one tip for
+each segment of each branch, and a feed has at most a few hundred, even after years."""
 
 _BatchEnd = tuple[FeedId, Anchor]
 
@@ -63,14 +59,17 @@ class RestrictedLogs:
         limits: The restricted devices and their tips, from the current roster.
         feeds: The feeds that have cutoff tips, by author and signed epoch.
         stale: By author, the feeds whose trace and digest have to be computed again.
-        unverified: The batches that cannot be checked yet.
+        unverified: The batches that cannot be checked yet, by their last entry. Chains
+            are verified backward, but a neighbor sends each requested range in
+            ascending order. The batches that arrived first are needed last, so they
+            are the right ones to evict, and are simply requested again.
     """
 
-    def __init__(self, limits: DeviceLimits) -> None:
+    def __init__(self, limits: DeviceLimits, buffer_bytes: int) -> None:
         self.limits = limits
         self.feeds: dict[AuthorKey, dict[int, RestrictedFeed]] = {}
         self.stale: dict[AuthorKey, dict[FeedId, None]] = {}
-        self.unverified = UnverifiedBatches()
+        self.unverified = LruCache[_BatchEnd, Batch]("unverified_batches", buffer_bytes)
 
     def get(self, signed: FeedId) -> RestrictedFeed | None:
         """
@@ -123,49 +122,3 @@ class RestrictedLogs:
         """
         feed = self.get(signed)
         return NO_RANGES if feed is None else feed.offered
-
-
-class UnverifiedBatches:
-    """
-    A buffer for removed devices' batches that cannot be verified yet.
-
-    Such a batch is trusted only once the next batch, which holds its hash, is verified.
-
-    Chains are verified backward, but a neighbor sends each requested range in ascending
-    order. An evicted batch is simply requested again.
-    """
-
-    def __init__(self) -> None:
-        self._batches: dict[_BatchEnd, tuple[Batch, AuthorKey]] = {}
-        self.budget = Budget[AuthorKey, _BatchEnd](
-            "unverified_batches", MAX_UNVERIFIED_BYTES, is_cache=True
-        )
-
-    def add(self, batch: Batch, sender: AuthorKey) -> None:
-        """
-        Buffer a batch until it can be verified against the hash in the next batch.
-
-        The caller must have checked the signature. The batch counts toward the memory
-        budget of the neighbor that sent it.
-
-        This can evict other held batches.
-        """
-        end = (batch.signed, Anchor(batch.last, batch.tip))
-        if end in self._batches:
-            return
-        self._batches[end] = (batch, sender)
-        self.budget.charge(sender, end, batch.footprint)
-        for _, evicted in self.budget.evict():
-            del self._batches[evicted]
-
-    def take_before(self, batch: Batch) -> Batch | None:
-        """
-        Remove and return the batch that directly precedes the given one, if it is held.
-        """
-        end = (batch.signed, Anchor(batch.first - 1, batch.prev))
-        held = self._batches.pop(end, None)
-        if held is None:
-            return None
-        previous, sender = held
-        self.budget.release(sender, end)
-        return previous

@@ -45,8 +45,9 @@ MAX_NAMES_PER_DEVICE = 1024
 """Maximum number of people on one device whose names are reloaded after its entries
 have been hidden or restored."""
 
-MAX_BRANCH_RECORDS = 4096
-"""Maximum number of private-room records that are read from a device's forked feeds."""
+MAX_BRANCH_RECORDS = 65_536
+"""Maximum number of private-room records that are read from a device's forked feeds.
+A device that is in many rooms of a large team writes a few thousand in a year."""
 
 _NAME_HEADER_END = msgpack.encode([EntryKind.PERSON, None, None, None])[1:]
 """The last bytes of a name statement's header. Few other batches contain them."""

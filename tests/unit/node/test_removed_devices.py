@@ -5,6 +5,7 @@ A removal names the last valid entry in each of the device's feeds. The entries 
 that point are still replicated. Later ones are hidden.
 """
 
+from contextlib import closing
 from copy import copy
 from dataclasses import replace as replace_field
 from random import Random
@@ -17,10 +18,18 @@ from gossipchat.chat.private_rooms import records_in
 from gossipchat.identity.person import PersonKind
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.chains import CutoffTip
-from gossipchat.log.feed import MAX_BRANCHES, MAX_SEGMENTS, Author, Segment
+from gossipchat.log.feed import (
+    MAX_BRANCHES,
+    MAX_SEGMENTS,
+    PAGE_ENTRIES,
+    REGISTERS,
+    Author,
+    Segment,
+)
 from gossipchat.replication.events import CorruptionFound
-from gossipchat.replication.inventory import RESTRICTED_ENTRIES_PER_REQUEST
-from gossipchat.store.hiding import MAX_ROWS_PER_STEP
+from gossipchat.replication.machine import Replication
+from gossipchat.store import database
+from gossipchat.store.hiding import MAX_ROWS_PER_STEP, read_restricted_devices
 from gossipchat.wire.frames import Batches, Digest, Want
 from tests.fakes import CHAT_CONFIG
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
@@ -79,7 +88,7 @@ def test_newcomer_gets_only_the_messages_that_a_device_sent_before_its_removal(
     Carl's history before his removal spans two feeds and takes several requests to
     fetch. Bert's node, which serves it, also has Carl's later messages.
     """
-    kept = [f"kept {number}" for number in range(3 * RESTRICTED_ENTRIES_PER_REQUEST)]
+    kept = [f"kept {number}" for number in range(2 * PAGE_ENTRIES)]
     team["carl"].restart()
     team.connect(*team.nodes)
     for text in kept:
@@ -102,6 +111,44 @@ def test_newcomer_gets_only_the_messages_that_a_device_sent_before_its_removal(
     # Each batch was sent once, although the chain is verified backward.
     assert erik.driver.counts["batches.duplicate"] == 0
     assert erik.driver.counts["dropped.after_removal"] == 0
+
+
+def test_newcomer_fetches_a_removed_devices_long_feed_in_few_round_trips(
+    team: InlineTeam,
+) -> None:
+    writer = Author(team.builder.identities["carl"], 999)
+    anna = team["anna"]
+    team.disconnect("anna")
+    team.inject("anna", *(forge(writer, f"{n}", anna.wall_ms) for n in range(1000)))
+    remove_carl_unnoticed(team)
+    team.frame_counts.clear()
+
+    erik = admit_newcomer(team, via="anna")
+
+    assert erik.peer.replication.cutoff_tips(writer.feed.author)[0].seq == 1000
+    assert digest_of(erik) == digest_of(anna)
+    assert team.frame_counts[Want] < 10
+
+
+def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
+    team: InlineTeam,
+) -> None:
+    remove_carl_unnoticed(team)
+    heal(team)
+    bert = team["bert"]
+    bert.restart()
+    log = bert.peer.replication
+
+    feeds = log.state.inventory.feeds
+    stored = {key: feed for key, feed in feeds.items() if key.epoch not in REGISTERS}
+    started = Replication(
+        bert.key, team.replication_config, Random(0), stored, roster=bert.roster
+    )
+
+    (feed,) = log.feeds_by(team["carl"].key)
+    assert started.state.inventory.sendable(feed.id) == feed.ranges
+    with closing(database.connect(bert.store.path, mode="ro")) as connection:
+        assert read_restricted_devices(connection) == ()
 
 
 def test_node_stores_no_new_entries_from_a_device_after_its_removal(
@@ -181,7 +228,7 @@ def test_scattered_forged_batches_do_not_block_a_removed_devices_history(
 ) -> None:
     thief = team.thief("carl")
     team.disconnect("bert")
-    kept = [f"kept {number}" for number in range(RESTRICTED_ENTRIES_PER_REQUEST + 5)]
+    kept = [f"kept {number}" for number in range(PAGE_ENTRIES + 5)]
     for text in kept:
         team["carl"].say(text)
     team.run()
