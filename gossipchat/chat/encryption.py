@@ -8,7 +8,7 @@ is addressed to the devices of the sender and of the recipient.
 In a private room, each member encrypts with its own key, like Signal's sender keys and
 Matrix's Megolm, so no key state has to be merged after a partition. The member
 publishes the key's envelope in a log entry (``RoomKey``), and each message refers to
-that entry by its sequence number.
+that entry by its sequence number and by a prefix of the key's hash.
 
 There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 """
@@ -20,7 +20,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric import x25519
@@ -35,12 +35,15 @@ from nacl.exceptions import CryptoError
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import RefusedError
 from gossipchat.log.feed import Author
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey, EntryId, FeedId
 
 DOMAIN = b"gossipchat room 1\0"
 KEY_DOMAIN = b"gossipchat private 1\0"
 KEY_BYTES = 32
 NONCE_BYTES = 12
+TAG_BYTES = 8
+"""Length of a room key's *tag*, which is a prefix of its hash."""
+
 PADDING = 32
 MAX_PADDING_STEP = 4096
 """Direct messages are padded to a power of two up to this size, and to a multiple of
@@ -56,6 +59,7 @@ RoomId = Bytes32
 """The hash of the room's team, its creator and a nonce. See ``Team.room``."""
 
 _SEQ_BYTES = 6
+_NONCE_START = _SEQ_BYTES + TAG_BYTES
 _ID = struct.Struct(">32sQQ")
 _x25519_of = lru_cache(maxsize=1024)(crypto_sign_ed25519_pk_to_curve25519)
 
@@ -74,21 +78,18 @@ class Envelope(Struct, frozen=True):
     box: bytes
     """The envelope's payload (its *note*), encrypted with the envelope's key."""
 
-    def for_reader(self, reader: AuthorKey, *, keep: bool = False) -> Envelope:
+    def for_reader(self, reader: AuthorKey, listed: Iterable[bytes]) -> Envelope:
         """
-        Return a copy without the parts that ``reader`` cannot decrypt.
+        Return a copy without the wrapped keys that ``reader`` cannot use.
 
         Args:
             reader: This node's key.
-            keep: Whether to retain the encrypted payload and the list of readers, which
-                are needed in a team to share the key with a linked device.
+            listed: The other nodes that stay listed as readers, if they are readers.
         """
-        if keep:
-            keys = {key: self.keys[key] if key == reader else b"" for key in self.keys}
-            return replace(self, keys=keys)
-        if reader not in self.keys:
-            return replace(self, keys={}, box=b"")
-        return replace(self, keys={reader: self.keys[reader]})
+        keys = {node: b"" for node in sorted(listed) if node in self.keys}
+        if reader in self.keys:
+            keys[reader] = self.keys[reader]
+        return replace(self, keys=keys)
 
 
 class RoomKey(Struct, frozen=True):
@@ -101,6 +102,22 @@ class RoomKey(Struct, frozen=True):
     envelope: Envelope
     hlc: Unsigned = 0
     """The hybrid timestamp at which a key was created."""
+    audience: Annotated[bytes, Meta(max_length=32)] = b""
+    """For a key, the ``RoomRoster.audience`` for which it was created."""
+
+    @property
+    def tag(self) -> bytes:
+        """The prefix of the key's hash with which messages refer to it."""
+        return self.envelope.sum[:TAG_BYTES]
+
+
+class KeyId(NamedTuple):
+    """The identity of a room key."""
+
+    entry: EntryId
+    """The ID that the key was signed with, even if it is now in a branch."""
+    tag: bytes
+    """Tells apart the keys that the branches of a forked feed have under one ID."""
 
 
 class NodeCipher:
@@ -120,9 +137,6 @@ class NodeCipher:
     def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
         self.local_key = author.feed.author
         self.random_bytes = random_bytes
-        self.handed_keys: dict[bytes, bytes] = {}
-        """The private room keys received from the owner's other devices, by key
-        hash."""
         self._key = author.exchange_key()
 
     def make_envelope(
@@ -154,13 +168,8 @@ class NodeCipher:
         return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
 
     def can_open(self, envelope: Envelope) -> bool:
-        """
-        Return whether this node has a key for an encrypted envelope.
-
-        It does if it is a recipient, or if another of the owner's devices sent it the
-        key.
-        """
-        return self.local_key in envelope.keys or envelope.sum in self.handed_keys
+        """Return whether an envelope is addressed to this node."""
+        return self.local_key in envelope.keys
 
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
@@ -170,9 +179,14 @@ class NodeCipher:
 
         Both are empty if this node cannot decrypt the envelope.
         """
-        key = self.handed_keys.get(envelope.sum) or self._unwrap(context, by, envelope)
+        key = self._unwrap(context, by, envelope)
         note = _open_box(context, by, envelope, key) if key else None
         return (b"", b"") if note is None else (key, note)
+
+    def unwrap_room_key(self, by: AuthorKey, room_key: RoomKey) -> bytes:
+        """Return a published key, or empty bytes if it is not for this node."""
+        key, _ = self.open_envelope(room_key.room, by, room_key.envelope)
+        return key
 
     def _unwrap(self, context: bytes, by: bytes, envelope: Envelope) -> bytes:
         wrapped = envelope.keys.get(self.local_key)
@@ -223,7 +237,10 @@ class MessageCipher:
     """Encrypt and decrypt room messages with the key published in the entry ``id``."""
 
     def __init__(self, key: bytes, id: EntryId, room_key: RoomKey) -> None:
-        self.id = id
+        self.id = KeyId(entry=id, tag=room_key.tag)
+        self.room = room_key.room
+        self.grant = room_key.by
+        self.audience = room_key.audience
         self._cipher = ChaCha20Poly1305(key)
         packed_id = _ID.pack(id.author, id.epoch, id.seq)
         self._associated_data = DOMAIN + room_key.room + packed_id + room_key.by
@@ -231,12 +248,12 @@ class MessageCipher:
     def encrypt(self, plaintext: bytes, nonce: bytes) -> bytes:
         """Build the body of a room message. The nonce must be 12 random bytes."""
         box = self._cipher.encrypt(nonce, _padded(plaintext), self._associated_data)
-        return self.id.seq.to_bytes(_SEQ_BYTES) + nonce + box
+        return self.id.entry.seq.to_bytes(_SEQ_BYTES) + self.id.tag + nonce + box
 
     def decrypt(self, body: bytes) -> bytes:
         """Return the plaintext, or empty bytes if this key cannot decrypt the body."""
-        box_start = _SEQ_BYTES + NONCE_BYTES
-        nonce = body[_SEQ_BYTES:box_start]
+        box_start = _NONCE_START + NONCE_BYTES
+        nonce = body[_NONCE_START:box_start]
         box = body[box_start:]
         try:
             padded = self._cipher.decrypt(nonce, box, self._associated_data)
@@ -245,13 +262,10 @@ class MessageCipher:
         return _unpadded(padded)
 
 
-def key_seq(body: bytes) -> int:
-    """
-    Return the sequence number of the entry that published a room message's key.
-
-    That entry is in the same feed as the message.
-    """
-    return int.from_bytes(body[:_SEQ_BYTES])
+def key_id_in(body: bytes, signed: FeedId) -> KeyId:
+    """Return the ID of a room message's key, which is in the message's own feed."""
+    seq = int.from_bytes(body[:_SEQ_BYTES])
+    return KeyId(entry=signed.entry(seq), tag=body[_SEQ_BYTES:_NONCE_START])
 
 
 def open_with_key(context: bytes, by: bytes, envelope: Envelope, key: bytes) -> bytes:

@@ -51,6 +51,8 @@ class EntryKind(StrEnum):
     """A key with which one member encrypts messages for a private room."""
     ROOM_SNAPSHOT = "room-welcome"
     """The state of a private room, encrypted for a person who is being invited."""
+    ROOM_HISTORY = "room-history"
+    """Earlier keys of a private room, encrypted for an invitee or a linked device."""
     HANDOVER = "handover"
     """Keys and preferences, encrypted for the devices of the author's own person."""
     FILE = "file"

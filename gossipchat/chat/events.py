@@ -7,25 +7,28 @@ are defined in ``gossipchat.effects``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from hashlib import sha256
 from typing import NamedTuple
 
-from msgspec import Struct, field
+from msgspec import Struct, field, msgpack
 
 from gossipchat import effects
 from gossipchat.chat.bodies import Invitation, SendableBody
 from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
-from gossipchat.chat.encryption import Envelope
+from gossipchat.chat.encryption import Envelope, MessageCipher, RoomKey
+from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
+from gossipchat.chat.room_roster import Standing
 from gossipchat.chat.rules import RoomRule, Rules
-from gossipchat.chat.shared_items import HeldItem, SharedItem
+from gossipchat.chat.shared_items import HeldItem, SharedItem, SharedRoomKeys
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
-from gossipchat.log.chains import HashLookup, ValidRanges
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, RoomName
+from gossipchat.log.chains import ValidRanges
+from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 LATE_MS = 10_000
@@ -123,6 +126,29 @@ class RoomRecord(NamedTuple):
     body: bytes
 
 
+class RoomSender(NamedTuple):
+    """A device that publishes keys in a private room on behalf of one member."""
+
+    room: bytes
+    grant: bytes
+    """The ID of the statement that gave the member their role."""
+    author: AuthorKey
+
+
+class KeyOwner(NamedTuple):
+    """Everything apart from the key that decides how a sender's messages decode."""
+
+    room: PrivateRoom
+    standing: Standing
+
+    def digest(self) -> bytes:
+        """Return a hash that changes whenever the messages may decode differently."""
+        person, was_admin, cutoffs = self.standing
+        tips = None if cutoffs is None else sorted(cutoffs.items())
+        encoded = msgpack.encode([self.room.name, person, was_admin, tips])
+        return sha256(encoded).digest()
+
+
 class StoredBatch(Struct, frozen=True):
     """A batch, together with the values that its entries decode to."""
 
@@ -134,6 +160,8 @@ class StoredBatch(Struct, frozen=True):
     """The store ignores these, because a broadcast is delivered only on arrival."""
     shared: tuple[HeldItem, ...] = ()
     """The keys and preferences that the batch shares among the owner's devices."""
+    room_keys: tuple[SharedRoomKeys, ...] = ()
+    """The earlier keys of private rooms that the batch sends to this node."""
     may_erase: frozenset[AuthorKey] | None = None
     """The devices whose messages the batch may erase. None means that it may erase only
     the messages of its own author."""
@@ -183,14 +211,15 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The current rules of all rooms. Chat takes this table over."""
     private_rooms: tuple[StoredRoom, ...] = ()
     records: tuple[RoomRecord, ...] = ()
-    """The complete records of some of the ``private_rooms``. The records of the other
-    rooms have to be read with ``LoadRoom``."""
+    """The records that ``LoadRoom`` would return, for some of the ``private_rooms``.
+    The other rooms have to be loaded once the node is running."""
+    secrets: Mapping[RoomRecord, bytes] = field(default_factory=dict)
+    """See ``RoomLoaded.secrets``."""
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
     """The items that the owner's devices share, except the keys of direct messages."""
-    needs_reread: bool = False
-    """Whether stored messages may still have to be decoded again. See
-    ``Persist.needs_reread``."""
+    has_due_room_messages: bool = False
+    """Whether stored messages are waiting for a ``Reread``."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -317,6 +346,11 @@ class Persisted(Struct, frozen=True):
     has_new_keys: bool = False
     """Whether the write stored new keys with which ``OpenMessages`` can decrypt
     messages."""
+    has_due_room_messages: bool = False
+    """Whether the write has left messages of private rooms for a ``Reread``."""
+    unlocked_rooms: tuple[bytes, ...] = ()
+    """The IDs of the private rooms for which both a snapshot and a shared key that
+    decrypts it are now stored."""
     held: frozenset[int] = frozenset()
     """The arrival numbers of the replies that must not be shown yet, because their
     parents are not visible. ``Reveal`` later gives them new numbers."""
@@ -350,9 +384,9 @@ class RereadDone(Struct, frozen=True):
 
     messages: tuple[ChatMessage, ...]
     """The messages that now decode differently, with new arrival numbers."""
-    remaining: Reread | None
-    """The request that continues the reread, or None if the whole feed has been
-    read."""
+    ciphers: tuple[MessageCipher, ...] = ()
+    """The keys that the store has used."""
+    has_more: bool = False
     rules: tuple[tuple[PrivateRoom, Rules], ...] = ()
     """The private rooms in which a rule change turned out to be invalid, each with its
     rules that are still valid."""
@@ -392,15 +426,28 @@ class RoomLoaded(Struct, frozen=True):
     """The response to ``LoadRoom``."""
 
     records: tuple[RoomRecord, ...] = ()
+    secrets: Mapping[RoomRecord, bytes] = field(default_factory=dict)
+    """The keys that other nodes have shared for some of the records."""
+    is_joined: bool = False
+    """Whether the request's ``own_devices`` have published a record in the room. Only
+    the first page says so."""
     resume_after: int | None = None
     """The position from which to continue, or None if there are no more records."""
     failed: bool = False
 
 
-class KeysLoaded(Struct, frozen=True):
-    """The response to ``LoadKeys``. It omits the keys that could not be read."""
+class RoomKeysFound(Struct, frozen=True, kw_only=True):
+    """The response to ``FindRoomKeys``."""
 
-    records: tuple[RoomRecord, ...] = ()
+    keys: tuple[bytes, ...] = ()
+    resume_after: int = 0
+    is_finished: bool = False
+    """Whether the search has reached the end and has no keys left to send."""
+    failed: bool = False
+
+    def __repr__(self) -> str:
+        # The keys must not reach a log.
+        return f"RoomKeysFound({len(self.keys)} keys)"
 
 
 class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
@@ -432,12 +479,12 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
     failed: bool = False
 
 
-_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened
+_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened | RoomKeysFound
 _FromUsers = (
     WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
-_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded | KeysLoaded
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 _AboutRemovals = effects.ValidEntriesChanged | RemovalApplied
@@ -467,29 +514,30 @@ class Persist(Struct, frozen=True):
     batches: tuple[StoredBatch, ...]
     is_local: bool
     arrived_ms: int
-    needs_reread: bool = False
-    """Whether this write may change how stored messages decode. The store remembers the
-    flag until ``RereadsFinished``, so that the work resumes after a restart."""
     hidden_parents: frozenset[EntryId] = frozenset()
     """The parents that replies must not wait for, because the removal of their device
     has invalidated them."""
 
 
-class Reread(Struct, frozen=True):
+class Reread(Struct, frozen=True, kw_only=True):
     """
-    Decode some stored batches of a feed again, starting at entry ``first``.
+    Ask the store to decrypt the next few room messages that may now decode differently.
 
-    The store calls ``read`` with the batches and a function that looks up stored
-    hashes. It stores the resulting messages and responds with ``RereadDone``.
+    The store calls the functions from its own thread, stores the resulting messages and
+    responds with ``RereadDone``.
     """
 
-    feed: FeedId
-    first: int
-    read: Callable[[Iterable[Batch], HashLookup], Iterable[ChatMessage]]
+    standings: tuple[tuple[RoomSender, bytes], ...]
+    """The current ``KeyOwner.digest`` of some senders. If one differs from the stored
+    digest, all of that sender's messages are decrypted again."""
+    owner_of: Callable[[RoomSender], KeyOwner | None]
+    unwrap: Callable[[AuthorKey, RoomKey], bytes]
+    """Returns the key that an author published, or empty bytes if it is not for us."""
+    read: Callable[
+        [KeyOwner, MessageCipher, Batch, int, bool | None], ChatMessage | None
+    ]
+    """Decrypts an entry of a batch. See ``room_decryption.decrypt_entry``."""
     wall_ms: int
-    last: int | None = None
-    """Where the last batch to decode starts. The store fills this in when it handles
-    the first request for a feed."""
 
 
 class ApplyRemoval(Struct, frozen=True, kw_only=True):
@@ -519,19 +567,57 @@ class LoadRoom(Struct, frozen=True):
     """
     Read the next few stored records of a private room, in order of arrival.
 
+    Of the room's keys, only the latest of each sender is included.
+
     The store responds with ``RoomLoaded`` after it has completed all earlier writes.
     """
 
     room: bytes
     after: int
     """0 at the start, and then the ``resume_after`` of the previous response."""
+    own_devices: frozenset[AuthorKey] = frozenset()
 
 
-class LoadKeys(Struct, frozen=True):
-    """Ask the store for private room keys that may have been evicted from memory."""
+class KeyRecipient(Struct, frozen=True, kw_only=True):
+    """The devices of one person that are entitled to a private room's earlier keys."""
 
-    ids: tuple[EntryId, ...]
-    """The IDs that the keys were signed with."""
+    id: bytes
+    """The name under which the store saves the progress of the transfer."""
+    devices: frozenset[AuthorKey]
+    readers: frozenset[AuthorKey]
+    """The devices for which the keys are encrypted. If this node is one of them, it
+    stores which devices have been sent each key."""
+    since: int = 0
+    """The hybrid timestamp of the earliest key that the person may have."""
+    late_until: int
+    """The hybrid timestamp up to which a key is sent even if it arrives only after the
+    transfer has begun."""
+    snapshots: frozenset[bytes] = frozenset()
+    """The hashes of the snapshots' keys that the person may have."""
+
+    def needs(self, kind: str, room_key: RoomKey, *, is_late: bool) -> bool:
+        """Return whether to send the key of a stored record."""
+        if kind == EntryKind.ROOM_SNAPSHOT:
+            return room_key.envelope.sum in self.snapshots
+        if kind != EntryKind.ROOM_KEY or room_key.hlc < self.since:
+            return False
+        return not is_late or room_key.hlc <= self.late_until
+
+
+class FindRoomKeys(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store for the next few keys of a private room that a recipient lacks.
+
+    The store responds with ``RoomKeysFound``.
+    """
+
+    room: bytes
+    recipient: KeyRecipient
+    after: int | None
+    """The ``resume_after`` of the previous response, once its keys have been sent. The
+    store persists this position, and resumes from it if a request passes None."""
+    unwrap: Callable[[AuthorKey, RoomKey], bytes]
+    """See ``Reread.unwrap``."""
 
 
 class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
@@ -563,10 +649,6 @@ class OpenMessages(Struct, frozen=True, kw_only=True):
     read: Callable[[Batch, int, bytes], ChatMessage | None]
     """Decrypts the entry with a sequence number in a batch, given its key."""
     wall_ms: int
-
-
-class RereadsFinished(Struct, frozen=True):
-    """Tell the store that no more messages need to be decoded again."""
 
 
 class RememberRoom(Struct, frozen=True):
@@ -612,10 +694,9 @@ _ToStore = (
     | Reveal
     | ApplyRemoval
     | Reread
-    | RereadsFinished
     | RememberRoom
     | LoadRoom
-    | LoadKeys
+    | FindRoomKeys
     | FindUnsharedKeys
     | OpenMessages
     | PersistPeople

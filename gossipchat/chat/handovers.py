@@ -14,13 +14,13 @@ one entry is written at a time, which paces a large transfer.
 
 The keys of direct messages do not fit in memory. The store therefore searches for the
 keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
-keys that those devices have sent (``OpenMessages``).
+keys that those devices have sent (``OpenMessages``). For the keys of private rooms,
+see ``room_sharing``.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import chain, islice
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -29,7 +29,6 @@ from gossipchat.chat.conversation import DirectConversation
 from gossipchat.chat.decoding import SenderOf, build_direct_message, postponed
 from gossipchat.chat.encryption import (
     DIRECT_CONTEXT,
-    KEY_BYTES,
     Envelope,
     NodeCipher,
     open_with_key,
@@ -45,7 +44,6 @@ from gossipchat.chat.shared_items import (
     SharedItem,
     deletion_secret_item,
     read_handover,
-    room_key_item,
     write_handover,
 )
 from gossipchat.chat.state import ChatState
@@ -75,12 +73,6 @@ node stores every entry."""
 
 MAX_ITEM_BYTES_PER_ENTRY = 32 * 1024
 
-OFFERS_PER_TURN = 16
-"""Maximum number of private room keys that are decrypted per reactor turn for
-sharing."""
-
-MAX_OFFERS = MAX_ITEMS[ItemKind.ROOM_KEY]
-
 SPARE_GENERATIONS = 16
 """Number of deletion secrets beyond the current one to try when deleting a local
 message. A device moves on to its next secret whenever one of the owner's devices is
@@ -88,14 +80,6 @@ removed, and moves back if that removal is invalidated, so later secrets may hav
 used."""
 
 _ItemId = tuple[ItemKind, bytes]
-
-
-class _Offer(NamedTuple):
-    """An encrypted private room key that another of the owner's devices lacks."""
-
-    room: bytes
-    author: AuthorKey
-    envelope: Envelope
 
 
 class Handovers:
@@ -107,9 +91,10 @@ class Handovers:
 
     Args:
         state: The shared chat state.
-        cipher: This node's cipher, which is given the room keys that arrive.
+        cipher: This node's cipher.
         stored: The items that were loaded from disk, oldest first.
         append: Queues entries for signing.
+        has_sent_room_keys: Returns whether no keys of private rooms are left to send.
     """
 
     def __init__(
@@ -118,11 +103,13 @@ class Handovers:
         cipher: NodeCipher,
         stored: Iterable[HeldItem],
         append: Callable[[Iterable[EntryDraft]], list[Effect]],
+        has_sent_room_keys: Callable[[], bool],
     ) -> None:
         self._state = state
         self._people = state.people
         self._cipher = cipher
         self._append = append
+        self._has_sent_room_keys = has_sent_room_keys
         self.local_key = state.local_key
         self.other_devices = self._find_other_devices()
         """The owner's other current devices. A removed device has none."""
@@ -135,7 +122,6 @@ class Handovers:
         """The preferences that have changed on this device, and that the rate limit has
         not yet allowed to be sent."""
         self._preference_limiter = TokenBucket(PREFERENCE_BURST, PREFERENCE_INTERVAL)
-        self._offers: dict[bytes, _Offer] = {}
         self._sending: list[SharedItem] = []
         """The items in the entry that is being written."""
         self._sending_to = self.other_devices
@@ -148,8 +134,6 @@ class Handovers:
         self._is_scanning = False
         self._needs_opening = self._people.roster is not None
         self._is_opening = False
-        self.has_new_offers = False
-        """Whether ``offer`` has queued room keys since ``advance`` was last called."""
         for held in stored:
             self._hold(held)
 
@@ -190,12 +174,6 @@ class Handovers:
         if latest is None or (held is not None and held.item == latest):
             return None
         return latest.value
-
-    def room_keys(self) -> dict[bytes, set[bytes]]:
-        """
-        Return the hashes of the room keys shared among the owner's devices, by room.
-        """
-        return _by_room(held.item for held in self._held[ItemKind.ROOM_KEY].values())
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
         """
@@ -281,20 +259,13 @@ class Handovers:
             return []
         return [Notify(events.PreferencesChanged()), *self.start()]
 
-    def offer(self, room: bytes, author: AuthorKey, envelope: Envelope) -> None:
-        """
-        Queue a private room key to send to any of the owner's devices that lack it.
-
-        The caller has checked that the owner may read the envelope. It must offer the
-        envelope again after a restart, and when the owner has gained a device.
-        """
-        lacking = self.other_devices.difference(envelope.keys)
-        if not lacking or len(self._offers) >= MAX_OFFERS:
-            return
-        held = self._held[ItemKind.ROOM_KEY].get(envelope.sum + room)
-        if held is None or not lacking <= held.holders:
-            self._offers[envelope.sum] = _Offer(room, author, envelope)
-            self.has_new_offers = True
+    def announce_completion(self) -> list[Effect]:
+        """Tell the owner's other devices if they have been sent all earlier keys."""
+        is_scanned = not self._needs_scan and not self._is_scanning
+        if is_scanned and self.is_complete and self._has_sent_room_keys():
+            for device in sorted(self.other_devices):
+                self._queue(SharedItem(ItemKind.COMPLETION, device))
+        return self.advance()
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
         """
@@ -322,11 +293,10 @@ class Handovers:
         that another device lacks. A task that is already running is not started again,
         and a scan starts only when nothing is waiting to be sent.
         """
-        self.has_new_offers = False
         result = self._open_messages()
         if not self.other_devices or self._sending:
             return result
-        if self._unsent or self._offers:
+        if self._unsent:
             return result + self._state.call_later(SEND_DELAY, self._send)
         return result + self._scan()
 
@@ -381,10 +351,6 @@ class Handovers:
         """
         if not self.other_devices or self._sending:
             return []
-        if self._offers:
-            self._open_offers()
-        if self._offers and len(self._unsent) < MAX_ITEMS_PER_ENTRY:
-            return self._state.call_later(0, self._send)
         free_bytes = MAX_ITEM_BYTES_PER_ENTRY
         for item in list(islice(self._unsent.values(), MAX_ITEMS_PER_ENTRY)):
             if not self._is_needed(item):
@@ -396,13 +362,6 @@ class Handovers:
             return self.advance()
         self._sending_to = self.other_devices
         return self._append([write_handover(self._people, self._cipher, self._sending)])
-
-    def _open_offers(self) -> None:
-        for key_hash in list(islice(self._offers, OFFERS_PER_TURN)):
-            room, author, envelope = self._offers.pop(key_hash)
-            key, _ = self._cipher.open_envelope(room, author, envelope)
-            if key:
-                self._queue(room_key_item(room, key))
 
     # --- Writes -----------------------------------------------------------------------
 
@@ -424,12 +383,9 @@ class Handovers:
 
     def handle_persisted(
         self, write: events.Persist, done: events.Persisted
-    ) -> tuple[dict[bytes, set[bytes]], list[Effect]]:
+    ) -> list[Effect]:
         """
         Process the shared keys, preferences and direct messages in a completed write.
-
-        Returns:
-            The hashes of the new keys of each private room, and the effects.
         """
         result: list[Effect] = []
         arrived = [held for stored in write.batches for held in stored.shared]
@@ -452,7 +408,7 @@ class Handovers:
         self._needs_opening |= done.has_new_keys
         for stored in write.batches:
             result += self.handle_messages(stored.messages)
-        return _by_room(new), result + self.advance()
+        return result + self.advance()
 
     def handle_write_failed(self) -> list[Effect]:
         """
@@ -486,13 +442,9 @@ class Handovers:
             return False
         table.pop(item.name, None)
         table[item.name] = merged
-        if item.kind is ItemKind.ROOM_KEY:
-            self._cipher.handed_keys[item.name[:KEY_BYTES]] = item.value
         if len(table) > MAX_ITEMS[item.kind]:
             evicted = table.pop(next(iter(table))).item
             self._unsent.pop((evicted.kind, evicted.name), None)
-            if evicted.kind is ItemKind.ROOM_KEY:
-                self._cipher.handed_keys.pop(evicted.name[:KEY_BYTES], None)
         return known is None or known.item != merged.item
 
     # --- The keys of direct messages --------------------------------------------------
@@ -524,10 +476,7 @@ class Handovers:
             self._queue(item)
         # After sending keys, one more step lets the store record the position.
         self._needs_scan |= bool(found.items) or not found.is_finished
-        if not self._needs_scan and self.is_complete:
-            for device in sorted(self.other_devices):
-                self._queue(SharedItem(ItemKind.COMPLETION, device))
-        return self.advance()
+        return self.announce_completion()
 
     def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
         """
@@ -568,14 +517,6 @@ class Handovers:
         reference_ms = self._state.reference_ms
         read = partial(_read_message, people.owner, people.sender_of, reference_ms)
         return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
-
-
-def _by_room(items: Iterable[SharedItem]) -> dict[bytes, set[bytes]]:
-    hashes: dict[bytes, set[bytes]] = {}
-    for item in items:
-        if item.kind is ItemKind.ROOM_KEY:
-            hashes.setdefault(item.name[KEY_BYTES:], set()).add(item.name[:KEY_BYTES])
-    return hashes
 
 
 def _has_handover(batches: Iterable[StoredBatch]) -> bool:

@@ -33,7 +33,12 @@ from gossipchat.chat.heads import position_of
 from gossipchat.chat.markup import may_have_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
-from gossipchat.chat.shared_items import HeldItem, read_handover
+from gossipchat.chat.shared_items import (
+    HeldItem,
+    SharedRoomKeys,
+    read_handover,
+    read_room_keys,
+)
 from gossipchat.chat.state import ChatState, LogView
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
@@ -84,6 +89,7 @@ class _PartialBatch(Struct):
     messages: list[ChatMessage] = field(default_factory=list)
     broadcasts: list[Broadcast] = field(default_factory=list)
     shared: list[HeldItem] = field(default_factory=list)
+    room_keys: list[SharedRoomKeys] = field(default_factory=list)
 
     @property
     def is_complete(self) -> bool:
@@ -96,6 +102,7 @@ class _PartialBatch(Struct):
             records=self.incoming.records,
             broadcasts=tuple(self.broadcasts),
             shared=tuple(self.shared),
+            room_keys=tuple(self.room_keys),
         )
 
 
@@ -216,6 +223,11 @@ class BatchDecoder:
                 current.broadcasts.append(broadcast)
         elif entry.kind == EntryKind.HANDOVER:
             current.shared += self._decode_handover(id, entry)
+        elif entry.kind == EntryKind.ROOM_HISTORY:
+            self._microseconds_left -= ENVELOPE_MICROSECONDS
+            current.room_keys += read_room_keys(
+                self._state.people, self._rooms.cipher, id.author, entry
+            )
         elif entry.kind == EntryKind.PERSON:
             self._microseconds_left -= STATEMENT_MICROSECONDS
             if statement := NameStatement.decode(entry.body):
@@ -243,7 +255,7 @@ class BatchDecoder:
             case EntryKind.DIRECT_MESSAGE:
                 return self._decode_direct_message(id, entry)
             case EntryKind.ROOM_MESSAGE:
-                return self._rooms.decrypt_message(batch, id.seq)
+                return self._rooms.keys.decrypt(batch, id.seq)
         return None
 
     def _decode_public_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:

@@ -8,8 +8,7 @@ from msgspec import Meta, Struct
 
 from gossipchat.chat.bodies import ModeChange
 from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import Bytes32
-from gossipchat.chat.events import RoomRecord
+from gossipchat.chat.events import KeyOwner, KeyRecipient, RoomRecord, RoomSender
 from gossipchat.chat.room_roster import (
     MembershipId,
     RoomRoster,
@@ -17,15 +16,16 @@ from gossipchat.chat.room_roster import (
     evaluate_room,
 )
 from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import evaluate
 from gossipchat.identity.roster.statements import Team, TeamRank
 from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
-OWNER_BYTES = 4 * MIB
+OWNER_BYTES = 8 * MIB
 """Memory limit, per room, for the membership statements signed by the room's owner."""
 
-ADMIN_BYTES = 1 * MIB
+ADMIN_BYTES = 6 * MIB
 """Memory limit, per room, for the membership statements signed by each admin. Each
 signer has a separate limit, so that one signer's flood cannot cause another signer's
 removals to be refused."""
@@ -35,15 +35,18 @@ LAPSED_BYTES = 1 * MIB
 removed from the team. A thief may have signed them, so they are not charged to the
 device's owner."""
 
-LEAVE_BYTES = 2 * MIB
+LEAVE_BYTES = 4 * MIB
 """Memory limit, per room, for all statements with which members leave."""
 
-OPENED_SNAPSHOT_BYTES = 2 * MIB
-"""Memory limit, per room, for the decrypted names, topics, rules and keys that came
-with invitations."""
+OPENED_SNAPSHOT_BYTES = 4 * MIB
+"""Memory limit, per room, for the names, topics and rules that came with
+invitations."""
 
 ROOM_BYTES = 6000
 """Approximate memory for a room without any records."""
+
+SENDER_BYTES = 600
+"""Approximate memory for each device that has published keys."""
 
 RECORD_OVERHEAD_BYTES = 1200
 """Approximate memory that a record uses in addition to its body."""
@@ -56,16 +59,19 @@ TIP_BYTES = 200
 HASH_BYTES = 80
 """Approximate memory for each decoded cutoff tip or hash in a statement."""
 
-HASHES_PER_SNAPSHOT = 800
-"""Maximum number of keys or statement IDs in one ``RoomSnapshot``, which must fit in a
-log entry."""
+MAX_VOUCHED = 2400
+VOUCHED_BYTES = 16
+"""Maximum number of statements that a ``RoomSnapshot`` vouches for, and the length to
+which their IDs are shortened so that the snapshot fits in a log entry."""
 
 _LEAVES = "leaves"
+
+_ShortId = Annotated[bytes, Meta(max_length=VOUCHED_BYTES)]
 
 
 class RoomSnapshot(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
-    The name, topic, rules and earlier keys that an inviter sends to a new member.
+    The name, topic and rules that an inviter sends to a new member.
 
     They are encrypted for the invitee's devices, and split over as many log entries as
     needed.
@@ -74,9 +80,7 @@ class RoomSnapshot(Struct, frozen=True, kw_only=True, omit_defaults=True):
     name: Annotated[str, Meta(max_length=256)] = ""
     topic: str = ""
     rules: tuple[ModeChange, ...] = ()
-    keys: tuple[Bytes32, ...] = ()
-    """The keys of earlier messages, if the inviter shares the history."""
-    vouched: tuple[Bytes32, ...] = ()
+    vouched: Annotated[tuple[_ShortId, ...], Meta(max_length=MAX_VOUCHED)] = ()
     """The IDs of membership statements whose original log entries have expired. The
     inviter republishes these statements and vouches that they are valid."""
 
@@ -148,22 +152,23 @@ class KnownRoom:
         self.roster = RoomRoster(empty, {}, people, local_key)
         """The room's members. Each recomputation replaces this with a new instance."""
 
-        self.keys: dict[tuple[bytes, AuthorKey], dict[RoomRecord, RoomKey]] = {}
-        """The published room keys, by the ID of their creator's membership statement
-        and by the device that published them."""
-        self.key_records: dict[RoomRecord, RoomKey] = {}
-        """Every key and snapshot of the room that is in memory."""
-        self.unoffered: dict[RoomRecord, RoomKey] = {}
-        """The keys and snapshots not yet offered to the owner's other devices."""
+        self.senders: dict[RoomSender, KeyOwner | None] = {}
+        """The devices that have published keys, each with the member whom those keys
+        belong to, once that is known. The store's thread reads this too."""
+        self.own_keys: dict[bytes, tuple[EntryId, RoomKey]] = {}
+        """The latest key that this node has published under each grant."""
+        self.served: set[KeyRecipient] = set()
+        """The recipients whose transfer of keys is finished or in progress."""
         self.accepted: set[MembershipId] = set()
         """The memberships whose invitation has been accepted. A member accepts by
         publishing a key."""
-        self.has_evicted_keys = False
-        self.unopened_snapshots: dict[RoomRecord, RoomKey] = {}
+        self.snapshots: dict[RoomRecord, RoomKey] = {}
+        """The snapshots that this node can decrypt and trusts."""
+        self.unopened_snapshots: dict[RoomRecord, bytes] = {}
+        """The snapshots that have yet to be decrypted, each with its key if another
+        node has shared that."""
         self.opened_snapshots: dict[MembershipId, dict[EntryId, RoomSnapshot]] = {}
         """The decrypted topics and rules that came with invitations, by membership."""
-        self.secrets: dict[bytes, bytes] = {}
-        """The keys of earlier messages that inviters have shared, by their SHA-256."""
         self.snapshot_bytes = 0
 
         self._statement_bytes = 0
@@ -174,12 +179,13 @@ class KnownRoom:
 
     @property
     def size(self) -> int:
-        """An estimate of the room's bytes in memory, without its keys."""
+        """An estimate of the room's bytes in memory."""
         vouched = sum(map(len, self.vouchers.values()))
         voucher_bytes = (
             RECORD_OVERHEAD_BYTES * len(self.vouchers) + HASH_BYTES * vouched
         )
-        return ROOM_BYTES + self._statement_bytes + self.snapshot_bytes + voucher_bytes
+        record_bytes = self._statement_bytes + self.snapshot_bytes + voucher_bytes
+        return ROOM_BYTES + record_bytes + SENDER_BYTES * len(self.senders)
 
     def counts(self, id: bytes) -> bool:
         """
@@ -228,6 +234,14 @@ class KnownRoom:
             return False
         payer, limit = self._allowance_for(statement)
         return self._usage[payer] + _size_of(statement) <= share * limit
+
+    def count_signed_by(self, person: PersonId) -> int:
+        """Return the number of invitations, removals and role changes by a person."""
+        holders = (
+            self.statements.get(statement.grant.authority or b"")
+            for statement in self.roster.statements.values()
+        )
+        return sum(holder is not None and holder.person == person for holder in holders)
 
     def has_space_for_lapsed(self, statement: RoomStatement) -> bool:
         """

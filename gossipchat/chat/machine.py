@@ -40,6 +40,8 @@ from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.room_actions import RoomActions
+from gossipchat.chat.room_sharing import RoomSharing
+from gossipchat.chat.shared_items import read_room_keys
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.typing_hints import TypingHints
 from gossipchat.effects import Moment, Notify, RequestRejected
@@ -88,6 +90,7 @@ PRIVATE_ROOM_KINDS = (
     EntryKind.ROOM_CHANGE,
     EntryKind.ROOM_KEY,
     EntryKind.ROOM_SNAPSHOT,
+    EntryKind.ROOM_HISTORY,
 )
 
 Handler = Callable[[Any], list[Effect]]
@@ -123,8 +126,13 @@ class Chat:
         self.hidden = state.hidden
         self.presence = PresenceTable(state)
         cipher = NodeCipher(author, random_bytes)
-        self.handovers = Handovers(state, cipher, stored.shared, self._append_entries)
-        self.private_rooms = PrivateRooms(state, cipher, self.handovers, stored)
+        self.handovers = Handovers(
+            state, cipher, stored.shared, self._append_entries, self._has_sent_room_keys
+        )
+        self.private_rooms = PrivateRooms(state, cipher, stored)
+        self._room_sharing = RoomSharing(
+            state, self.private_rooms, self.handovers, self._append_entries
+        )
         self.room_actions = RoomActions(state, self.private_rooms)
         self.moderation = Moderation(state, self.presence, self.room_actions)
         self.receipts = Receipts(
@@ -144,9 +152,6 @@ class Chat:
             config, log.holds if roster is None else self._has_or_skips
         )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
-        self._needs_reread = stored.needs_reread
-        """Whether the store has recorded that some messages may have to be decoded
-        again. See ``Persist.needs_reread``."""
         self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
         """The time at which the next postponed message can be shown."""
         self._is_revealing = False
@@ -178,8 +183,6 @@ class Chat:
         self._state.wall_ms = moment.wall_ms
         handler = self._handlers.get(type(event))
         result = [] if handler is None else handler(event)
-        if self.handovers.has_new_offers:
-            result = [*result, *self.handovers.advance()]
         # Many events change the table of people, and so do frontends between events.
         if self.people.has_changes:
             return [*result, *self._flush_people()]
@@ -227,7 +230,7 @@ class Chat:
             events.RemovalApplied: self._handle_removal_applied,
             events.RereadDone: self._handle_reread_done,
             events.RoomLoaded: self._handle_room_loaded,
-            events.KeysLoaded: self._handle_keys_loaded,
+            events.RoomKeysFound: self._room_sharing.handle_keys_found,
             events.UnsharedKeysFound: self.handovers.handle_keys_found,
             events.MessagesOpened: self._handle_messages_opened,
             # From membership and replication
@@ -247,8 +250,10 @@ class Chat:
         self._local_feed.start()
         if self._had_held_replies:
             self._reply_wait.extend(BACKFILL_WAIT)
+        sharing: list[Effect] = []
         for name in self.private_rooms.by_name:
             self._enqueue_automatic_changes(name)
+            sharing += self._room_sharing.check(name)
         return [
             # The names come first, so that they are signed with the introduction.
             *self._names.start(),
@@ -259,6 +264,7 @@ class Chat:
             *self.private_rooms.unpersisted_names,
             *self._continue_room_changes(),
             *self.handovers.start(),
+            *sharing,
         ]
 
     def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
@@ -275,8 +281,8 @@ class Chat:
         self.people.follow(change.roster)
         self._hiding.follow(change.roster)
         self.receipts.forget_removed()
-        handovers = self.handovers.handle_roster_changed()
         self.private_rooms.handle_signers_changed()
+        handovers = self.handovers.handle_roster_changed()
         return handovers + self._continue_room_changes()
 
     def _handle_member_identified(
@@ -368,11 +374,23 @@ class Chat:
             )
         if shared := self.handovers.items_in(stored.batch):
             stored = replace(stored, shared=shared)
+        stored = self._with_sent_room_keys(stored)
         return [*self._write([stored], is_local=True), *rejections]
 
     def _sign_held_entries(self) -> list[Effect]:
         """Sign again, on a timer of its own so that a request need not wait for it."""
         return self._sign()
+
+    def _with_sent_room_keys(self, stored: StoredBatch) -> StoredBatch:
+        """Add the room keys that a local batch sends to the owner's other devices."""
+        cipher = self.private_rooms.cipher
+        sent = tuple(
+            shared
+            for entry in stored.batch.entries()
+            if entry.kind == EntryKind.ROOM_HISTORY
+            for shared in read_room_keys(self.people, cipher, cipher.local_key, entry)
+        )
+        return replace(stored, room_keys=sent) if sent else stored
 
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
         """Publish a persisted batch, complete its requests and sign the next batch."""
@@ -406,9 +424,9 @@ class Chat:
             else:
                 arrivals.append(arrival)
         result += self._apply_room_changes_and_sign()
-        for arrival in arrivals:
-            end = self._log.contiguous_end(arrival.batch.feed)
-            result += self.private_rooms.request_missing_keys(arrival.batch, end)
+        if self.private_rooms.by_name:
+            for arrival in arrivals:
+                result += self.private_rooms.keys.request_missing(arrival.batch)
         return result + self._admit(arrivals)
 
     def _admit(self, arrivals: Sequence[IncomingBatch] = ()) -> list[Effect]:
@@ -514,10 +532,11 @@ class Chat:
         Apply new private room records, and queue any automatic changes they trigger.
         """
         room_effects = self.private_rooms.apply_changes()
-        for effect in room_effects:
+        for effect in tuple(room_effects):
             match effect:
                 case Notify(events.PrivateRoomChanged(name)):
                     self._enqueue_automatic_changes(name)
+                    room_effects += self._room_sharing.check(name)
         if self.private_rooms.has_changes:
             room_effects += self._state.call_later(0, self._continue_room_changes)
         return room_effects
@@ -534,38 +553,18 @@ class Chat:
         self._local_feed.enqueue_entries(changes)
 
     def _reread(self) -> list[Effect]:
-        """
-        Ask the store for the next records, keys and messages that private rooms need.
-
-        Once no message is left to decode again, the store is sent ``RereadsFinished``.
-        """
-        # The first part of a half-decoded batch may have lacked a key that has arrived
-        # since. A reread that started before the batch is written would miss it.
+        """Ask the store for the next records and messages that private rooms need."""
+        # The first part of a half-decoded batch may predate its sender's removal. A
+        # reread that started before the batch is written would miss it.
         if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
             return []
         rooms = self.private_rooms
-        steps = (
-            rooms.next_load(),
-            rooms.next_reread(self._state.wall_ms, self._state.reference_ms),
-            rooms.next_key_load(),
-        )
-        if any(steps):
-            return [step for step in steps if step]
-        if not self._needs_reread or not rooms.is_up_to_date:
-            return []
-        if any(write.needs_reread for write in self._pending_writes.values()):
-            return []
-        self._needs_reread = False
-        return [events.RereadsFinished()]
+        return [step for step in (rooms.next_load(), rooms.next_reread()) if step]
 
     def _handle_room_loaded(self, loaded: events.RoomLoaded) -> list[Effect]:
         self.private_rooms.handle_room_loaded(loaded)
         if loaded.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
-        return self._continue_room_changes()
-
-    def _handle_keys_loaded(self, loaded: events.KeysLoaded) -> list[Effect]:
-        self.private_rooms.handle_keys_loaded(loaded)
         return self._continue_room_changes()
 
     def _add_persisted_records(self, write: Persist) -> list[Effect]:
@@ -579,7 +578,7 @@ class Chat:
         return self._apply_room_changes_and_sign()
 
     def _handle_reread_done(self, done: events.RereadDone) -> list[Effect]:
-        self.private_rooms.handle_reread_done(done.remaining)
+        self.private_rooms.keys.handle_reread_done(done)
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
@@ -606,12 +605,10 @@ class Chat:
         """
         if self.people.roster is None:
             return []
-        room_keys, result = self.handovers.handle_persisted(write, done)
-        for room_id, hashes in room_keys.items():
-            self.private_rooms.handle_keys_handed(room_id, hashes)
-        if room_keys:
-            result += self._state.call_later(0, self._continue_room_changes)
-        return result
+        return self.handovers.handle_persisted(write, done)
+
+    def _has_sent_room_keys(self) -> bool:
+        return self._room_sharing.is_idle
 
     def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
         if opened.next_due_ms is not None:
@@ -631,12 +628,6 @@ class Chat:
     # --- Persistence ------------------------------------------------------------------
 
     def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> list[Effect]:
-        rooms = self.private_rooms
-        needs_reread = any(
-            stored.records or rooms.may_validate_removed_messages(stored.batch)
-            for stored in batches
-        )
-        self._needs_reread |= needs_reread
         hidden_parents: frozenset[EntryId] = frozenset()
         if self.people.roster is not None:
             batches = [self._with_erasable_devices(stored) for stored in batches]
@@ -647,7 +638,6 @@ class Chat:
             batches=tuple(batches),
             is_local=is_local,
             arrived_ms=self._state.wall_ms,
-            needs_reread=needs_reread,
             hidden_parents=hidden_parents,
         )
         self._next_write_number += 1
@@ -663,6 +653,8 @@ class Chat:
         if done.has_due_replies:
             self._next_due_ms = 0
         shown = self._index_and_deliver(write, done)
+        self.private_rooms.handle_persisted(done)
+        shown += self._room_sharing.handle_persisted(write)
         shown += self._apply_handovers(write, done)
         if write.is_local:
             return self._finish_local_write(write, shown) + self._reread()
@@ -700,7 +692,6 @@ class Chat:
 
     def _index(self, stored: StoredBatch) -> None:
         incoming.index_batch(self._state, stored)
-        self.private_rooms.handle_write_done(stored.batch)
         if self._unwritten:
             for entry in _entry_ids(stored.batch):
                 self._unwritten.pop(entry, None)
@@ -725,7 +716,11 @@ class Chat:
         if write.is_local:
             self._names.handle_local_write_failed(batches[0])
             rejected = self._local_feed.handle_write_failed(batches[0], failure.reason)
-            return [*rejected, *self.handovers.handle_write_failed()]
+            return [
+                *rejected,
+                *self.handovers.handle_write_failed(),
+                *self._room_sharing.handle_write_failed(),
+            ]
         last_write = self._next_write_number - 1
         self._last_write_at_risk = last_write if self._decoder.is_idle else inf
         self._buffer.handle_write_failed(batches)

@@ -1,31 +1,27 @@
 """
-Track the members and keys of private rooms, and decrypt their messages.
+Track the members of private rooms, and whose keys are valid in them.
 
 A room is described by three kinds of log entry, together called its *records*: signed
 membership statements, message keys, and *room snapshots*, the encrypted entries that
-give an invitee the room's name, topic, rules and earlier keys.
+give an invitee the room's name, topic and rules. They can arrive in any order
+(``PrivateRooms.add_records``).
 
-Membership changes and keys can arrive in any order (``PrivateRooms.add_records``). A
-message is decoded with whatever is known when it arrives. If its key or its author's
-removal arrives later, the store decodes that part of the feed again (``Reread``).
+Every node stores the records of every room. In memory, it has the statements and
+snapshots of the rooms that it was invited to, signed by someone who once had the right
+to. If a new statement makes stored records relevant, they are read back from disk
+(``LoadRoom``). Only a flood can make the rooms exceed their memory limits. A room is
+then unloaded as a whole, because a room that lacked one removal would encrypt for the
+removed member.
 
-Every node stores the records of every room, but keeps in memory only those that can
-matter to it: the records of rooms that it was invited to, signed by someone who once
-had the right to. If a new statement makes stored records relevant, they are read back
-from disk (``LoadRoom``). A room that exceeds its memory budget is unloaded as a whole,
-because a room that lacked one removal would encrypt for the removed member.
-
-Every restart of every member adds a key, so most rooms eventually have more keys than
-fit in memory. An evicted key is read back when a message needs it (``LoadKeys``).
-
-The membership rules are in ``room_roster``, the ciphers in ``encryption``, the actions
-of local people in ``room_actions``, and their access rights in ``room_access``.
+The membership rules are in ``room_roster``, the ciphers in ``encryption``, the cache of
+keys in ``room_keys``, the actions of local people in ``room_actions``, and their access
+rights in ``room_access``.
 """
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
-from itertools import chain, islice
+from itertools import chain
 from math import inf
 
 from msgspec import Struct, msgpack
@@ -33,70 +29,50 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import MessageCipher, NodeCipher, RoomId, RoomKey
+from gossipchat.chat.encryption import NodeCipher, RoomId, RoomKey, open_with_key
 from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.chat.events import RememberRoom, Reread, RoomRecord
-from gossipchat.chat.handovers import Handovers
+from gossipchat.chat.events import (
+    KeyOwner,
+    RememberRoom,
+    Reread,
+    RoomRecord,
+    RoomSender,
+)
 from gossipchat.chat.known_room import (
-    HASHES_PER_SNAPSHOT,
     OPENED_SNAPSHOT_BYTES,
     RECORD_OVERHEAD_BYTES,
+    VOUCHED_BYTES,
     KnownRoom,
     RoomSnapshot,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_decryption import (
-    CutoffCheck,
-    ReadableKey,
-    decrypt_entry,
-    key_seq_of,
-)
-from gossipchat.chat.room_rereads import RereadQueue
-from gossipchat.chat.room_roster import RoomChange, RoomStatement, Standing
+from gossipchat.chat.room_keys import RoomKeys
+from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.state import ChatState
-from gossipchat.effects import BackfillRequest, Gap, Notify
+from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch
-from gossipchat.memory import MIB, Budget, MemoryUsage
-from gossipchat.types import (
-    AuthorKey,
-    BoundedDict,
-    EntryId,
-    FeedId,
-    RoomName,
-    new_private_room_name,
-)
+from gossipchat.memory import MIB, MemoryCap, MemoryUsage
+from gossipchat.types import AuthorKey, RoomName, new_private_room_name
 
 RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
 """The kinds of entry that are stored as ``RoomRecord``."""
 
-MAX_JOINED_BYTES = 24 * MIB
-"""Memory limit for the membership statements and decrypted invitation data of all rooms
-that a local person has joined. An invitation takes about 3 kB."""
+MAX_JOINED_BYTES = 128 * MIB
+"""Memory limit for all rooms that a local person has joined, which is enough for about
+30,000 invitations and removals."""
 
-MAX_ROOM_BYTES = 8 * MIB
+MAX_ROOM_BYTES = 24 * MIB
 """Size in bytes above which a private room is dropped from memory. It limits how long
-computing the room's members can block the reactor."""
+computing the room's members can block the reactor. A room of 200 people reaches about
+a quarter of it in ten years."""
 
-MAX_INVITED_BYTES = 3 * MIB
-"""Memory limit for the membership statements and decrypted invitation data of all rooms
-that no local person has joined yet. It is separate from ``MAX_JOINED_BYTES`` because
-anyone can send an invitation."""
+MAX_INVITED_BYTES = 16 * MIB
+"""Memory limit for all rooms that no local person has joined yet. It is separate from
+``MAX_JOINED_BYTES`` because anyone can send an invitation."""
 
-MAX_KEY_BYTES = 6 * MIB
-"""Memory for the keys of all rooms."""
-
-MAX_SNAPSHOT_BYTES = 4 * MIB
-"""Memory limit for the encrypted snapshots (the entries that give an invitee a room's
-name and keys) of all rooms. It is separate from ``MAX_KEY_BYTES`` because an inviter's
-keys would otherwise evict a snapshot before it has been decrypted."""
-
-MAX_WANTED_KEYS = 1024
-"""Maximum number of keys that wait to be read from disk."""
-
-KEYS_PER_LOAD = 8
-"""Number of keys in one read from disk, which are added in one reactor turn."""
+MAX_KEY_BOX_BYTES = 64
+"""Maximum size of the encrypted payload in a key's envelope, which is only padding."""
 
 CHECKS_PER_TURN = 32
 """Number of signatures that are verified, or snapshots that are decrypted, for the
@@ -116,23 +92,16 @@ LOAD_PASSES = 4
 after the statement that authorizes its signer, so there is one pass for each rank that
 signs statements, and one for the records of members."""
 
-SNAPSHOT_EXPANSION = 8
-"""Approximate bytes of memory for each byte of a decrypted room snapshot."""
+SNAPSHOT_EXPANSION = 10
+"""Approximate bytes of memory for each byte of a room snapshot."""
 
-BYTES_PER_CHECK = 16 * 1024
-"""Number of bytes of a decrypted snapshot that take about as long to process as
+BYTES_PER_CHECK = 2048
+"""Number of bytes of a snapshot that take about as long to process as
 verifying one signature."""
 
 MAX_ROOM_NAMES = 4096
 """Maximum number of names that are remembered as taken. Further rooms get a suffix that
 is long enough to be unique."""
-
-MAX_CACHED_KEYS = 1024
-"""Maximum number of decrypted keys in the cache."""
-
-MAX_BACKFILLED_KEYS = 3
-"""Maximum number of keys per feed that are backfilled ahead of the surrounding entries.
-Each one adds a gap to the feed, and a feed can have only a few gaps."""
 
 
 class _RoomField(Struct):
@@ -148,52 +117,35 @@ class PrivateRooms:
     Args:
         state: The shared chat state.
         cipher: This node's cipher.
-        handovers: Passes keys to the owner's other devices.
         stored: The state that was loaded from disk.
     """
 
     def __init__(
-        self,
-        state: ChatState,
-        cipher: NodeCipher,
-        handovers: Handovers,
-        stored: events.StoredChat,
+        self, state: ChatState, cipher: NodeCipher, stored: events.StoredChat
     ) -> None:
         self.cipher = cipher
         self._local_key = cipher.local_key
         self._people = state.people
         self._is_hidden = state.hidden.hides_record
-        self._handovers = handovers
         self.by_name: dict[RoomName, KnownRoom] = {}
         """The rooms in memory to which a local person has ever been invited."""
         self._rooms: dict[bytes, KnownRoom] = {}
         self._names = {room.id: room.name for room in stored.room_names}
         """The names that have been given out, including those of unloaded rooms."""
         self._taken_names = set(self._names.values())
-        self._joined = Budget[AuthorKey, bytes]("private_rooms", MAX_JOINED_BYTES)
-        self._invited = Budget[AuthorKey, bytes]("room_invitations", MAX_INVITED_BYTES)
-        self._key_budget = Budget[AuthorKey, RoomRecord](
-            "room_keys", MAX_KEY_BYTES, is_cache=True
+        self._joined = MemoryCap[bytes]("private_rooms", MAX_JOINED_BYTES)
+        self._invited = MemoryCap[bytes]("room_invitations", MAX_INVITED_BYTES)
+        self.unloaded: set[bytes] = set()
+        """The IDs of the joined rooms that have been dropped for lack of memory."""
+        self.keys = RoomKeys(
+            state, cipher, self._owner_of, has_due_messages=stored.has_due_room_messages
         )
-        self._snapshot_budget = Budget[AuthorKey, RoomRecord](
-            "room_snapshots", MAX_SNAPSHOT_BYTES
-        )
-        self._key_records: dict[RoomRecord, RoomKey] = {}
-        """The decoded form of each key and snapshot that is charged to a budget."""
-        self._wanted_keys = BoundedDict[EntryId, None](MAX_WANTED_KEYS)
-        """The keys that messages refer to, and that may have been evicted."""
-        self._is_loading_keys = False
         self._loads: dict[KnownRoom, int] = {}
         """The rooms that are being read from disk, each with its position there."""
         self._loading_room: KnownRoom | None = None
         """The room for which a read is in progress."""
         self.local_change_bytes = 0
         """The total size of the membership statements that this node has signed."""
-        self._keys: dict[EntryId, list[RoomKey]] = {}
-        """Keys by the ID they were signed with, which is not unique after a fork."""
-        self._key_cache: dict[EntryId, list[ReadableKey]] = {}
-        """The recently used keys, decrypted."""
-        self._requested_keys = BoundedDict[FeedId, list[int]]()
         self._dirty_rooms: dict[KnownRoom, bool] = {}
         """For each room with new records, whether its members may have changed."""
         self._updates: dict[KnownRoom, Iterator[None]] = {}
@@ -201,9 +153,6 @@ class PrivateRooms:
         self._effects: list[events.Effect] = []
         self._checks_left = inf
         self._admin_checks = Counter[AuthorKey]()
-        self._rereads = RereadQueue(
-            self._readable_keys, state.people.sender_of, state.log.feeds_of
-        )
 
         self._restore(stored)
         self.unpersisted_names = [
@@ -212,13 +161,14 @@ class PrivateRooms:
         """Room names that were not yet on disk at startup."""
         self._effects.clear()
         self._checks_left = CHECKS_PER_TURN
-        if not stored.needs_reread and not self.unpersisted_names:
-            self._rereads.clear()
+
+    def get(self, id: bytes) -> KnownRoom | None:
+        """Return the room with an ID, or None if it is not in memory."""
+        return self._rooms.get(id)
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of the budgets for private rooms."""
-        budgets = (self._joined, self._invited, self._key_budget, self._snapshot_budget)
-        return [budget.usage() for budget in budgets]
+        """Return the memory that rooms, invitations and cached keys use."""
+        return [self._joined.usage(), self._invited.usage(), self.keys.cache.usage()]
 
     def _restore(self, stored: events.StoredChat) -> None:
         by_room: dict[bytes | None, list[RoomRecord]] = {}
@@ -232,7 +182,7 @@ class PrivateRooms:
             for _ in range(LOAD_PASSES):
                 room.has_skipped = False
                 room.needs_load = False
-                self.add_stored(records)
+                self.add_stored(records, stored.secrets)
                 if not room.needs_load:
                     break
             room.is_loading = room.needs_load or not records
@@ -241,10 +191,6 @@ class PrivateRooms:
             else:
                 self._loads.pop(room, None)
             self.refresh(room)
-        # The node may have stopped after receiving a snapshot's key from a linked
-        # device, but before decrypting the snapshot.
-        for id in sorted(self._handovers.room_keys().keys() - self._rooms.keys()):
-            self._start_loading(id, self._local_key)
 
     # --- Adding records ---------------------------------------------------------------
 
@@ -278,23 +224,40 @@ class PrivateRooms:
         """
         return tuple(filter(None, map(self._stored_form, records)))
 
-    def add_stored(self, records: Iterable[RoomRecord]) -> None:
+    def add_stored(
+        self,
+        records: Iterable[RoomRecord],
+        secrets: Mapping[RoomRecord, bytes] | None = None,
+    ) -> None:
         """
         Add membership changes, keys and snapshots to the rooms that are in memory.
 
-        The records must come from ``to_store`` or from disk.
+        The records must come from ``to_store`` or from disk. ``secrets`` has the keys
+        that other nodes have shared for them.
         """
         for record in records:
             room = self._rooms.get(room_of(record) or b"")
             if room is None:
                 continue
+            secret = secrets.get(record, b"") if secrets else b""
             if record.kind == EntryKind.ROOM_CHANGE:
                 self._add_change(room, record)
+            elif record.kind == EntryKind.ROOM_KEY:
+                self._add_key(room, record, secret)
             else:
-                self._add_key(room, record)
+                self._add_snapshot(room, record, secret)
             if record.id.author in self._people.devices_of(self._people.owner):
                 room.is_joined = True
             self._charge_room(room)
+
+    def handle_persisted(self, done: events.Persisted) -> None:
+        """Note the messages and snapshots that a completed write has made readable."""
+        self.keys.has_due_messages |= done.has_due_room_messages
+        for id in done.unlocked_rooms:
+            if id in self._rooms:
+                self._schedule_load(self._rooms[id])
+            else:
+                self._start_loading(id, self._local_key)
 
     def _stored_form(self, record: RoomRecord) -> RoomRecord | None:
         if record.kind == EntryKind.ROOM_CHANGE:
@@ -302,9 +265,20 @@ class PrivateRooms:
         room_key = try_decode(record.body, RoomKey)
         if room_key is None:
             return None
-        is_team = self._people.roster is not None
-        envelope = room_key.envelope.for_reader(self._local_key, keep=is_team)
-        if record.kind == EntryKind.ROOM_SNAPSHOT and not envelope.keys:
+        envelope = room_key.envelope
+        people = self._people
+        if record.kind == EntryKind.ROOM_KEY:
+            if len(envelope.box) > MAX_KEY_BOX_BYTES:
+                return None
+            # The list shows which of the owner's devices have to be sent the key.
+            listed = people.devices_of(people.owner)
+            envelope = envelope.for_reader(self._local_key, listed)
+        elif people.roster is not None:
+            # Another of the owner's devices may send us the key of any snapshot.
+            envelope = envelope.for_reader(self._local_key, listed=envelope.keys)
+        elif self.cipher.can_open(envelope):
+            envelope = envelope.for_reader(self._local_key, listed=())
+        else:
             return None
         body = msgpack.encode(replace(room_key, envelope=envelope))
         return record._replace(body=body)
@@ -314,7 +288,7 @@ class PrivateRooms:
         Start tracking an unknown room if a record invites this node to it.
 
         The record is a *room snapshot*, the encrypted entry that gives an invitee the
-        room's name and keys. It is ignored if this node cannot decrypt it.
+        room's name and rules. It is ignored if this node cannot decrypt it.
         """
         snapshot = msgpack.decode(record.body, type=RoomKey)
         if snapshot.room in self._rooms or not self.cipher.can_open(snapshot.envelope):
@@ -426,8 +400,9 @@ class PrivateRooms:
             return not self._is_hidden(record)
         # The owner's statements determine who can invite, so any snapshot may vouch
         # for them. Other statements need a snapshot from a trusted inviter.
+        short_id = statement.id[:VOUCHED_BYTES]
         return any(
-            statement.id in room.vouchers[snapshot] and not self._is_hidden(snapshot)
+            short_id in room.vouchers[snapshot] and not self._is_hidden(snapshot)
             for snapshot in (room.vouchers if is_by_owner else room.trusted_vouchers)
         )
 
@@ -453,81 +428,46 @@ class PrivateRooms:
             return holder.grant.role is not TeamRank.OWNER
         return not self._people.has_disowned(holder.person, record.id)
 
-    def _add_key(self, room: KnownRoom, record: RoomRecord) -> None:
-        """
-        Add a key or a snapshot to a room, if a membership statement authorizes it.
-
-        A *room snapshot* is the encrypted entry that gives an invitee the room's name
-        and keys.
-        """
+    def _add_key(self, room: KnownRoom, record: RoomRecord, secret: bytes) -> None:
+        """Note a key and its sender, if a membership statement authorizes them."""
         room_key = try_decode(record.body, RoomKey)
-        if room_key is None or record in self._key_records:
-            return
-        is_snapshot = record.kind == EntryKind.ROOM_SNAPSHOT
-        if is_snapshot and not self.cipher.can_open(room_key.envelope):
-            return
-        if is_snapshot and not self._add_voucher(room, record, room_key):
+        if room_key is None:
             return
         author = record.id.author
         grant = room.statements.get(room_key.by)
-        if grant is None:
+        if grant is None or author not in grant.all_devices(self._people):
+            room.has_skipped = True  # The statement or the device may yet arrive.
+            return
+        self.keys.add(record.id, room_key, secret)
+        if author == self._local_key:
+            room.own_keys[grant.id] = (record.id, room_key)
+        sender = RoomSender(room=room.id, grant=grant.id, author=author)
+        if sender not in room.senders:
+            room.senders[sender] = None
+            room.accepted.add(grant.membership)
+            self._dirty_rooms.setdefault(room, False)
+
+    def _add_snapshot(self, room: KnownRoom, record: RoomRecord, secret: bytes) -> None:
+        """Add a room snapshot, if this node can decrypt it and trusts its sender."""
+        snapshot = try_decode(record.body, RoomKey)
+        if snapshot is None or record in room.snapshots:
+            return
+        if not secret and not self.cipher.can_open(snapshot.envelope):
+            return
+        if not self._add_voucher(room, record, snapshot, secret):
+            return
+        grant = room.statements.get(snapshot.by)
+        if grant is None or not self._is_trusted_snapshot(grant, record, snapshot):
             room.has_skipped = True
             return
-        if is_snapshot:
-            if not self._is_trusted_snapshot(grant, record, room_key):
-                room.has_skipped = True
-                return
-            self._trust_voucher(room, record)
-            room.unopened_snapshots[record] = room_key
-        elif author in grant.all_devices(self._people):
-            room.accepted.add(grant.membership)
-            room.keys.setdefault((room_key.by, author), {})[record] = room_key
-            self._keys.setdefault(record.id, []).append(room_key)
-            self._schedule_reread(room, record.id, room_key)
-        else:
-            room.has_skipped = True  # The team's roster may yet add the device.
+        size = RECORD_OVERHEAD_BYTES + SNAPSHOT_EXPANSION * len(record.body)
+        if room.snapshot_bytes + size > OPENED_SNAPSHOT_BYTES:
             return
-
-        self._key_records[record] = room_key
-        room.key_records[record] = room_key
-        room.unoffered[record] = room_key
+        room.snapshot_bytes += size
+        self._trust_voucher(room, record)
+        room.snapshots[record] = snapshot
+        room.unopened_snapshots[record] = secret
         self._dirty_rooms.setdefault(room, False)
-        budget = self._budget_for(record)
-        budget.charge(author, record, RECORD_OVERHEAD_BYTES + 2 * len(record.body))
-        for _, evicted in budget.evict():
-            self._forget_key(evicted)
-
-    def _budget_for(self, record: RoomRecord) -> Budget[AuthorKey, RoomRecord]:
-        if record.kind == EntryKind.ROOM_KEY:
-            return self._key_budget
-        return self._snapshot_budget
-
-    def _forget_key(self, record: RoomRecord) -> None:
-        """
-        Evict a room key or an encrypted room snapshot from memory.
-
-        Messages that were already decrypted with the key stay readable.
-        """
-        room_key = self._key_records.pop(record)
-        self._budget_for(record).release(record.id.author, record)
-        room = self._rooms[room_key.room]
-        del room.key_records[record]
-        room.unopened_snapshots.pop(record, None)
-        room.unoffered.pop(record, None)
-        if record.kind != EntryKind.ROOM_KEY:
-            return
-        id = record.id
-        room.has_evicted_keys = True
-        owner = (room_key.by, id.author)
-        del room.keys[owner][record]
-        if not room.keys[owner]:
-            del room.keys[owner]
-        self._key_cache.pop(id, None)
-        self._keys[id].remove(room_key)
-        if self._keys[id]:
-            return
-        del self._keys[id]
-        self._rereads.forget_key(id)
 
     # --- Applying records -------------------------------------------------------------
 
@@ -546,21 +486,6 @@ class PrivateRooms:
             if device is None or device in room.devices or room.has_skipped:
                 room.has_stale_signers = True
                 self._dirty_rooms[room] = True
-
-    def handle_keys_handed(self, room_id: bytes, hashes: Collection[bytes]) -> None:
-        """
-        Decrypt a room's messages with keys that another of the owner's devices sent.
-
-        ``hashes`` has the SHA-256 of each new key. Call ``apply_changes`` next.
-        """
-        room = self._rooms.get(room_id)
-        if room is None:
-            self._start_loading(room_id, self._local_key)
-            return
-        self._reread_keys(room, lambda room_key: room_key.envelope.sum in hashes)
-        # The new keys may also decrypt snapshots, or key records that were evicted from
-        # memory.
-        self._schedule_load(room)
 
     @property
     def has_changes(self) -> bool:
@@ -610,10 +535,9 @@ class PrivateRooms:
         if room.is_loading:
             return
         if has_changes:
-            yield from self._update_members(room)
+            yield from room.evaluate()
         self._open_snapshots(room)
-        self._offer_keys(room, room.key_records if has_changes else room.unoffered)
-        room.unoffered.clear()
+        self._update_senders(room, has_changes=has_changes)
         if room.name is not None:
             self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
         self._charge_room(room)
@@ -649,41 +573,30 @@ class PrivateRooms:
         if room.ratified != ratified:
             yield from self._check_signers(room)
 
-    def _update_members(self, room: KnownRoom) -> Iterator[None]:
-        previous = room.roster
-        was_evaluated = room.evaluated
-        yield from room.evaluate()
-        changed = {
-            id
-            for id, _ in room.keys
-            if id not in was_evaluated
-            or room.roster.standing_of(room.statements[id])
-            != previous.standing_of(room.statements[id])
-        }
-        if changed:
-            self._reread_keys(room, lambda room_key: room_key.by in changed)
-
-    def _offer_keys(
-        self, room: KnownRoom, records: Mapping[RoomRecord, RoomKey]
-    ) -> None:
-        """
-        Queue a room's keys for sharing with the owner's other devices.
-
-        Only the keys that the owner is entitled to are shared.
-        """
-        owner = self._people.owner
-        if not self._handovers.other_devices or not room.roster.may_read(owner):
+    def _update_senders(self, room: KnownRoom, *, has_changes: bool) -> None:
+        """Work out whose keys each sender publishes, and report what has changed."""
+        if room.name is None:
             return
-        # Do not share keys from before the owner's membership, or snapshots for other
-        # people. This node has those only for its other accounts.
-        start = room.roster.history_start(owner)
-        for record, room_key in records.items():
-            if record.kind == EntryKind.ROOM_SNAPSHOT:
-                is_for_owner = room.statements[room_key.by].person == owner
-            else:
-                is_for_owner = room_key.hlc >= start
-            if is_for_owner and self.cipher.can_open(room_key.envelope):
-                self._handovers.offer(room.id, record.id.author, room_key.envelope)
+        conversation = PrivateRoom(room.name)
+        for sender, previous in room.senders.items():
+            is_stale = has_changes or previous is None
+            if not is_stale or sender.grant not in room.evaluated:
+                continue
+            standing = room.roster.standing_of(room.statements[sender.grant])
+            owner = KeyOwner(room=conversation, standing=standing)
+            if owner != previous:
+                room.senders[sender] = owner
+                self.keys.report(sender)
+
+    def _owner_of(self, sender: RoomSender) -> KeyOwner | None:
+        room = self._rooms.get(sender.room)
+        return None if room is None else room.senders.get(sender)
+
+    def next_reread(self) -> Reread | None:
+        """Return the next request to decrypt stored messages, if one is due."""
+        # The store would not find the senders of a room that is still being loaded, and
+        # would later have to decrypt their whole history again.
+        return None if self.is_loading else self.keys.next_reread()
 
     # --- Loading and unloading rooms --------------------------------------------------
 
@@ -692,6 +605,7 @@ class PrivateRooms:
         room = KnownRoom(id, inviter, self._people, self._local_key)
         room.name = self._names.get(id)
         self._rooms[id] = room
+        self.unloaded.discard(id)
         if room.name is not None:
             self.by_name[room.name] = room
         return room
@@ -703,29 +617,44 @@ class PrivateRooms:
         self._charge_room(room)
 
     def _charge_room(self, room: KnownRoom) -> None:
-        """
-        Charge a room to the memory budget, and unload any rooms that exceed the budget.
-        """
-        if room.size > MAX_ROOM_BYTES:
-            self._joined.record_overflow()
-            self._joined.release(room.inviter, room.id)
-            self._invited.release(room.inviter, room.id)
-            self._unload(room)
+        """Record a room's size, and unload rooms if that exceeds a memory limit."""
+        if room.id not in self._rooms:
             return
-        if room.is_joined:
-            self._invited.release(room.inviter, room.id)
-            self._joined.charge(room.inviter, room.id, room.size)
+        if room.size > MAX_ROOM_BYTES:
+            self._unload(room)
+        elif room.is_joined:
+            self._invited.release(room.id)
+            self._joined.charge(room.id, room.size)
+            for id in self._joined.evict_largest():
+                self._unload(self._rooms[id])
         else:
-            self._invited.charge(room.inviter, room.id, room.size)
-        for _, id in chain(self._joined.evict(), self._invited.evict()):
-            self._unload(self._rooms[id])
+            self._invited.charge(room.id, room.size)
+            while not self._invited.admits(0):
+                self._unload(self._invitation_to_drop())
+
+    def _invitation_to_drop(self) -> KnownRoom:
+        """Return the oldest room of the inviter who uses the most memory."""
+        by_inviter: dict[object, list[KnownRoom]] = {}
+        for room in self._rooms.values():
+            if self._invited.size_of(room.id):
+                inviter = self._people.person_on(room.inviter) or room.inviter
+                by_inviter.setdefault(inviter, []).append(room)
+        largest = max(
+            by_inviter.values(),
+            key=lambda rooms: sum(self._invited.size_of(room.id) for room in rooms),
+        )
+        return largest[0]
 
     def _unload(self, room: KnownRoom) -> None:
         """
         Drop a room from memory until this node restarts or is invited to it again.
         """
-        for record in list(room.key_records):
-            self._forget_key(record)
+        self._joined.release(room.id)
+        self._invited.release(room.id)
+        if room.is_joined:
+            self.unloaded.add(room.id)
+        for sender in room.senders:
+            self.keys.forget(sender)
         del self._rooms[room.id]
         self._loads.pop(room, None)
         self._dirty_rooms.pop(room, None)
@@ -746,6 +675,11 @@ class PrivateRooms:
     def _schedule_load(self, room: KnownRoom) -> None:
         room.needs_load = True
         self._loads.setdefault(room, 0)
+
+    @property
+    def is_loading(self) -> bool:
+        """Whether a room that has a name on this node is still being read from disk."""
+        return any(room.is_loading and room.name for room in self._loads)
 
     def is_settled(self, room: KnownRoom) -> bool:
         """Return whether all of a room's stored records have been applied."""
@@ -768,7 +702,9 @@ class PrivateRooms:
             room.has_skipped = False
             room.needs_load = False
         self._loading_room = room
-        return events.LoadRoom(room=room.id, after=position)
+        owner = self._people.owner
+        own = (*self._people.devices_of(owner), *self._people.former_devices_of(owner))
+        return events.LoadRoom(room=room.id, after=position, own_devices=frozenset(own))
 
     def handle_room_loaded(self, loaded: events.RoomLoaded) -> None:
         """
@@ -782,7 +718,8 @@ class PrivateRooms:
             return
         # The size of a page already limits the number of signature checks.
         self._checks_left = inf
-        self.add_stored(loaded.records)
+        room.is_joined |= loaded.is_joined
+        self.add_stored(loaded.records, loaded.secrets)
         if room not in self._loads:
             return
         del self._loads[room]  # If there is more to read, other rooms go first.
@@ -795,33 +732,10 @@ class PrivateRooms:
             room.is_loading = False
             self._dirty_rooms[room] = was_loading or self._dirty_rooms.get(room, False)
 
-    def next_key_load(self) -> events.LoadKeys | None:
-        """
-        Return a request to read room keys that were evicted from memory back from disk.
-
-        Returns None if a read is in progress or no message needs such a key.
-        """
-        if self._is_loading_keys or not self._wanted_keys:
-            return None
-        ids = tuple(islice(self._wanted_keys, KEYS_PER_LOAD))
-        for id in ids:
-            del self._wanted_keys[id]
-        self._is_loading_keys = True
-        return events.LoadKeys(ids)
-
-    def handle_keys_loaded(self, loaded: events.KeysLoaded) -> None:
-        """
-        Add room keys that were read from disk, and queue their messages for decryption.
-
-        Call ``apply_changes`` next.
-        """
-        self._is_loading_keys = False
-        self.add_stored(loaded.records)
-
     # --- Snapshots and names ----------------------------------------------------------
 
     def _add_voucher(
-        self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
+        self, room: KnownRoom, record: RoomRecord, room_key: RoomKey, secret: bytes
     ) -> bool:
         """
         Note which membership statements an inviter asserts to be valid.
@@ -849,9 +763,9 @@ class PrivateRooms:
             return True
         if not self._spend_check(room):
             return False
-        snapshot, _ = self._decrypt_snapshot(room, record, room_key)
+        snapshot = self._decrypt_snapshot(record, room_key, secret)
         if snapshot is not None and snapshot.name:
-            room.vouchers[record] = frozenset(snapshot.vouched[:HASHES_PER_SNAPSHOT])
+            room.vouchers[record] = frozenset(snapshot.vouched)
             if is_own_device:
                 self._trust_voucher(room, record)
             self._load_skipped(room)
@@ -880,7 +794,7 @@ class PrivateRooms:
         """
         Return whether a room snapshot for a local person has a trusted sender.
 
-        A *room snapshot* gives an invitee the room's name, rules and keys, so it must
+        A *room snapshot* gives an invitee the room's name and rules, so it must
         come from their inviter or from one of their own devices.
         """
         devices = grant.all_devices(self._people)
@@ -898,44 +812,33 @@ class PrivateRooms:
         return is_listed and author == grant.signed.signer
 
     def _decrypt_snapshot(
-        self, room: KnownRoom, record: RoomRecord, room_key: RoomKey
-    ) -> tuple[RoomSnapshot | None, int]:
-        """
-        Decrypt the room state that an inviter sent, and estimate its size in memory.
-
-        The state is None if it is invalid or would exceed the room's memory limit.
-        """
+        self, record: RoomRecord, room_key: RoomKey, secret: bytes
+    ) -> RoomSnapshot | None:
+        """Decrypt a room snapshot, with ``secret`` if it is not addressed to us."""
         author = record.id.author
-        _, plaintext = self.cipher.open_envelope(room.id, author, room_key.envelope)
-        size = RECORD_OVERHEAD_BYTES + SNAPSHOT_EXPANSION * len(plaintext)
-        if room.snapshot_bytes + size > OPENED_SNAPSHOT_BYTES:
-            return None, size
-        return try_decode(plaintext, RoomSnapshot), size
+        secret = secret or self.cipher.unwrap_room_key(author, room_key)
+        plaintext = open_with_key(room_key.room, author, room_key.envelope, secret)
+        return try_decode(plaintext, RoomSnapshot)
 
     def _open_snapshots(self, room: KnownRoom) -> None:
         """
-        Decrypt and apply the name, topic, rules and keys that a room's inviters sent.
+        Decrypt and apply the name, topic and rules that a room's inviters sent.
 
         Only a few entries are decrypted in each reactor turn.
         """
-        secrets: dict[bytes, bytes] = {}
         while room.unopened_snapshots and self._checks_left > 0:
             record = next(iter(room.unopened_snapshots))
-            room_key = room.unopened_snapshots.pop(record)
-            snapshot, size = self._decrypt_snapshot(room, record, room_key)
-            self._checks_left -= 1 + size // BYTES_PER_CHECK
+            secret = room.unopened_snapshots.pop(record)
+            room_key = room.snapshots[record]
+            snapshot = self._decrypt_snapshot(record, room_key, secret)
+            self._checks_left -= 1 + len(record.body) // BYTES_PER_CHECK
             if snapshot is None:
                 continue
-            room.snapshot_bytes += size
             if room.name is None:
                 self._assign_name(room, snapshot.name)
             if snapshot.topic or snapshot.rules:
                 membership = room.statements[room_key.by].membership
                 room.opened_snapshots.setdefault(membership, {})[record.id] = snapshot
-            secrets |= {sha256(key).digest(): key for key in snapshot.keys}
-        room.secrets |= secrets
-        if secrets:
-            self._reread_keys(room, lambda room_key: room_key.envelope.sum in secrets)
         if room.unopened_snapshots:
             self._dirty_rooms.setdefault(room, False)
 
@@ -966,133 +869,6 @@ class PrivateRooms:
             self._names[room.id] = name
             self._taken_names.add(name)
         self._effects.append(RememberRoom(id=room.id, name=name))
-        # No message could be shown while the room had no name.
-        self._reread_keys(room, lambda _: True)
-
-    def secret_of(
-        self, room: KnownRoom, id: EntryId, room_key: RoomKey
-    ) -> bytes | None:
-        """Return the key published in entry ``id``, or None if we were not given it."""
-        key, _ = self.cipher.open_envelope(room.id, id.author, room_key.envelope)
-        return key or room.secrets.get(room_key.envelope.sum)
-
-    # --- Messages ---------------------------------------------------------------------
-
-    def decrypt_message(self, batch: Batch, seq: int) -> ChatMessage | None:
-        """Decrypt entry ``seq`` of a batch, or return None if that is not possible."""
-        key_seq = key_seq_of(batch.entries()[seq - batch.first])
-        if key_seq is None:
-            return None
-        key = batch.signed.entry(key_seq)
-        # The cache also remembers missing keys, such as those of other people's rooms.
-        is_unknown = key not in self._key_cache and key not in self._keys
-        if is_unknown and self._key_budget.usage().overflows:
-            self._wanted_keys.put(key, None)
-        keys = self._readable_keys(key)
-        return decrypt_entry(keys, self._people.sender_of, batch, CutoffCheck(), seq)
-
-    def _readable_keys(self, id: EntryId) -> Sequence[ReadableKey]:
-        if id not in self._key_cache:
-            if len(self._key_cache) >= MAX_CACHED_KEYS:
-                self._key_cache.clear()
-            self._key_cache[id] = list(self._decrypt_keys(id))
-        return self._key_cache[id]
-
-    def _decrypt_keys(self, id: EntryId) -> Iterator[ReadableKey]:
-        # After a fork, every node must try the keys in the same order.
-        for room_key in sorted(self._keys.get(id, ()), key=msgpack.encode):
-            room = self._rooms[room_key.room]
-            if room.name is None or room_key.by not in room.evaluated:
-                continue
-            secret = self.secret_of(room, id, room_key)
-            if secret:
-                standing = self._standing_of(room, room_key)
-                yield ReadableKey(
-                    room=PrivateRoom(room.name),
-                    cipher=MessageCipher(secret, id, room_key),
-                    person=standing.person,
-                    was_admin=standing.was_admin,
-                    cutoff=standing.cutoff_of(id.feed),
-                )
-
-    def _standing_of(self, room: KnownRoom, room_key: RoomKey) -> Standing:
-        return room.roster.standing_of(room.statements[room_key.by])
-
-    def request_missing_keys(
-        self, batch: Batch, contiguous_end: int
-    ) -> list[BackfillRequest]:
-        """
-        Request the keys that a batch needs, ahead of the rest of its feed's history.
-
-        Args:
-            batch: A batch that has just arrived.
-            contiguous_end: The last sequence number before the feed's first gap.
-        """
-        if contiguous_end >= batch.first or not self.by_name:
-            return []  # The common case.
-        requested = self._requested_keys.get(batch.feed, ())
-        pending = [seq for seq in requested if seq > contiguous_end]
-        requests = []
-        for entry in reversed(batch.entries()):
-            seq = key_seq_of(entry)
-            if not seq or seq >= batch.first or batch.signed.entry(seq) in self._keys:
-                continue
-            if seq not in pending and len(pending) < MAX_BACKFILLED_KEYS:
-                pending.append(seq)
-                self._requested_keys.put(batch.feed, pending)
-                gap = Gap(feed=batch.feed, first=seq, last=seq)
-                requests.append(BackfillRequest((gap,)))
-        return requests
-
-    # --- Rereading stored messages ----------------------------------------------------
-
-    def _schedule_reread(self, room: KnownRoom, id: EntryId, room_key: RoomKey) -> None:
-        """
-        Schedule the messages that were encrypted with a room key to be decoded again.
-
-        This is needed when the key is new, or when its member's status has changed.
-        """
-        self._key_cache.pop(id, None)
-        if room.name is not None and room_key.by in room.evaluated:
-            cutoff = self._standing_of(room, room_key).cutoff_of(id.feed)
-            self._rereads.add(id, cutoff or ())
-
-    def _reread_keys(
-        self, room: KnownRoom, is_affected: Callable[[RoomKey], bool]
-    ) -> None:
-        for keys in room.keys.values():
-            for record, room_key in keys.items():
-                if is_affected(room_key):
-                    self._schedule_reread(room, record.id, room_key)
-
-    def may_validate_removed_messages(self, batch: Batch) -> bool:
-        """
-        Return whether a batch may prove that a removed member's messages are valid.
-        """
-        return self._rereads.may_validate_removed_messages(batch)
-
-    def handle_write_done(self, batch: Batch) -> None:
-        """
-        Decode a feed's room messages again if a new batch could change their validity.
-        """
-        self._rereads.handle_write_done(batch)
-
-    @property
-    def is_up_to_date(self) -> bool:
-        """Whether no stored message is waiting to be decoded again."""
-        return self._rereads.is_idle and not self._loads and not self.has_changes
-
-    def next_reread(self, wall_ms: int, reference_ms: int) -> Reread | None:
-        """
-        Return the next request to decode stored messages again, unless one is running.
-        """
-        return self._rereads.next_step(wall_ms, reference_ms)
-
-    def handle_reread_done(self, remaining: Reread | None) -> None:
-        """
-        Handle the store's response to a ``Reread``, and queue the rest of that feed.
-        """
-        self._rereads.handle_step_done(remaining)
 
 
 def records_in(batch: Batch) -> tuple[RoomRecord, ...]:

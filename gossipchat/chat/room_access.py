@@ -109,7 +109,7 @@ class RoomAccess:
         return next(
             PrivateRoom(name)
             for name, known in reversed(self._rooms.by_name.items())
-            if any(record.id == id for record in known.key_records)
+            if any(record.id == id for record in known.snapshots)
         )
 
     def member_nodes(self, room: PrivateRoom) -> frozenset[AuthorKey]:

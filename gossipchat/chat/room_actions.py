@@ -6,12 +6,9 @@ Decisions are made when a request is signed, not when it is queued. At that poin
 and whether the current key was shared with exactly the current members.
 """
 
-import weakref
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from itertools import islice
-from typing import NamedTuple
 
 from msgspec import msgpack
 from msgspec.structs import replace
@@ -19,7 +16,7 @@ from msgspec.structs import replace
 from gossipchat.chat.bodies import Invitation, Kick, ModeChange, ModeChanges
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.encryption import NONCE_BYTES, Envelope, MessageCipher, RoomKey
-from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryDraft, EntryKind
 from gossipchat.chat.events import (
     CreateRoomRequest,
     InviteRequest,
@@ -29,8 +26,8 @@ from gossipchat.chat.events import (
     SendRequest,
 )
 from gossipchat.chat.known_room import (
-    HASHES_PER_SNAPSHOT,
-    RECORD_OVERHEAD_BYTES,
+    MAX_VOUCHED,
+    VOUCHED_BYTES,
     KnownRoom,
     RoomSnapshot,
 )
@@ -41,7 +38,6 @@ from gossipchat.chat.room_roster import (
     MAX_READERS,
     AccountHost,
     RoomChange,
-    RoomRoster,
     RoomStatement,
     RoomTerms,
     new_room,
@@ -62,39 +58,28 @@ from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
 MAX_LOCAL_CHANGE_BYTES = 8 * MIB
-"""Limit on the total size of the room statements that this node signs. Every node has
-to store them."""
+"""Total size of the room statements that this node has signed, above which only its
+owner can sign more. Other accounts could otherwise fill the node's memory with
+rooms."""
 
-ADDITION_SHARE = 0.7
-"""Fraction of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
-which no more members can be added."""
+ADDITION_SHARE = 0.85
+"""Fraction of a limit on membership changes above which no more members can be
+added."""
 
-REMOVAL_SHARE = 0.9
-"""Fraction of ``MAX_LOCAL_CHANGE_BYTES``, and of a signer's budget in a room, above
-which removals are refused. It exceeds ``ADDITION_SHARE``, so that a node that can no
-longer add members can still remove them."""
+REMOVAL_SHARE = 0.98
+"""Fraction of such a limit above which removals are refused. It exceeds
+``ADDITION_SHARE``, so that someone who can no longer add members can still remove them.
+The rest is for the changes that the signer's other devices make concurrently."""
 
-MAX_COPY_BYTES = 3 * MIB
-"""Limit on the bytes of expired room statements that this process republishes
-automatically. Otherwise, strangers could make the node write without limit by inviting
-it to large rooms."""
+MAX_OPERATOR_CHANGES = 1200
+"""Maximum number of membership changes that an operator signs in one room. The
+statement that removes the operator lists them all, and must fit in one log entry."""
 
-HOSTED_SHARE = 0.5
-"""Factor that reduces this node's quota of membership changes for local accounts other
-than the owner. An account could otherwise use up the quota, and so prevent its own
-removal from a room."""
+MAX_FOUNDER_CHANGES = 2000
+"""The same limit for the founder, whose changes never have to be listed."""
 
-MAX_RATIFIED_GRANTS = 400
-MAX_REMOVAL_BYTES = 30_000
-"""Maximum size of the entry ranges in a removal, which must fit in one log entry. The
-oldest epochs are omitted first. ``MAX_RATIFIED_GRANTS`` exists for the same reason."""
-
-MAX_SNAPSHOTS = 400
-"""Maximum number of encrypted entries of room state (name, topic, rules and keys) that
-accompany one invitation. The invitation lists the hash of each."""
-
-SNAPSHOT_TOPIC_BYTES = 16_384
-"""Maximum size of the topic that is sent to an invitee."""
+MAX_REMOVAL_BYTES = 46_000
+"""Maximum size of the ratified changes and the cutoff tips in a removal."""
 
 RULES_PER_SNAPSHOT = 8
 """Maximum number of rules that are sent to an invitee in one log entry."""
@@ -103,12 +88,6 @@ RULES_PER_SNAPSHOT = 8
 Step = EntryDraft | SendRequest | JoinRoomRequest
 """One of the entries that make up a change to a private room. Messages and joins remain
 requests until the entry's ID is known, which ``encrypt`` and ``new_key`` need."""
-
-
-class _SenderKey(NamedTuple):
-    cipher: MessageCipher
-    roster: weakref.ref[RoomRoster]
-    """The room's member list at the time when the key was created."""
 
 
 def changes_members(request: SendRequest) -> bool:
@@ -137,12 +116,11 @@ class RoomActions:
         self._author = state.author
         self._local_key = state.local_key
         self._people = state.people
-        self._keys: dict[tuple[bytes, PersonId], _SenderKey] = {}
-        """The current key of each local member. A restart always creates new keys."""
+        self._keys: dict[tuple[bytes, PersonId], MessageCipher] = {}
+        """The latest key of each local member, which may not be on disk yet."""
         self._queued: set[Hashable] = set()
         """Identifiers of the automatic changes already queued, so that none is queued
         twice."""
-        self._copy_bytes = 0
 
     # --- Messages ---------------------------------------------------------------------
 
@@ -154,14 +132,15 @@ class RoomActions:
 
         ``id`` is the ID that the first returned entry will get.
         """
-        known, _ = self.access.require_member(room, sender)
+        known, grant = self.access.require_member(room, sender)
         entries = []
         if (known.id, sender) not in self._keys:
             self._check_unambiguous(room, sender)
+            self._reopen_key(known, grant)
         if not self._has_current_key(known, sender, id.feed):
             entries.append(self.new_key(room, sender, id))
         nonce = self.cipher.random_bytes(NONCE_BYTES)
-        body = self._keys[known.id, sender].cipher.encrypt(plaintext, nonce)
+        body = self._keys[known.id, sender].encrypt(plaintext, nonce)
         return [*entries, EntryDraft(kind=EntryKind.ROOM_MESSAGE, body=body)]
 
     def new_key(self, room: PrivateRoom, sender: PersonId, id: EntryId) -> EntryDraft:
@@ -175,11 +154,13 @@ class RoomActions:
             )
         secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
         room_key = RoomKey(
-            room=known.id, by=grant.id, envelope=envelope, hlc=self._state.tick()
+            room=known.id,
+            by=grant.id,
+            envelope=envelope,
+            hlc=self._state.tick(),
+            audience=known.roster.audience,
         )
-        self._keys[known.id, sender] = _SenderKey(
-            cipher=MessageCipher(secret, id, room_key), roster=weakref.ref(known.roster)
-        )
+        self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))
 
     def handle_write_failed(self) -> None:
@@ -189,24 +170,30 @@ class RoomActions:
         self._keys.clear()
         self._queued.clear()
 
+    def _reopen_key(self, known: KnownRoom, grant: RoomStatement) -> None:
+        """Recover the key that a local member last published, as after a restart."""
+        if grant.id not in known.own_keys:
+            return
+        id, room_key = known.own_keys[grant.id]
+        secret = self.cipher.unwrap_room_key(self._local_key, room_key)
+        if secret:
+            self._keys[known.id, grant.person] = MessageCipher(secret, id, room_key)
+
     def _has_current_key(
         self, known: KnownRoom, sender: PersonId, feed: FeedId
     ) -> bool:
         """
         Return whether a sender's latest room key can still be used to encrypt.
 
-        The key must have been made for the room's current member list.
-
-        It is not enough that the room has the same members as when the key was made.
-        Someone who joined and left in the meantime may have received the key along with
-        the history.
+        The room's members and their devices must not have changed. The key must also be
+        in the current feed, where new nodes can still fetch it.
         """
         key = self._keys.get((known.id, sender))
         return (
             key is not None
-            and key.roster() is known.roster
-            and key.cipher.id.feed == feed
-            and not self._is_trimmed(key.cipher.id)
+            and key.audience == known.roster.audience
+            and key.id.entry.feed == feed
+            and not self._is_trimmed(key.id.entry)
         )
 
     def _check_unambiguous(self, room: PrivateRoom, sender: PersonId) -> None:
@@ -339,15 +326,13 @@ class RoomActions:
             start = known.roster.granted_start(known.roster.members[inviter])
 
         copied = self._trimmed_statements(known)
-        snapshots = list(self._snapshots(room, topic, copied))
-        if invitation.shares_history:
-            batches = batched(self._known_secrets(known), HASHES_PER_SNAPSHOT)
-            snapshots += (RoomSnapshot(keys=keys) for keys in batches)
+        snapshots = self._snapshots(room, topic, copied)
         devices = self._people.devices_of(invitee)
         envelopes = self._encrypt_snapshots(known.id, devices, snapshots)
         terms = RoomTerms(
             host=self._host_of(invitee),
             history_start=start,
+            shares_history=invitation.shares_history,
             snapshots=tuple(sha256(envelope.box).digest() for envelope in envelopes),
         )
         grant = self._sign(known, inviter, invitee, TeamRank.MEMBER, terms)
@@ -412,13 +397,19 @@ class RoomActions:
         """
         # Vouching is needed only for statements whose signers may be removed from a
         # team, so outside a team the list is empty.
-        vouched = () if self._people.roster is None else copied[:HASHES_PER_SNAPSHOT]
+        vouched = () if self._people.roster is None else copied
+        if len(vouched) > MAX_VOUCHED:
+            raise RefusedError(
+                f"{room.name} has had more than {MAX_VOUCHED} membership changes, and"
+                " cannot gain members; recreate the room"
+            )
         yield RoomSnapshot(
             name=room.name.partition("~")[0],
-            vouched=tuple(statement.id for statement in vouched),
+            vouched=tuple(statement.id[:VOUCHED_BYTES] for statement in vouched),
         )
         if topic:
-            truncated = topic.encode()[:SNAPSHOT_TOPIC_BYTES].decode(errors="ignore")
+            # Only a modified inviter can have sent us a longer topic.
+            truncated = topic.encode()[:MAX_TEXT_BYTES].decode(errors="ignore")
             yield RoomSnapshot(topic=truncated)
         rules = self.access.rules(room).as_changes()[:MAX_SNAPSHOT_RULES]
         for changes in batched(rules, RULES_PER_SNAPSHOT):
@@ -432,15 +423,8 @@ class RoomActions:
     ) -> list[Envelope]:
         return [
             self.cipher.make_envelope(room_id, devices, msgpack.encode(snapshot))[1]
-            for snapshot in islice(snapshots, MAX_SNAPSHOTS)
+            for snapshot in snapshots
         ]
-
-    def _known_secrets(self, known: KnownRoom) -> Iterator[bytes]:
-        for keys in known.keys.values():
-            for record, room_key in keys.items():
-                secret = self._rooms.secret_of(known, record.id, room_key)
-                if secret:
-                    yield secret
 
     def _kick(self, message: SendRequest, person: PersonId) -> list[Step]:
         room, known = self._begin_change(message)
@@ -547,10 +531,7 @@ class RoomActions:
         known = self.access.known(room)
         if known.roster.role_of(sender) is TeamRank.MEMBER:
             return
-        for entry in self._copies(known, self._trimmed_statements(known)):
-            self._copy_bytes += len(entry.body) + RECORD_OVERHEAD_BYTES
-            if self._copy_bytes <= MAX_COPY_BYTES:
-                yield entry
+        yield from self._copies(known, self._trimmed_statements(known))
 
     def _leave_of_removed_account(
         self, known: KnownRoom, grant: RoomStatement
@@ -601,15 +582,14 @@ class RoomActions:
 
         These are copies of the expired membership statements, and the room's name,
         topic and rules, encrypted for the member's devices. If nothing has expired, the
-        device needs only the keys, which ``Handovers`` sends.
+        device needs only the keys, which ``RoomSharing`` sends.
         """
         known = self.access.known(room)
         devices = self._people.devices_of(grant.person)
         snapshots = {
             record.id: room_key.envelope
-            for record, room_key in known.key_records.items()
-            if record.kind == EntryKind.ROOM_SNAPSHOT
-            and known.statements[room_key.by].person == grant.person
+            for record, room_key in known.snapshots.items()
+            if known.statements[room_key.by].person == grant.person
         }
         new = set(devices).difference(
             [self._local_key], *(envelope.keys for envelope in snapshots.values())
@@ -707,7 +687,7 @@ class RoomActions:
         in_force = {decision.id for decision in roster.decisions.values()}
         by_arrival = [StatementId(id) for id in known.statements if id in candidates]
         by_arrival.sort(key=lambda id: id not in in_force)
-        return by_arrival[:MAX_RATIFIED_GRANTS]
+        return by_arrival[:MAX_OPERATOR_CHANGES]
 
     def _removal(
         self, known: KnownRoom, remover: PersonId, person: PersonId
@@ -759,22 +739,24 @@ class RoomActions:
         """
         Raise ``RefusedError`` if a membership statement would exceed a size limit.
 
-        One limit is this node's quota for all rooms. The other is the signer's memory
-        budget in the room, beyond which other nodes would ignore the statement.
+        One limit is the quota of this node's accounts for all rooms. The others apply
+        to the signer in this room, and nodes would ignore statements beyond them.
         """
         self._check_quota(signer, share)
         change = RoomChange(room=known.id, statement=signed.encoded)
         statement = RoomStatement.parse(change)
-        if statement is None or not known.has_space_for(statement, share):
+        is_founder = known.roster.role_of(signer) is TeamRank.OWNER
+        limit = MAX_FOUNDER_CHANGES if is_founder else MAX_OPERATOR_CHANGES
+        fits = statement is not None and known.has_space_for(statement, share)
+        if not fits or known.count_signed_by(signer) >= share * limit:
             raise RefusedError(
                 f"you have reached the limit on membership changes in {known.name};"
                 " ask another operator, or recreate the room"
             )
 
     def _check_quota(self, person: PersonId, share: float) -> None:
-        if person != self._people.owner:
-            share *= HOSTED_SHARE
-        if self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES:
+        is_used_up = self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES
+        if is_used_up and person != self._people.owner:
             raise RefusedError(
                 "this node has reached its limit on membership changes in private rooms"
             )

@@ -23,7 +23,7 @@ from collections.abc import Iterator, Mapping
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
-from msgspec import Meta, Struct, field
+from msgspec import Meta, Struct, field, msgpack
 
 from gossipchat.chat.encryption import RoomId
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
@@ -40,13 +40,13 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.log.chains import Anchor, CutoffTip, anchors_by_feed
 from gossipchat.types import AuthorKey, FeedId
 
-MAX_MEMBERS = 100
+MAX_MEMBERS = 250
 
-MAX_READERS = 256
+MAX_READERS = 570
 """Maximum number of devices in a room. A key that is wrapped for all of them must fit
 in one entry."""
 
-MAX_CHANGE_BYTES = 32_000
+MAX_CHANGE_BYTES = 47_000
 """Maximum size of an encoded membership statement. It is below the entry size limit, so
 that any member can republish the statement in an entry of their own."""
 
@@ -104,6 +104,8 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     in the invitation itself."""
     history_start: Unsigned = 0
     """The hybrid timestamp of the earliest message that the person may read."""
+    shares_history: bool = False
+    """In an invitation, whether the signer's node sends the room's earlier keys."""
     snapshots: tuple[Bytes32, ...] = field(default=(), name="welcomes")
     """In an invitation, the SHA-256 of each encrypted room snapshot, so that no
     snapshot can be added later."""
@@ -281,6 +283,9 @@ class RoomRoster:
         readers: The devices of the members.
         admin_devices: The devices of the owner and of the admins, unless they left.
         local_grants: The latest grant of each local person who was ever invited.
+        local_invitations_with_history: The invitations with history that this node has
+            signed, and whose invitees are still members.
+        audience: A hash that changes whenever the room needs new keys.
     """
 
     def __init__(
@@ -334,6 +339,17 @@ class RoomRoster:
             item.person: self.members.get(item.person, item) for item in local
         }
         self._earliest_starts = _earliest_starts(local)
+        invitations = (
+            statements.get(grant.invitation, grant) for grant in self.members.values()
+        )
+        self.local_invitations_with_history = [
+            item
+            for item in invitations
+            if item.terms.shares_history
+            and item.signed.signer == local_key
+            and item.person in self.members
+        ]
+        self.audience = self._hash_audience(with_lapsed or self)
 
     def role_of(self, person: PersonId) -> TeamRank | None:
         """
@@ -441,6 +457,25 @@ class RoomRoster:
             for device, tips in ending.terms.cutoffs.items():
                 cutoffs.update(anchors_by_feed(AuthorKey(device), tips))
         return self._cutoffs[ending.id]
+
+    def _hash_audience(self, with_lapsed: RoomRoster) -> bytes:
+        """
+        Hash everything that decides which devices may have been given a key.
+
+        The current readers are not enough. A person who was invited and removed again,
+        or a device that was linked and unlinked, may have received the key with the
+        history. They leave a statement or a former device behind. A new grant in the
+        team's roster counts too, because it can drop a device without such a trace.
+        """
+        team = self._people.roster
+        members = []
+        for person, grant in sorted(self.members.items()):
+            in_team = None if team is None else team.people.get(person)
+            team_grant = None if in_team is None else in_team.grant
+            members.append([team_grant, sorted(grant.all_devices(self._people))])
+        statements = [sorted(self.statements), sorted(with_lapsed.statements)]
+        encoded = msgpack.encode([statements, members, sorted(self.readers)])
+        return sha256(encoded).digest()
 
     def _authority_of(self, statement: RoomStatement) -> RoomStatement:
         return self.statements.get(statement.grant.authority or b"", statement)

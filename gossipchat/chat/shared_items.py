@@ -5,25 +5,35 @@ An *item* is a small named value, such as the key of a direct message or a read 
 It never contains the text of a message, so deleting a message leaves no second copy.
 Items travel in *handovers*, log entries that only the person's devices can decrypt. The
 ``handovers`` module decides when to send an item.
+
+The keys of private rooms travel in entries of their own, because they are also sent to
+other people. The ``room_sharing`` module decides when to send those.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from enum import StrEnum
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Raw, Struct, msgpack
 
-from gossipchat.chat.encryption import KEY_BYTES, Envelope, NodeCipher
-from gossipchat.chat.entries import EntryDraft, EntryKind, Unsigned, try_decode
+from gossipchat.chat.encryption import KEY_BYTES, Envelope, NodeCipher, RoomId
+from gossipchat.chat.entries import (
+    Bytes32,
+    EntryDraft,
+    EntryKind,
+    Unsigned,
+    try_decode,
+)
 from gossipchat.identity.people import People
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId
 
 MAX_ITEMS_PER_ENTRY = 256
+MAX_ROOM_KEYS_PER_ENTRY = 256
 MAX_NAME_BYTES = 256
 MAX_VALUE_BYTES = 1024
 
@@ -33,6 +43,7 @@ clock. Without a limit, a thief could give a preference the highest possible ver
 and nobody could change it again."""
 
 _CONTEXT = b"handover 1\0"
+_ROOM_HISTORY_CONTEXT = b"room history"
 _PADDING = 128
 _ENTRY_ID = struct.Struct(">32sQQ")
 _DIGEST_BYTES = 8
@@ -45,9 +56,6 @@ class ItemKind(StrEnum):
 
     MESSAGE_KEY = "message"
     """The key of one direct message."""
-    ROOM_KEY = "room"
-    """A key that decrypts one sender's messages in a private room, or the room state
-    that was sent with an invitation."""
     DELETION_SECRET = "deletion"  # noqa: S105
     """The secret from which a device derives the keys that delete its messages."""
     PREFERENCE = "preference"
@@ -57,9 +65,8 @@ class ItemKind(StrEnum):
 
 
 MAX_ITEMS = {
-    ItemKind.ROOM_KEY: 16_384,
     ItemKind.DELETION_SECRET: 1024,
-    ItemKind.PREFERENCE: 4096,
+    ItemKind.PREFERENCE: 40_000,
     ItemKind.COMPLETION: 64,
 }
 """The number of items of each kind that a node retains, in memory and on disk. The
@@ -109,6 +116,23 @@ class HeldItem(NamedTuple):
         return known
 
 
+class SharedRoomKeys(Struct, frozen=True, omit_defaults=True):
+    """Keys of a private room, and the devices that one log entry has sent them to."""
+
+    room: RoomId
+    keys: Annotated[tuple[Bytes32, ...], Meta(max_length=MAX_ROOM_KEYS_PER_ENTRY)]
+    """Each decrypts one sender's messages, or a snapshot of the room."""
+    holders: frozenset[AuthorKey] = frozenset()
+
+    def __repr__(self) -> str:
+        # The keys must not reach a log.
+        return f"SharedRoomKeys({len(self.keys)} keys)"
+
+    def by_hash(self) -> dict[bytes, bytes]:
+        """Return the keys by their SHA-256, which is how envelopes name them."""
+        return {sha256(key).digest(): key for key in self.keys}
+
+
 class _Note(Struct, frozen=True):
     """The plaintext of a log entry that shares keys and preferences among devices."""
 
@@ -136,11 +160,6 @@ def message_key_name(signed_id: EntryId, key_hash: bytes) -> bytes:
 def message_id_in(name: bytes) -> EntryId:
     """Extract the message's entry ID from the result of ``message_key_name``."""
     return EntryId(*_ENTRY_ID.unpack_from(name))
-
-
-def room_key_item(room: bytes, key: bytes) -> SharedItem:
-    """Build the item that shares a private room key with the owner's other devices."""
-    return SharedItem(ItemKind.ROOM_KEY, sha256(key).digest() + room, key)
 
 
 def deletion_secret_item(device: AuthorKey, secret: bytes) -> SharedItem:
@@ -205,6 +224,36 @@ def decode_items(plaintext: bytes) -> list[SharedItem]:
     return [item for item in items if item is not None]
 
 
+def write_room_keys(
+    cipher: NodeCipher, room: bytes, keys: Sequence[bytes], to: Iterable[AuthorKey]
+) -> EntryDraft:
+    """Build a log entry that sends earlier keys of a private room to some devices."""
+    note = msgpack.encode(SharedRoomKeys(room=room, keys=tuple(keys)))
+    _, envelope = cipher.make_envelope(_ROOM_HISTORY_CONTEXT, to, note, pad=_PADDING)
+    return EntryDraft(EntryKind.ROOM_HISTORY, msgpack.encode(envelope))
+
+
+def read_room_keys(
+    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry
+) -> list[SharedRoomKeys]:
+    """
+    Decrypt the room keys in an entry. The list is empty if they are not for this node.
+
+    The author needs no authority. A key is used only if a member has published its
+    hash, and whoever knows the key could pass it on in other ways.
+    """
+    envelope = try_decode(entry.body, Envelope)
+    if envelope is None or entry.is_erasable:
+        return []
+    _, plaintext = cipher.open_envelope(_ROOM_HISTORY_CONTEXT, author, envelope)
+    shared = try_decode(plaintext, SharedRoomKeys)
+    if shared is None:
+        return []
+    devices = people.devices_of(people.owner)
+    holders = frozenset(device for device in devices if device in envelope.keys)
+    return [SharedRoomKeys(room=shared.room, keys=shared.keys, holders=holders)]
+
+
 def _context(people: People) -> bytes:
     roster = people.roster
     team = b"" if roster is None else roster.team.id
@@ -225,8 +274,6 @@ def _is_valid(item: SharedItem, now_ms: int) -> bool:
         return item == SharedItem(ItemKind.COMPLETION, name)
     if len(item.value) != KEY_BYTES:
         return False
-    if item.kind is ItemKind.ROOM_KEY:
-        return item == room_key_item(name[KEY_BYTES:], item.value)
     if item.kind is ItemKind.DELETION_SECRET:
         return item == deletion_secret_item(AuthorKey(name[:KEY_BYTES]), item.value)
     if len(name) != _ENTRY_ID.size + _DIGEST_BYTES:

@@ -322,12 +322,11 @@ class Driver:
             chat.ApplyRemoval: self._apply_removal,
             chat.Reread: self._reread,
             chat.LoadRoom: self._load_room,
-            chat.LoadKeys: self._load_keys,
+            chat.FindRoomKeys: self._find_room_keys,
             chat.FindUnsharedKeys: self._find_unshared_keys,
             chat.OpenMessages: self._open_messages,
             chat.RememberRoom: self._remember,
             PersistPeople: self._remember,
-            chat.RereadsFinished: self._remember,
             effects.Rename: self._rename_feed,
             replication.Load: self._load,
             membership.PersistMember: self._remember_member,
@@ -498,16 +497,16 @@ class Driver:
         self._store.apply_removal(request, partial(self._feed_result, on_error=failed))
 
     def _reread(self, request: chat.Reread) -> None:
-        failed = chat.RereadDone(messages=(), remaining=request, failed=True)
+        failed = chat.RereadDone(messages=(), failed=True)
         self._store.reread(request, partial(self._feed_result, on_error=failed))
 
     def _load_room(self, request: chat.LoadRoom) -> None:
         failed = chat.RoomLoaded(failed=True)
         self._store.load_room(request, partial(self._feed_result, on_error=failed))
 
-    def _load_keys(self, request: chat.LoadKeys) -> None:
-        failed = chat.KeysLoaded()
-        self._store.load_keys(request, partial(self._feed_result, on_error=failed))
+    def _find_room_keys(self, request: chat.FindRoomKeys) -> None:
+        failed = chat.RoomKeysFound(failed=True)
+        self._store.find_room_keys(request, partial(self._feed_result, on_error=failed))
 
     def _find_unshared_keys(self, request: chat.FindUnsharedKeys) -> None:
         failed = chat.UnsharedKeysFound(devices=request.devices, failed=True)

@@ -10,6 +10,8 @@ from struct import Struct
 from typing import Any
 
 from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.encryption import TAG_BYTES
+from gossipchat.chat.entries import EntryKind
 from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
@@ -19,7 +21,7 @@ from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.platforms import restrict_to_owner, sync_directory
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.store.migrations import FIRST_VERSION, MIGRATIONS, migrate
-from gossipchat.types import Reference
+from gossipchat.types import AuthorKey, Reference
 
 APPLICATION_ID = 0x67636874
 """The value of ``PRAGMA application_id``, which is "gcht" in ASCII."""
@@ -90,6 +92,15 @@ _FORGET_MENTIONS = f"""
     WHERE word IN (SELECT value FROM {_MENTIONED_WORDS.format(row="old")})
         AND n = old.n;
 """
+
+IS_ROOM_KEY = f"kind = '{EntryKind.ROOM_KEY}'"
+"""An SQL condition on ``room_records`` for the keys with which messages are
+encrypted."""
+
+KEY_TAG = f"substr(key_hash, 1, {TAG_BYTES})"
+"""An SQL expression on ``room_records`` for the tag of a key."""
+
+_DEVICE_BYTES = 32
 
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
@@ -292,11 +303,62 @@ SCHEMA = f"""
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
         room BLOB,
+        grant_id BLOB,  -- the `by` of a key or a snapshot
+        key_hash BLOB,  -- the `sum` of its envelope
+        is_replaced INTEGER NOT NULL DEFAULT 0,  -- whether its sender has a later key
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
-    CREATE INDEX keys_by_id ON room_records (author, epoch, seq)
-        WHERE kind = 'room-key';
+    CREATE INDEX current_records ON room_records (room) WHERE NOT is_replaced;
+    CREATE INDEX snapshots ON room_records (room)
+        WHERE kind = '{EntryKind.ROOM_SNAPSHOT}';
+    CREATE INDEX keys_by_sender ON room_records (room, grant_id, author, is_replaced)
+        WHERE {IS_ROOM_KEY};
+    CREATE INDEX keys_by_tag ON room_records ({KEY_TAG}, author, epoch, seq);
+
+    -- One row per encrypted message of a private room. For this table and the next
+    -- three, see room_keys.
+    CREATE TABLE room_messages (
+        n INTEGER PRIMARY KEY,  -- the arrival number of the entry in its batch
+        tag BLOB NOT NULL,
+        state INTEGER NOT NULL
+    ) STRICT;
+    CREATE INDEX room_messages_by_key ON room_messages (tag, state);
+    CREATE INDEX due_room_messages ON room_messages (n) WHERE state = 2;
+    CREATE TRIGGER room_message_deleted AFTER DELETE ON runs BEGIN
+        DELETE FROM room_messages
+        WHERE n BETWEEN old.n AND old.n + old.last - old.first;
+    END;
+
+    -- The devices that publish keys in the rooms that this node was invited to.
+    CREATE TABLE room_senders (
+        room BLOB NOT NULL,
+        grant_id BLOB NOT NULL,
+        author BLOB NOT NULL,
+        standing BLOB NOT NULL,  -- the KeyOwner.digest that its messages were read with
+        awaited_seq INTEGER NOT NULL,  -- the cutoff whose hash chain has a gap, or 0
+        PRIMARY KEY (room, grant_id, author)
+    ) STRICT, WITHOUT ROWID;
+    CREATE INDEX awaiting_senders ON room_senders (awaited_seq) WHERE awaited_seq > 0;
+
+    -- The room keys that were sent to or from the owner's devices after publication.
+    CREATE TABLE room_secrets (
+        room BLOB NOT NULL,
+        key_hash BLOB NOT NULL,
+        author BLOB NOT NULL,  -- the device that first sent it
+        key BLOB NOT NULL,
+        holders BLOB NOT NULL,  -- the keys of the owner's devices that were sent it
+        PRIMARY KEY (room, key_hash)
+    ) STRICT, WITHOUT ROWID;
+
+    -- How far this node has got in sending a room's keys to each KeyRecipient.
+    CREATE TABLE room_sharing (
+        room BLOB NOT NULL,
+        recipient BLOB NOT NULL,
+        position INTEGER NOT NULL,  -- a rowid of room_records
+        backlog_end INTEGER NOT NULL,  -- the last such rowid when the transfer began
+        PRIMARY KEY (room, recipient)
+    ) STRICT, WITHOUT ROWID;
 
     -- The keys of direct messages that the owner's devices have handed to each other.
     CREATE TABLE message_keys (
@@ -353,6 +415,17 @@ def pack_reference(target: Reference) -> bytes:
     return _ENTRY_ID_LAYOUT.pack(*target.id) + hlc
 
 
+def pack_devices(devices: Iterable[AuthorKey]) -> bytes:
+    """Encode a set of devices for a ``holders`` column."""
+    return b"".join(sorted(devices))
+
+
+def unpack_devices(packed: bytes) -> frozenset[AuthorKey]:
+    """Decode the result of ``pack_devices``."""
+    starts = range(0, len(packed), _DEVICE_BYTES)
+    return frozenset(AuthorKey(packed[at : at + _DEVICE_BYTES]) for at in starts)
+
+
 def kind_in(kinds: Iterable[MessageKind]) -> str:
     """Build an SQL condition on ``entries`` for some kinds of message."""
     # Literals, unlike parameters, let SQLite choose a partial index.
@@ -381,7 +454,6 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``marker``: the inode number and change time of the marker file.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
-    - ``unsettled``: set while messages in private rooms need to be decrypted again.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
     - ``probe``: random bytes that are written to force a sync, or to test a disk

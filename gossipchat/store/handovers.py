@@ -11,9 +11,8 @@ must be called inside a transaction.
 
 import json
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
-from functools import lru_cache
+from collections.abc import Iterator, Sequence
+from functools import lru_cache, partial
 from hashlib import sha256
 
 from msgspec import msgpack
@@ -37,16 +36,17 @@ from gossipchat.chat.shared_items import (
     message_key_item,
     message_key_name,
 )
-from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.store.database import (
     fetch_value,
     get_mark,
+    pack_devices,
     set_mark,
     to_signed,
-    to_unsigned,
+    unpack_devices,
 )
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.store.feeds import read_batch
+from gossipchat.types import AuthorKey, EntryId
 
 MAX_SCANNED_ROWS = 50_000
 """Maximum range of arrival numbers that is scanned in one step of the search for direct
@@ -58,8 +58,6 @@ step are all delivered in one reactor turn."""
 
 MAX_STEP_BYTES = 256 * 1024
 """Total size of the processed messages at which a step ends."""
-
-_DEVICE_BYTES = 32
 
 _CONTAINS_ENTRY = (
     f"first BETWEEN :seq - {MAX_BATCH_ENTRIES - 1} AND :seq AND last >= :seq"
@@ -122,7 +120,7 @@ class SharedItemTables:
         if merged != known:
             self._database.execute(
                 "REPLACE INTO shared_items VALUES (?, ?, ?, ?)",
-                (*key, msgpack.encode(merged.item), _pack(merged.holders)),
+                (*key, msgpack.encode(merged.item), pack_devices(merged.holders)),
             )
 
     def _add_message_key(self, arrived: HeldItem, n: int, *, is_due: bool) -> None:
@@ -137,7 +135,7 @@ class SharedItemTables:
                 "n": n,
                 "is_due": int(is_due),
                 "key": item.value,
-                "holders": _pack(holders | arrived.holders),
+                "holders": pack_devices(holders | arrived.holders),
             },
         )
 
@@ -146,7 +144,7 @@ class SharedItemTables:
         row = self._database.execute(
             "SELECT key, holders FROM message_keys WHERE name = ?", (name,)
         ).fetchone()
-        return (row[0], _unpack(row[1])) if row else (b"", frozenset())
+        return (row[0], unpack_devices(row[1])) if row else (b"", frozenset())
 
     def _mark_keys_due(self, batch: Batch) -> bool:
         """
@@ -194,7 +192,7 @@ class SharedItemTables:
         ).fetchall()
         if len(rows) == MAX_ITEMS_PER_ENTRY:
             end = rows[-1][0]
-        load = lru_cache(maxsize=1)(self._load_batch)
+        load = lru_cache(maxsize=1)(partial(read_batch, self._database))
         items: list[SharedItem] = []
         for _, feed_row, seq in rows:
             run = fetch_value(
@@ -222,7 +220,7 @@ class SharedItemTables:
         the search resumes at the saved position, or starts over if the owner's devices
         have changed.
         """
-        devices = sha256(_pack(request.devices)).digest()
+        devices = sha256(pack_devices(request.devices)).digest()
         if request.after is not None:
             set_mark(self._database, "shared_with", devices)
             set_mark(self._database, "shared_up_to", request.after)
@@ -262,7 +260,7 @@ class SharedItemTables:
             " WHERE is_due ORDER BY is_due, rowid LIMIT ?",
             (MAX_OPENED_MESSAGES,),
         ).fetchall()
-        load = lru_cache(maxsize=1)(self._load_batch)
+        load = lru_cache(maxsize=1)(partial(read_batch, self._database))
         opened = []
         finished = []
         size = 0
@@ -305,22 +303,6 @@ class SharedItemTables:
             },
         ).fetchall()
 
-    def _load_batch(self, run: int | None) -> Batch | None:
-        """Read a batch by its arrival number. A corrupt one counts as missing."""
-        row = self._database.execute(
-            "SELECT author, epoch, encoded FROM runs JOIN feeds ON id = feed"
-            " WHERE n = ?",
-            (run,),
-        ).fetchone()
-        if row is None:
-            return None
-        author, epoch, encoded = row
-        with suppress(DecodeError):
-            batch = Batch.parse(encoded).with_feed(FeedId(author, to_unsigned(epoch)))
-            batch.entries()
-            return batch
-        return None
-
 
 def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
     """
@@ -335,13 +317,4 @@ def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
 
 def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:
     item = try_decode(encoded, SharedItem)
-    return None if item is None else HeldItem(item, _unpack(holders))
-
-
-def _pack(devices: Iterable[AuthorKey]) -> bytes:
-    return b"".join(sorted(devices))
-
-
-def _unpack(packed: bytes) -> frozenset[AuthorKey]:
-    starts = range(0, len(packed), _DEVICE_BYTES)
-    return frozenset(AuthorKey(packed[at : at + _DEVICE_BYTES]) for at in starts)
+    return None if item is None else HeldItem(item, unpack_devices(holders))

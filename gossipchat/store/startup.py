@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import sqlite3
-from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 
@@ -25,26 +24,26 @@ from gossipchat.log.clock import (
     SKEW_MARGIN_MS,
 )
 from gossipchat.log.entry import MAX_HLC
-from gossipchat.log.feed import Feed, FeedEnd, Root, Segment
+from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.accounting import read_received
-from gossipchat.store.batch_rows import SELECT_BATCHES, BatchRow, parse_batch
 from gossipchat.store.database import (
-    PREV_HASH,
     fetch_value,
     get_mark,
     stat_file,
     to_signed,
     to_unsigned,
 )
+from gossipchat.store.feeds import read_feeds
 from gossipchat.store.handovers import read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import NEWEST_FIRST
+from gossipchat.store.room_keys import has_due_messages
 from gossipchat.store.room_records import read_private_rooms
 from gossipchat.store.rules import read_rules
 from gossipchat.types import AuthorKey, FeedId
@@ -111,8 +110,8 @@ def read_state(
     highest_hlc, highest_local_hlc = _highest_hlcs(database, wall_ms, local_author)
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
-    private_rooms, records = read_private_rooms(database, local_author)
-    feeds = {feed.id: feed for feed in _read_feeds(database)}
+    private_rooms, loaded = read_private_rooms(database, local_author)
+    feeds = {feed.id: feed for feed in read_feeds(database)}
     return StoredState(
         feeds=feeds,
         local_end=read_local_end(database, feeds),
@@ -129,12 +128,13 @@ def read_state(
         has_held_replies=has_held_replies(database),
         rules=read_rules(database),
         private_rooms=private_rooms,
-        records=records,
+        records=loaded.records,
+        secrets=loaded.secrets,
         room_names=tuple(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),
         shared=read_shared_items(database),
-        needs_reread=bool(get_mark(database, "unsettled")),
+        has_due_room_messages=has_due_messages(database),
     )
 
 
@@ -192,70 +192,6 @@ def _boot_id() -> str:
         return BOOT_ID_FILE.read_text().strip()
     except OSError:
         return ""
-
-
-def _read_feeds(database: sqlite3.Connection) -> Iterator[Feed]:
-    rows = database.execute(
-        "SELECT id, author, epoch, signed, floor, floor_tip, root_first, root_prev"
-        " FROM feeds ORDER BY id"
-    )
-    for feed_row, author, epoch, signed_epoch, floor, floor_tip, first, prev in rows:
-        segments = list(_read_segments(database, feed_row))
-        if segments or floor:
-            feed_id = FeedId(author, to_unsigned(epoch))
-            signed_id = FeedId(author, to_unsigned(signed_epoch))
-            root = Root(first=first, prev=prev) if first else None
-            yield Feed(
-                feed_id,
-                segments,
-                floor,
-                signed_id,
-                floor_tip=floor_tip,
-                root=root,
-                last_hlc=_read_last_hlc(database, feed_row),
-            )
-
-
-def _read_last_hlc(database: sqlite3.Connection, feed_row: int) -> int:
-    query = "SELECT hlc FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
-    hlc = fetch_value(database, query, feed_row)
-    return 0 if hlc is None else to_unsigned(hlc)
-
-
-def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:
-    for first, last in _read_ranges(database, feed_row):
-        prev = fetch_value(
-            database,
-            f"SELECT {PREV_HASH} FROM runs WHERE feed = ? AND first = ?",
-            feed_row,
-            first,
-        )
-        columns = database.execute(
-            f"{SELECT_BATCHES} WHERE feeds.id = ? AND first <= ?"
-            " ORDER BY first DESC LIMIT 1",
-            (feed_row, last),
-        ).fetchone()
-        last_batch = BatchRow._make(columns)
-        # This raises if the tip is corrupt, which would make the next batch look like
-        # a fork.
-        parse_batch(last_batch)
-        yield Segment(first=first, last=last, prev=prev, tip=last_batch.tip)
-
-
-def _read_ranges(
-    database: sqlite3.Connection, feed_row: int
-) -> Iterator[tuple[int, int]]:
-    """Yield the first and last sequence numbers of each gapless part of a feed."""
-    first = 0
-    depth = 0
-    for seq, step in database.execute(
-        "SELECT seq, step FROM boundaries WHERE feed = ? ORDER BY seq", (feed_row,)
-    ).fetchall():
-        if not depth:
-            first = seq + 1
-        depth += step
-        if not depth:
-            yield first, seq
 
 
 def _read_recent_order_keys(

@@ -55,7 +55,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
-from gossipchat.store.room_records import load_keys, load_room
+from gossipchat.store.room_records import load_room
 from gossipchat.store.search import INDEX_STEP
 from gossipchat.store.size_limit import SizeLimit
 from gossipchat.store.startup import StoredState
@@ -427,11 +427,11 @@ class Store:
         """Read a page of a private room's records, after all earlier writes."""
         self._queue_write(lambda: load_room(self._connection, request), done)
 
-    def load_keys(
-        self, request: events.LoadKeys, done: Callback[events.KeysLoaded]
+    def find_room_keys(
+        self, request: events.FindRoomKeys, done: Callback[events.RoomKeysFound]
     ) -> None:
-        """Read keys of private rooms, after all earlier writes."""
-        self._queue_write(lambda: load_keys(self._connection, request), done)
+        """Collect the next few keys of a private room that a recipient lacks."""
+        self._queue_write(lambda: self._tables.room_keys.find_keys(request), done)
 
     def find_unshared_keys(
         self, request: events.FindUnsharedKeys, done: Callback[events.UnsharedKeysFound]

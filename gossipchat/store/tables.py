@@ -12,7 +12,6 @@ import json
 import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from functools import lru_cache
 from hashlib import sha256
 from itertools import chain
@@ -24,6 +23,7 @@ from msgspec.structs import replace
 from gossipchat.chat import events
 from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.deletions import erased_arrivals
+from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
     Persist,
@@ -37,10 +37,9 @@ from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS, RoomRule
 from gossipchat.chat.spans import Spans, plain_text
 from gossipchat.effects import Rename
-from gossipchat.errors import DecodeError, StoreError
+from gossipchat.errors import StoreError
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
@@ -56,6 +55,7 @@ from gossipchat.store.branches import (
     move_entries,
 )
 from gossipchat.store.database import (
+    IS_ROOM_KEY,
     fetch_value,
     pack_reference,
     set_mark,
@@ -74,6 +74,7 @@ from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
+from gossipchat.store.room_keys import NewBatch, RoomKeyTables
 from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
@@ -86,10 +87,10 @@ WAL_BYTES_PER_ROW = 1_500
 """Estimated growth of the write-ahead log (WAL) for each entry that is written."""
 
 MAX_ENTRIES_PER_STEP = 256
-"""Approximate number of entries that are revealed or reread in one transaction."""
+"""Approximate number of entries that are revealed in one transaction."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
-"""Approximate size of the entries that are revealed or reread in one transaction."""
+"""Approximate size of the entries that are revealed in one transaction."""
 
 FEED_CACHE_SIZE = 8192
 CONVERSATION_CACHE_SIZE = 2048
@@ -121,7 +122,6 @@ Fact = (
     | RememberRoom
     | PersistReplicas
     | PersistEviction
-    | events.RereadsFinished
 )
 """A small piece of state that is persisted separately from the log."""
 
@@ -176,6 +176,7 @@ class LogTables:
         self.written_bytes = 0
         self.retention = Retention(database)
         self.eraser = Eraser(database)
+        self.room_keys = RoomKeyTables(database)
         self._shared = SharedItemTables(database)
         self._held = HeldReplies(database)
         self._local_author = local_author
@@ -224,6 +225,7 @@ class LogTables:
         already_stored: list[int] = []
         arrivals: list[_Arrival] = []
         charges: dict[AuthorKey, Charge] = defaultdict(Charge)
+        new_batches: list[NewBatch] = []
         has_new_keys = False
         batches = self.eraser.before_write(request.batches)
         overlapping_feeds = self._overlapping_feeds(batches)
@@ -242,6 +244,7 @@ class LogTables:
                 added[batch.feed] = added[batch.feed].union(batch_range)
                 cost = charges[batch.feed.author].add(stored)
                 self._record_new_batch(feed, stored, request, cost)
+                new_batches.append(NewBatch(stored, self.next_n))
                 has_new_keys |= self._shared.add(
                     stored, self.next_n, is_local=request.is_local
                 )
@@ -267,14 +270,17 @@ class LogTables:
         has_due_replies = self._wake_replies(chain(shown, placeholders))
         if request.is_local and batches:
             record_local_end(self.database, batches[-1].batch)
-        if request.needs_reread:
-            set_mark(self.database, "unsettled", 1)
+        has_due_room_messages, unlocked_rooms = self.room_keys.add(
+            new_batches, is_local=request.is_local
+        )
         return events.Persisted(
             number=request.number,
             first_n=first_n,
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_n),
             has_new_keys=has_new_keys,
+            has_due_room_messages=has_due_room_messages,
+            unlocked_rooms=unlocked_rooms,
             held=held,
             has_due_replies=has_due_replies,
         )
@@ -340,6 +346,7 @@ class LogTables:
         )
         if updated.rowcount:
             self.eraser.handle_repair(n)
+            self.room_keys.retry_batch(n, batch.count)
         return True
 
     def _record_new_batch(
@@ -476,25 +483,20 @@ class LogTables:
 
     def reread(self, request: events.Reread) -> events.RereadDone:
         """
-        Decode the next few batches of a feed again with the current room keys.
+        Decrypt the next few messages of private rooms that may now decode differently.
 
         A key that arrives late can make an encrypted message readable, and a removal
         can invalidate one. A message that is new, or whose kind changes, gets a new
         arrival number.
 
         Returns:
-            The changed messages, the request for the next step if there is one, and all
-            rule changes of each room in which a rule change was invalidated.
+            The changed messages, and all rule changes of each room in which a rule
+            change was invalidated.
         """
-        first = request.first
-        last = request.last
-        if last is None:  # This is the first step.
-            first, last = self._reread_range(request.feed, first)
-        step_end = self._reread_step_end(request.feed, first, last)
-
+        step = self.room_keys.reread(request)
         changed: list[tuple[int, ChatMessage]] = []
         rooms: dict[PrivateRoom, None] = {}
-        for feed_row, message in self._decode_again(request, first, step_end):
+        for feed_row, message in step.messages:
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
                 continue
@@ -507,14 +509,12 @@ class LogTables:
                 "DELETE FROM entries WHERE feed = ? AND seq = ?",
                 (feed_row, message.id.seq),
             )
-            is_late = request.wall_ms - message.wall_ms > events.LATE_MS
-            is_fork = message.id.feed != request.feed
-            marked = replace(message, late=is_late, fork=is_fork)
-            changed.append((feed_row, marked))
+            changed.append((feed_row, self._mark_if_late(message, request.wall_ms)))
         shown = self._show_late(changed, request.wall_ms)
         return events.RereadDone(
             messages=shown,
-            remaining=self._next_reread(replace(request, last=last), step_end),
+            ciphers=step.ciphers,
+            has_more=step.has_more,
             rules=tuple(
                 (room, read_rules(self.database, [room.name])) for room in rooms
             ),
@@ -557,97 +557,6 @@ class LogTables:
         query = "SELECT 1 FROM entries WHERE conversation = ? AND hlc > ? LIMIT 1"
         row = self._conversation_row(message.conversation)
         return bool(fetch_value(self.database, query, row, to_signed(message.hlc)))
-
-    def _next_reread(
-        self, request: events.Reread, step_end: int
-    ) -> events.Reread | None:
-        """
-        Return the next ``Reread`` request, or None if no batch follows ``step_end``.
-        """
-        # A batch can start at MAX_SEQ, and SQLite cannot represent the next number.
-        if request.last is None or step_end >= request.last:
-            return None
-        (next_first,) = self._select_signed_batches(
-            "min(first)", request.feed, step_end + 1, request.last
-        ).fetchone()
-        return replace(request, first=next_first) if next_first else None
-
-    def _select_signed_batches(
-        self, columns: str, signed: FeedId, first: int, last: int, suffix: str = ""
-    ) -> sqlite3.Cursor:
-        """Query the batches that start within a range, in all branches of a feed."""
-        return self.database.execute(
-            f"SELECT {columns} FROM feeds CROSS JOIN runs ON feed = feeds.id"
-            f" WHERE author = ? AND signed = ? AND first BETWEEN ? AND ? {suffix}",
-            (signed.author, to_signed(signed.epoch), first, last),
-        )
-
-    def _reread_range(self, signed: FeedId, seq: int) -> tuple[int, int]:
-        """
-        Return the range of batches to decode again.
-
-        The range runs from the batch that contains ``seq`` to the feed's last batch.
-        Each of these two batches is identified by its first sequence number.
-        """
-        (containing_first,) = self._select_signed_batches(
-            "min(first)", signed, seq - MAX_BATCH_ENTRIES, seq, f"AND last >= {seq}"
-        ).fetchone()
-        first = containing_first or seq
-        (last,) = self._select_signed_batches(
-            "max(first)", signed, first, MAX_SEQ
-        ).fetchone()
-        return first, last or 0
-
-    def _reread_step_end(self, signed: FeedId, first: int, last: int) -> int:
-        """
-        Return where to end one size-limited step of decoding stored batches again.
-
-        The step covers the batches that start at or before the returned sequence
-        number.
-        """
-        step_end = min(first + MAX_ENTRIES_PER_STEP, last)
-        size = 0
-        for batch_first, batch_size in self._select_signed_batches(
-            "first, length(encoded)", signed, first, step_end, "ORDER BY first"
-        ).fetchall():
-            size += batch_size
-            if size >= MAX_BYTES_PER_STEP:
-                return int(batch_first)
-        return step_end
-
-    def _decode_again(
-        self, request: events.Reread, first: int, last: int
-    ) -> Iterator[tuple[int, ChatMessage]]:
-        """Yield each message in a range of batches, with the row ID of its feed."""
-        rows = self._select_signed_batches(
-            "feed, epoch, encoded", request.feed, first, last, "ORDER BY first"
-        ).fetchall()
-        feed_rows = {}
-        batches = []
-        for feed_row, epoch, encoded in rows:
-            feed_id = request.feed._replace(epoch=to_unsigned(epoch))
-            feed_rows[feed_id] = feed_row
-            # A corrupt batch can be skipped, because it will be fetched again.
-            with suppress(DecodeError):
-                batch = Batch.parse(encoded).with_feed(feed_id)
-                batch.entries()
-                batches.append(batch)
-        for message in request.read(batches, self._stored_tip):
-            yield feed_rows[message.id.feed], message
-
-    def _stored_tip(self, feed: FeedId, last: int) -> bytes | None:
-        """Return the hash of the stored batch that ends at entry ``last``, if any."""
-        tip: bytes | None = fetch_value(
-            self.database,
-            "SELECT tip FROM feeds CROSS JOIN runs ON feed = feeds.id"
-            " WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ? AND last = ?",
-            feed.author,
-            to_signed(feed.epoch),
-            last - MAX_BATCH_ENTRIES,
-            last,
-            last,
-        )
-        return tip
 
     def _stored_kind(self, feed_row: int, message: ChatMessage) -> str | None:
         """
@@ -933,8 +842,6 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
             write_people(database, fact)
         case PersistReplicas() | PersistEviction():
             write_file_fact(database, fact)
-        case events.RereadsFinished():
-            set_mark(database, "unsettled", 0)
         case RoomRecord():
             _write_room_record(database, fact)
 
@@ -948,21 +855,33 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
     # whether it still counts after its author's removal from the team.
     place = author.hex() if change and change.is_copy else record.id
     digest = sha256(f"{place} {record.kind} ".encode() + record.body).digest()
+    room_key = None if is_change else try_decode(record.body, RoomKey)
+    columns = {
+        "hash": digest,
+        "author": author,
+        "epoch": to_signed(epoch),
+        "seq": seq,
+        "kind": record.kind,
+        "room": room_of(record),
+        "grant": None if room_key is None else room_key.by,
+        "key_hash": None if room_key is None else room_key.envelope.sum,
+        "body": record.body,
+    }
+    if record.kind == EntryKind.ROOM_KEY:
+        database.execute(
+            f"UPDATE room_records SET is_replaced = 1 WHERE {IS_ROOM_KEY}"
+            " AND room = :room AND grant_id = :grant AND author = :author"
+            " AND is_replaced = 0",
+            columns,
+        )
     database.execute(
         """
-        INSERT INTO room_records (hash, author, epoch, seq, kind, room, body)
-        VALUES (?, ?, ?, ?, ?, ?, ?)
-        ON CONFLICT DO UPDATE SET epoch = excluded.epoch, seq = excluded.seq
+        INSERT INTO room_records
+            (hash, author, epoch, seq, kind, room, grant_id, key_hash, body)
+        VALUES (:hash, :author, :epoch, :seq, :kind, :room, :grant, :key_hash, :body)
+        ON CONFLICT DO UPDATE SET epoch = :epoch, seq = :seq, is_replaced = 0
         """,
-        (
-            digest,
-            author,
-            to_signed(epoch),
-            seq,
-            record.kind,
-            room_of(record),
-            record.body,
-        ),
+        columns,
     )
 
 

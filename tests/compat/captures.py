@@ -10,12 +10,12 @@ from msgspec import Struct, msgpack
 from gossipchat.chat import bodies
 from gossipchat.chat.attachments import FileRecord
 from gossipchat.chat.decoding import decode_payload
-from gossipchat.chat.encryption import Envelope, RoomKey, key_seq
+from gossipchat.chat.encryption import Envelope, RoomKey, key_id_in
 from gossipchat.chat.entries import AuthorIntroduction, BroadcastPayload, EntryKind
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile
 from gossipchat.chat.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.shared_items import ItemKind, decode_items
+from gossipchat.chat.shared_items import ItemKind, SharedRoomKeys, decode_items
 from gossipchat.files.messages import TransferMessage, decode_message
 from gossipchat.identity.roster.statements import RosterStatement, Team
 from gossipchat.identity.statements import NameStatement
@@ -172,6 +172,7 @@ _BODY_TYPES: dict[EntryKind, type] = {
     EntryKind.BROADCAST: BroadcastPayload,
     EntryKind.ROOM_KEY: RoomKey,
     EntryKind.ROOM_SNAPSHOT: RoomKey,
+    EntryKind.ROOM_HISTORY: Envelope,
     EntryKind.HANDOVER: Envelope,
     EntryKind.FILE: FileRecord,
 }
@@ -186,20 +187,20 @@ def _decode_batch(data: bytes) -> object:
         "prev": batch.prev,
         "tip": verify_batch(batch),
         "entries": [
-            [EntryKind(entry.kind), entry, _decode_body(entry)]
+            [EntryKind(entry.kind), entry, _decode_body(batch, entry)]
             for entry in batch.entries()
         ],
     }
 
 
-def _decode_body(entry: Entry) -> object:
+def _decode_body(batch: Batch, entry: Entry) -> object:
     if not entry.body:
         return None
     match kind := EntryKind(entry.kind):
         case EntryKind.MESSAGE:
             return decode_payload(entry.body)
         case EntryKind.ROOM_MESSAGE:
-            return {"key_seq": key_seq(entry.body)}
+            return {"key": key_id_in(entry.body, batch.signed)}
         case EntryKind.ROOM_CHANGE:
             change = msgpack.decode(entry.body, type=RoomChange)
             statement = RoomStatement.parse(change)
@@ -217,6 +218,8 @@ def _decode_plaintext(data: bytes) -> object:
         return decode_payload(data)
     if "items" in keys:
         return decode_items(data)
+    if "keys" in keys:
+        return msgpack.decode(data, type=SharedRoomKeys)
     return msgpack.decode(data, type=RoomSnapshot)
 
 
@@ -286,7 +289,8 @@ TYPES: dict[str, set[str]] = {
     "hello-mac": {"HelloMac"},
     "transfer": _names(TransferMessage),
     "batch": _members(EntryKind) | _names(bodies.SendableBody) | {"Attachment"},
-    "plaintext": _members(ItemKind) | {"MessagePayload", "RoomSnapshot"},
+    "plaintext": _members(ItemKind)
+    | {"MessagePayload", "RoomSnapshot", "SharedRoomKeys"},
     "statement": _names(get_type_hints(RosterStatement)["body"]),
     "cluster-key": {"ClusterKey"},
     "invite-code": {"JoinCode"},

@@ -42,6 +42,7 @@ from gossipchat.chat.entries import (
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.room_roster import RoomStatement
+from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
 from gossipchat.files.reference import MAX_FILE_BYTES
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
@@ -369,10 +370,17 @@ class Attacker:
         """
         Return a new encryption key for the attacker's private room or an unknown room.
         """
-        _, room_key = self._new_room_key(pad=size)
+        _, room_key = self._new_room_key(pad=self.rng.choice([1, size]))
         if self.rng.random() < 0.5:
             room_key = replace(room_key, room=self.rng.randbytes(32))
         return msgpack.encode(room_key)
+
+    def room_history(self, size: int) -> bytes:
+        """Return invented keys of the attacker's private room or an unknown room."""
+        room = self.rng.choice([self._room.id, self.rng.randbytes(32)])
+        count = min(size // 34, MAX_ROOM_KEYS_PER_ENTRY)
+        keys = [self.rng.randbytes(32) for _ in range(count)]
+        return write_room_keys(self._cipher, room, keys, [self.target.key]).body
 
     def room_snapshot(self, size: int) -> bytes:
         """
@@ -485,8 +493,7 @@ class Attacker:
         room_id = creation.signed.team_id
         parts = [RoomSnapshot(name=f"&{self._word()}")]
         for _ in range(topics):
-            keys = tuple(self.rng.randbytes(32) for _ in range(400))
-            parts.append(RoomSnapshot(topic=costly_text(self.rng, 10_000), keys=keys))
+            parts.append(RoomSnapshot(topic=costly_text(self.rng, 10_000)))
         snapshots = [
             self._cipher.make_envelope(room_id, [self.target.key], plaintext)[1]
             for plaintext in map(msgpack.encode, parts)
@@ -542,6 +549,7 @@ _ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
     EntryKind.ROOM_MESSAGE: Attacker.room_message,
     EntryKind.ROOM_KEY: Attacker.room_key,
     EntryKind.ROOM_SNAPSHOT: Attacker.room_snapshot,
+    EntryKind.ROOM_HISTORY: Attacker.room_history,
     EntryKind.ROOM_CHANGE: Attacker.room_change,
     UNKNOWN_KIND: Attacker.message,
 }

@@ -36,7 +36,7 @@ def test_idle_node_releases_a_held_reply_when_the_causal_wait_expires() -> None:
 def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
     node = node_with_held_reply()
 
-    step = events.RereadDone(messages=(), remaining=None, has_held_replies=True)
+    step = events.RereadDone(messages=(), has_held_replies=True)
     node.feed(step, after=1.5)
 
     assert run_until_wait_ends(node) == 3.5

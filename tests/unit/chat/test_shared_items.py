@@ -18,7 +18,6 @@ from gossipchat.chat.shared_items import (
     deletion_secret_item,
     message_key_item,
     read_handover,
-    room_key_item,
     write_handover,
 )
 from gossipchat.identity.people import People
@@ -33,7 +32,6 @@ KEY = bytes(range(32))
 MUTE = SharedItem(ItemKind.PREFERENCE, b"mute #ops", b"1", version=NOW_MS)
 KEYS = [
     message_key_item(EntryId(DEVICE, 1, 2), KEY),
-    room_key_item(b"room", KEY),
     deletion_secret_item(DEVICE, KEY),
 ]
 

@@ -162,7 +162,7 @@ def test_account_cannot_avoid_a_kick_by_using_up_the_nodes_quota_of_room_changes
     shared.invite(shared.alice, shared.eve, history=False)
     own_room = shared.wait(shared.eve.create_private_room("&mine"))
     # This stands for thousands of rooms that Eve has created and left.
-    shared.node.peer.chat.private_rooms.local_change_bytes = MAX_LOCAL_CHANGE_BYTES // 2
+    shared.node.peer.chat.private_rooms.local_change_bytes = MAX_LOCAL_CHANGE_BYTES
 
     with pytest.raises(RefusedError, match="limit on membership changes"):
         shared.wait(shared.eve.create_private_room("&more"))

@@ -119,10 +119,8 @@ class Target:
                         waiting.append(chat.Persisted(number, first_n=1))
                     case chat.LoadRoom():
                         waiting.append(chat.RoomLoaded())
-                    case chat.LoadKeys():
-                        waiting.append(chat.KeysLoaded())
                     case chat.Reread():
-                        waiting.append(chat.RereadDone((), remaining=None))
+                        waiting.append(chat.RereadDone(()))
                     case StartTimer(key, 0):
                         waiting.append(TimerFired(key))
                     case Notify(HandlingFailed(exc=exc)):

@@ -9,6 +9,7 @@ import sqlite3
 from collections import deque
 from collections.abc import Iterable, Sequence
 from itertools import count
+from math import inf
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -48,7 +49,7 @@ from gossipchat.store import startup
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
-from gossipchat.store.room_records import load_keys, load_room
+from gossipchat.store.room_records import load_room
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, RoomName
 from tests.room_statements import entry_of, sign_under
@@ -82,6 +83,7 @@ class Node:
         effects: Every event and effect so far, in order.
         is_disk_full: Whether writes fail.
         runs_rereads: Whether rereads are carried out.
+        key_searches_left: How many more searches for room keys to share get a response.
     """
 
     def __init__(
@@ -117,11 +119,13 @@ class Node:
 
     # --- Running the state machines ---------------------------------------------------
 
-    def start(self) -> None:
+    def start(self, *, continues_feed: bool = True) -> None:
         """Restart as if after a crash, keeping nothing but the database."""
         self.runs_rereads = True
+        self.key_searches_left = inf
         state = startup.read_state(self.database, WALL, 0, self.key)
-        self.author = Author(self.signing_key, next(TICKS), resume=state.local_end)
+        resume = state.local_end if continues_feed else None
+        self.author = Author(self.signing_key, next(TICKS), resume=resume)
         self.log = Replication(
             self.key,
             ReplicationConfig(),
@@ -176,9 +180,9 @@ class Node:
                 | events.OpenMessages()
             ):
                 return [self._run_team_step(item)]
-            case events.LoadKeys():
-                return [load_keys(self.database, item)]
-            case events.RememberRoom() | events.RereadsFinished() | PersistPeople():
+            case events.FindRoomKeys():
+                return self._find_room_keys(item)
+            case events.RememberRoom() | PersistPeople():
                 write_fact(self.database, item)
             case effects.Rename():
                 self.tables.rename(item)
@@ -208,6 +212,12 @@ class Node:
         if self.is_disk_full:
             return [events.PersistFailed(request.number, "the disk is full")]
         return [self.tables.put(request)]
+
+    def _find_room_keys(self, request: events.FindRoomKeys) -> list[events.Event]:
+        if self.key_searches_left <= 0:
+            return []
+        self.key_searches_left -= 1
+        return [self.tables.room_keys.find_keys(request)]
 
     def _run_team_step(self, request: Any) -> events.Event:
         if isinstance(request, events.ApplyRemoval):

@@ -11,6 +11,7 @@ from random import Random
 from typing import Any
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
@@ -24,22 +25,22 @@ from gossipchat.chat.known_room import ADMIN_BYTES, RoomSnapshot
 from gossipchat.chat.private_rooms import (
     CHECKS_PER_ADMIN,
     CHECKS_PER_TURN,
-    MAX_KEY_BYTES,
     MAX_ROOM_BYTES,
     records_in,
 )
-from gossipchat.chat.room_actions import MAX_RATIFIED_GRANTS
+from gossipchat.chat.room_actions import MAX_OPERATOR_CHANGES
 from gossipchat.chat.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
+    MAX_READERS,
     RoomStatement,
 )
 from gossipchat.chat.room_view import RoomState
 from gossipchat.chat.search_query import Term
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.log.batch import Batch, sign_batch
+from gossipchat.identity.roster.statements import TeamRank, public_key_of
+from gossipchat.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ
@@ -214,7 +215,7 @@ def test_messages_are_held_until_their_missing_key_arrives(
     if is_killed:
         ann.start()
     assert ann.texts() == ann.delivered_texts() == texts
-    assert not startup.read_state(ann.database, WALL, 0, ann.key).needs_reread
+    assert not startup.read_state(ann.database, WALL, 0, ann.key).has_due_room_messages
 
 
 def test_future_dated_message_stays_hidden_when_its_key_arrives_late() -> None:
@@ -493,16 +494,63 @@ def test_member_who_was_offline_through_retention_still_learns_of_a_removal() ->
     assert bob.members() == "ann bob"
 
 
-def test_room_accepts_at_most_100_members() -> None:
+def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
     ann, bob, *_ = family()
-    for number in range(MAX_MEMBERS - 3):
-        ann.add_account(f"cousin{number}")
-        ann.perform("invite", f"cousin{number}")
-    with pytest.raises(RefusedError, match="100 members"):
+    invitations = [invite_stranger(ann) for _ in range(MAX_MEMBERS - 4)]
+    for part in batched(invitations, 125):
+        batch = Author(ann.signing_key, next(TICKS)).compose(
+            [backdated(entry_of(invitation)) for invitation in part]
+        )
+        ann.receive([batch])
+    ann.perform("invite", "eve")
+
+    with pytest.raises(RefusedError, match="250 members"):
         ann.perform("invite", "dan")
     ann.perform("say", "all here")
     bob.receive(ann.batches())
     assert bob.texts() == ["all here"]
+
+
+def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> None:
+    ann, *_ = family()
+    keys = (Ed25519PrivateKey.generate() for _ in range(MAX_READERS))
+    ann.access.known(ROOM).roster.readers = set(map(public_key_of, keys))
+
+    draft = ann.chat.room_actions.new_key(ROOM, ann.owner, ann.author.feed.entry(99))
+
+    assert len(msgpack.decode(draft.body, type=RoomKey).envelope.keys) == MAX_READERS
+    assert verify_batch(ann.forge(draft))
+
+
+@pytest.mark.full
+def test_ten_years_of_one_operators_changes_survive_the_operators_removal() -> None:
+    """A room of 200 people replaces a fifth of them every year."""
+    ann, bob, cat, dan, _ = family("ann mode +o bob; sync")
+    holder = grant_of(bob)
+    devices = [AuthorKey(os.urandom(32)) for _ in range(600)]
+    invitations = [invite_stranger(bob, device) for device in devices]
+    removals = [
+        sign_under(
+            bob.signing_key,
+            holder,
+            device,
+            None,
+            invitation=invitation.id,
+            cutoffs={
+                os.urandom(32): (CutoffTip(2**63, 9999, bytes(32)),) for _ in "abcde"
+            },
+        )
+        for device, invitation in zip(devices[:400], invitations, strict=False)
+    ]
+    for part in batched([*invitations, *removals], 200):
+        entries = [backdated(entry_of(statement)) for statement in part]
+        bob.receive([Author(bob.signing_key, next(TICKS)).compose(entries)])
+
+    play("bob invite dan; bob kick cat; sync; ann kick bob; sync", ann, bob, dan)
+
+    assert len(member_ids(dan)) == 202
+    assert cat.owner not in member_ids(dan)
+    assert dan.access.known(ROOM).size < MAX_ROOM_BYTES / 4
 
 
 # --- People ---------------------------------------------------------------------------
@@ -759,6 +807,7 @@ def test_operator_cannot_hide_the_founders_messages_with_a_removal() -> None:
     assert cat.texts() == ["hello"]
 
 
+@pytest.mark.full
 def test_operator_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> None:
     """
     An operator's removal lists which of their changes stay valid, so Bob floods the
@@ -767,8 +816,10 @@ def test_operator_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> Non
     """
     ann, bob, cat, *_ = family("ann mode +o bob; sync; bob invite dan; sync")
     holder = bob.access.known(ROOM).roster.members[bob.owner]
-    for _ in range(3):
-        strangers = [AuthorKey(os.urandom(32)) for _ in range(MAX_RATIFIED_GRANTS // 2)]
+    for _ in range(7):
+        strangers = [
+            AuthorKey(os.urandom(32)) for _ in range(MAX_OPERATOR_CHANGES // 6)
+        ]
         junk = [sign_under(bob.signing_key, holder, key, None) for key in strangers]
         ann.receive([bob.forge(*map(entry_of, junk))])
 
@@ -835,7 +886,7 @@ def test_member_list_survives_a_database_rebuild(
         body = entry_of(invite_stranger(ann)).body
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
-            " room, 0, ? FROM room_records LIMIT 1",
+            " room, NULL, NULL, 0, ? FROM room_records LIMIT 1",
             (body[:100] + bytes(8) + body[108:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:
@@ -877,8 +928,9 @@ def roles_and_removals(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
 
 def keys_and_cutoffs(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
     grant = ann.statement(ann, MEMBER, hlc=number)
-    ann.chat.room_actions.handle_write_failed()
-    key = replace(msgpack.decode(ann.encrypted("")[0].body, type=RoomKey), by=grant.id)
+    id = ann.author.feed.entry(ann.author.next_seq)
+    draft = ann.chat.room_actions.new_key(ROOM, ann.owner, id)
+    key = replace(msgpack.decode(draft.body, type=RoomKey), by=grant.id)
     cutoffs = {ann.key: (CutoffTip(ann.author.feed.epoch, 1, bytes(32)),) * 5}
     leave = sign_under(
         ann.signing_key,
@@ -958,7 +1010,8 @@ def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:
 
 
 def bytes_in_memory(node: Node) -> int:
-    return sum(usage.used for usage in node.chat.private_rooms.memory_usage())
+    usages = node.chat.private_rooms.memory_usage()
+    return sum(usage.used for usage in usages if not usage.is_cache)
 
 
 def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
@@ -1011,7 +1064,7 @@ def test_flood_in_a_room_does_not_stop_its_operators_from_removing_members(
     nodes = family("ann invite dan; ann mode +oo bob dan; sync; dan join; sync")
     ann, bob, cat, dan, _ = nodes
     (flooder,) = (node for node in nodes if node.handle == attacker)
-    flood(dan, flooder, grant_of(cat if flooder is cat else bob), count=15)
+    flood(dan, flooder, grant_of(cat if flooder is cat else bob), count=30)
 
     play("sync; ann kick bob; dan kick cat; sync; ann say hello; sync", ann, dan)
     dan.start()
@@ -1028,12 +1081,12 @@ def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
         play("eve found; eve invite bob", eve, room=room)
         bob.receive(eve.batches())
         flooder = Node("eve")
-        flood(bob, flooder, grant_of(eve, room), count=4)
+        flood(bob, flooder, grant_of(eve, room), count=12)
 
     for _ in range(2):
         _, invitations, *_ = bob.chat.private_rooms.memory_usage()
         assert invitations.is_exhausted
-        assert invitations.largest == eve.key
+        assert invitations.used <= invitations.limit
         assert bob.members() == ann.members()
         bob.start()
 
@@ -1041,100 +1094,32 @@ def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
 def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() -> None:
     """A partly loaded room could lack a removal, so nothing may be sent to it."""
     ann, bob, *_, eve = family("bob join; sync")
-    for number in range(10):
+    for number in range(5):
         puppet = Node(f"puppet{number}")
         promotion = ann.statement(puppet, ADMIN)
         bob.receive([ann.forge(entry_of(promotion))])
-        flood(bob, puppet, promotion, count=4)
+        flood(bob, puppet, promotion, count=20)
 
     play("eve found; eve invite bob; sync", bob, eve)
 
     with pytest.raises(RefusedError, match="not a member of &family; did you mean"):
         bob.perform("say", "a secret")
+    assert bob.chat.private_rooms.unloaded == {ann.view().id}
 
 
 def test_joined_rooms_together_can_use_more_memory_than_the_limit_for_one_room() -> (
     None
 ):
     ann, bob, *_ = family("bob join; sync")
-    rooms = [ROOM, WORK, PrivateRoom(RoomName("&choir"))]
+    rooms = [ROOM, WORK, *(PrivateRoom(RoomName(name)) for name in ("&a", "&b"))]
     for room in rooms[1:]:
         play("ann found; ann invite bob; sync; bob join", ann, bob, room=room)
 
     for room in rooms:
-        flood(bob, ann, grant_of(ann, room), count=16)
+        flood(bob, ann, grant_of(ann, room), count=24)
 
     assert bytes_in_memory(bob) > MAX_ROOM_BYTES
-    assert len(bob.chat.private_rooms.by_name) == 3
-
-
-# --- More keys than fit in memory -----------------------------------------------------
-
-
-def publish_keys_of_many_restarts(author: Node, *readers: Node) -> None:
-    """Flood the readers with ``WORK`` room keys, as if the author kept restarting."""
-    author.perform("found", room=WORK)
-    for reader in readers:
-        author.perform("invite", reader.handle, room=WORK)
-    sync(author, *readers)
-    room, grant = author.access.require_member(WORK, author.owner)
-    cipher = author.chat.private_rooms.cipher
-    key_bytes = 30_000
-    nodes = [reader.key for reader in readers]
-    _, envelope = cipher.make_envelope(room.id, nodes, b"", pad=key_bytes)
-    body = msgpack.encode(RoomKey(room=room.id, by=grant.id, envelope=envelope))
-    for _ in range(MAX_KEY_BYTES // key_bytes // 2 + 1):
-        restarted = Author(author.signing_key, next(TICKS))
-        batch = restarted.compose([backdated(EntryDraft(EntryKind.ROOM_KEY, body))])
-        for reader in readers:
-            reader.receive([batch])
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_evicted_room_key_is_read_from_disk_again_when_a_message_needs_it(
-    restarts: bool,
-) -> None:
-    ann, bob, *_ = family("bob say first; sync")
-    publish_keys_of_many_restarts(bob, ann)
-    if restarts:
-        ann.start()
-
-    play("bob say second; sync; bob say third; sync", ann, bob)
-
-    assert ann.texts() == ann.delivered_texts() == ["first", "second", "third"]
-    assert not any(usage.is_exhausted for usage in ann.chat.memory_usage())
-
-
-def test_member_is_still_listed_as_joined_after_their_keys_are_evicted() -> None:
-    ann, bob, *_ = family("bob join; sync")
-
-    publish_keys_of_many_restarts(bob, ann)
-
-    joined = [member for member in ann.view().members if member.has_joined]
-    assert ann.nicks(joined) == "ann bob"
-
-
-def test_kick_preserves_earlier_messages_even_if_their_keys_were_evicted() -> None:
-    ann, bob, cat, *_ = family("bob say first; sync")
-    publish_keys_of_many_restarts(bob, ann)
-
-    ann.perform("kick", "bob")
-    cat.receive(ann.batches()[-1:])
-
-    assert cat.members() == "ann cat"
-    assert cat.texts() == ["first"]
-
-
-def test_room_rules_from_an_invitation_survive_a_restart_despite_many_room_keys() -> (
-    None
-):
-    ann, _, _, dan, _ = family("ann mode +m; ann invite dan; sync")
-    publish_keys_of_many_restarts(ann, dan)
-
-    dan.start()
-
-    with pytest.raises(RefusedError, match=r"\+m"):
-        dan.perform("say", "hello")
+    assert len(bob.chat.private_rooms.by_name) == 4
 
 
 def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:

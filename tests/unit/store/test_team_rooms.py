@@ -7,7 +7,7 @@ from msgspec import msgpack
 
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.known_room import RoomSnapshot
+from gossipchat.chat.known_room import VOUCHED_BYTES, RoomSnapshot
 from gossipchat.chat.room_view import RoomState
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import TeamRank
@@ -446,7 +446,7 @@ def test_non_operator_cannot_make_a_new_member_accept_a_forged_invitation(
     bob, dan = office.nodes.pop("bob"), office["dan"]
     forged = phone.statement(bob, TeamRank.MEMBER, grant_fields={"admission": 1})
     snapshot = snapshot_for(
-        dan, bob, RoomSnapshot(name="&family", vouched=(forged.id,))
+        dan, bob, RoomSnapshot(name="&family", vouched=(forged.id[:VOUCHED_BYTES],))
     )
     dan.receive([bob.forge(snapshot_entry(snapshot), entry_of(forged))])
 

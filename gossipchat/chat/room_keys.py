@@ -1,0 +1,175 @@
+"""
+Decrypt the messages of private rooms, with keys from memory or from disk.
+
+Room keys are stored in the database, and the recently used ones are cached here. A
+message whose key is not in the cache is stored undecrypted. The store then looks up the
+key and *rereads* the message (see ``store.room_keys``). It does the same if the key
+arrives after the message, or if the sender's standing in the room changes.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+
+from gossipchat.chat.encryption import KeyId, MessageCipher, NodeCipher, RoomKey
+from gossipchat.chat.events import KeyOwner, Reread, RereadDone, RoomSender
+from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.room_decryption import decrypt_entry, decrypt_stored, key_id_of
+from gossipchat.chat.state import ChatState
+from gossipchat.effects import BackfillRequest, Gap
+from gossipchat.log.batch import Batch
+from gossipchat.memory import MIB, LruCache
+from gossipchat.types import BoundedDict, EntryId, FeedId
+
+MAX_CACHE_BYTES = 6 * MIB
+"""Memory for the cached keys of all rooms."""
+
+CACHED_KEY_BYTES = 1500
+"""Approximate memory for a cached key."""
+
+STANDINGS_PER_STEP = 128
+"""Maximum number of senders whose standing is reported in one ``Reread``."""
+
+MAX_BACKFILLED_KEYS = 3
+"""Maximum number of keys per feed that are backfilled ahead of the surrounding entries.
+Each one adds a gap to the feed, and a feed can have only a few gaps."""
+
+
+class RoomKeys:
+    """
+    The cache of room keys, and the requests for messages that need a key from disk.
+
+    Args:
+        state: The shared chat state.
+        cipher: This node's cipher.
+        owner_of: Returns whose keys a sender publishes, or None if that is unknown. It
+            must be thread-safe.
+        has_due_messages: Whether the store has messages to reread from an earlier run.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        cipher: NodeCipher,
+        owner_of: Callable[[RoomSender], KeyOwner | None],
+        *,
+        has_due_messages: bool,
+    ) -> None:
+        self._state = state
+        self._cipher = cipher
+        self._owner_of = owner_of
+        self.cache = LruCache[KeyId, MessageCipher | RoomKey](
+            "room_keys", MAX_CACHE_BYTES
+        )
+        """The recent keys. Each is unwrapped when the first message needs it."""
+        self.has_due_messages = has_due_messages
+        """Whether the store may have messages to reread."""
+        self._unreported: dict[RoomSender, None] = {}
+        """The senders whose standing the store has yet to be told."""
+        self._in_progress: Reread | None = None
+        self._requested = BoundedDict[FeedId, list[int]]()
+
+    # --- New messages -----------------------------------------------------------------
+
+    def add(self, id: EntryId, room_key: RoomKey, secret: bytes = b"") -> None:
+        """Cache a published key, with its ``secret`` if another node has shared it."""
+        key_id = KeyId(entry=id, tag=room_key.tag)
+        if secret:
+            self._cache_cipher(MessageCipher(secret, id, room_key))
+        elif self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
+            self.cache.put(key_id, room_key, CACHED_KEY_BYTES)
+
+    def decrypt(self, batch: Batch, seq: int) -> ChatMessage | None:
+        """Decrypt entry ``seq`` of a batch, or return None to leave it to the store."""
+        key_id = key_id_of(batch, batch.entries()[seq - batch.first])
+        cipher = None if key_id is None else self._cached_cipher(key_id)
+        if cipher is None:
+            return None
+        owner = self._owner_of(
+            RoomSender(room=cipher.room, grant=cipher.grant, author=batch.feed.author)
+        )
+        # Only the store can check a former member's message against the cutoff.
+        if owner is None or owner.standing.cutoffs is not None:
+            return None
+        sender_of = self._state.people.sender_of
+        return decrypt_entry(sender_of, owner, cipher, batch, seq, is_valid=True)
+
+    def _cached_cipher(self, key_id: KeyId) -> MessageCipher | None:
+        cached = self.cache.get(key_id)
+        if not isinstance(cached, RoomKey):
+            return cached
+        secret = self._cipher.unwrap_room_key(key_id.entry.author, cached)
+        if not secret:
+            self.cache.pop(key_id)
+            return None
+        cipher = MessageCipher(secret, key_id.entry, cached)
+        self._cache_cipher(cipher)
+        return cipher
+
+    def _cache_cipher(self, cipher: MessageCipher) -> None:
+        self.cache.put(cipher.id, cipher, CACHED_KEY_BYTES)
+
+    def request_missing(self, batch: Batch) -> list[BackfillRequest]:
+        """
+        Request the keys that a batch needs, ahead of the rest of its feed's history.
+        """
+        log = self._state.log
+        contiguous_end = log.contiguous_end(batch.feed)
+        if contiguous_end >= batch.first:
+            return []  # The common case.
+        requested = self._requested.get(batch.feed, ())
+        pending = [seq for seq in requested if seq > contiguous_end]
+        requests = []
+        for entry in reversed(batch.entries()):
+            key_id = key_id_of(batch, entry)
+            seq = 0 if key_id is None else key_id.entry.seq
+            if not 0 < seq < batch.first or log.holds(batch.feed.entry(seq)):
+                continue
+            if seq not in pending and len(pending) < MAX_BACKFILLED_KEYS:
+                pending.append(seq)
+                self._requested.put(batch.feed, pending)
+                gap = Gap(feed=batch.feed, first=seq, last=seq)
+                requests.append(BackfillRequest((gap,)))
+        return requests
+
+    # --- Stored messages --------------------------------------------------------------
+
+    def report(self, sender: RoomSender) -> None:
+        """Tell the store a sender's standing, which is new or has changed."""
+        self._unreported[sender] = None
+
+    def forget(self, sender: RoomSender) -> None:
+        """Cancel the report about a sender whose room is no longer in memory."""
+        self._unreported.pop(sender, None)
+
+    def next_reread(self) -> Reread | None:
+        """Return the next request to decrypt stored messages, unless one is running."""
+        has_work = self.has_due_messages or self._unreported
+        if self._in_progress is not None or not has_work:
+            return None
+        standings = []
+        for sender in list(islice(self._unreported, STANDINGS_PER_STEP)):
+            del self._unreported[sender]
+            owner = self._owner_of(sender)
+            if owner is not None:
+                standings.append((sender, owner.digest()))
+        state = self._state
+        self.has_due_messages = False
+        self._in_progress = Reread(
+            standings=tuple(standings),
+            owner_of=self._owner_of,
+            unwrap=self._cipher.unwrap_room_key,
+            read=partial(decrypt_stored, state.people.sender_of, state.reference_ms),
+            wall_ms=state.wall_ms,
+        )
+        return self._in_progress
+
+    def handle_reread_done(self, done: RereadDone) -> None:
+        """Handle the store's response to a ``Reread``."""
+        if done.failed and self._in_progress is not None:
+            for sender, _ in self._in_progress.standings:
+                self.report(sender)
+        self._in_progress = None
+        self.has_due_messages |= done.has_more or done.failed
+        for cipher in done.ciphers:
+            self._cache_cipher(cipher)

@@ -1,0 +1,362 @@
+"""Tests for the lifetime, sharing and late arrival of the keys of private rooms."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+from msgspec import msgpack
+
+from gossipchat import effects
+from gossipchat.chat import events
+from gossipchat.chat.encryption import RoomKey
+from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.handovers import RETRY_DELAY
+from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.log.batch import Batch
+from gossipchat.store import startup
+from gossipchat.store.tables import LogTables
+from gossipchat.types import EntryId, batched
+from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
+from tests.unit.store.test_private_rooms import family
+from tests.unit.store.test_team_rooms import Office
+
+MANY_KEYS = 2 * MAX_ROOM_KEYS_PER_ENTRY + 10
+"""A number of keys that takes three entries to share."""
+
+
+def written(node: Node, kind: EntryKind) -> dict[EntryId, bytes]:
+    """Return the bodies of a node's own entries of one kind, by their signed IDs."""
+    return {
+        batch.signed.entry(seq): entry.body
+        for batch in node.batches()
+        for seq, entry in enumerate(batch.entries(), batch.first)
+        if batch.feed.author == node.key and entry.kind == kind
+    }
+
+
+def key_count(node: Node) -> int:
+    return len(written(node, EntryKind.ROOM_KEY))
+
+
+def write_with_new_keys(node: Node, count: int) -> tuple[list[Batch], list[str]]:
+    """Sign messages that each have a key of their own, as after years of changes."""
+    texts = [f"message {number}" for number in range(count)]
+    actions = node.chat.room_actions
+    batches = []
+    for part in batched(texts, 100):
+        drafts: list[EntryDraft] = []
+        for text in part:
+            id = node.author.feed.entry(node.author.next_seq + len(drafts))
+            drafts.append(actions.new_key(ROOM, node.owner, id))
+            drafts += node.encrypted(text)
+        batches.append(node.forge(*drafts))
+    return batches, texts
+
+
+def restored_from(node: Node, snapshot: sqlite3.Connection) -> Node:
+    """Start a node from a disk snapshot, which it cannot tell from its own disk."""
+    restored = Node(node.handle)
+    snapshot.backup(restored.database)
+    next_n = startup.resume_arrival_numbers(restored.database)
+    restored.tables = LogTables(restored.database, next_n, restored.key)
+    restored.start()
+    return restored
+
+
+# --- How long a key lasts -------------------------------------------------------------
+
+
+def test_key_outlives_restarts_until_the_members_change() -> None:
+    ann, bob, cat, *_ = family("bob say one; sync")
+    for text in ("two", "three"):
+        bob.start()
+        bob.perform("say", text)
+    assert key_count(bob) == 1
+
+    play("sync; ann kick cat; sync", ann, bob, cat)
+    bob.start()
+    play("bob say four; sync", ann, bob, cat)
+
+    assert key_count(bob) == 2
+    assert ann.texts() == ["one", "two", "three", "four"]
+    assert cat.texts() == ["one", "two", "three"]
+
+
+def test_restart_does_not_revive_a_key_that_a_former_member_has_received() -> None:
+    nodes = family("bob say one; sync; ann invite dan history; ann kick dan; sync")
+    _, bob, _, dan, _ = nodes
+    bob.start()
+    play("bob say two; sync", *nodes)
+    assert dan.texts() == ["one"]
+
+
+def test_restart_does_not_revive_a_key_that_an_unlinked_device_has_received() -> None:
+    office = Office("bob say one; sync")
+    phone = office.link("phone", to="ann")
+    office.play("sync; sync")
+    office.remove("phone", by_primary="ann")
+
+    office["bob"].start()
+    office.play("bob say two; sync")
+    phone.receive(office["ann"].batches())
+
+    assert phone.texts() == ["one"]
+
+
+def test_changes_to_people_outside_a_room_need_no_new_key() -> None:
+    office = Office("bob say one; sync")
+    office.link("phone", to="dan")
+    office.team.set_role("dan", TeamRank.ADMIN)
+    office.remove("dan")
+
+    office.play("bob say two")
+
+    assert key_count(office["bob"]) == 1
+
+
+def test_new_feed_gets_a_new_key() -> None:
+    ann, bob, *_ = family("bob say one; sync")
+    bob.start(continues_feed=False)
+    play("bob say two; sync", ann, bob)
+    assert key_count(bob) == 2
+    assert ann.texts() == ["one", "two"]
+
+
+def test_keys_with_the_same_id_in_several_branches_each_decrypt_their_messages() -> (
+    None
+):
+    """Bob's disk snapshot is restored three times, and each time he writes offline."""
+    ann, bob, cat, dan, _ = family()
+    with closing(sqlite3.connect(":memory:")) as snapshot:
+        bob.database.backup(snapshot)
+        lives = [bob, *(restored_from(bob, snapshot) for _ in range(3))]
+    texts = []
+    for number, life in enumerate(lives):
+        for text in (f"{number}a", f"{number}b"):
+            life.perform("say", text)
+            texts.append(text)
+    assert len({id for life in lives for id in written(life, EntryKind.ROOM_KEY)}) == 1
+
+    for life in lives:
+        ann.receive(life.batches())
+        cat.receive(reversed(life.batches()))
+    play("sync; ann invite dan history; sync", ann, cat, dan)
+
+    for node in (ann, cat, dan):
+        assert node.texts() == texts
+        assert sorted(node.delivered_texts()) == texts
+
+
+# --- Sharing the history --------------------------------------------------------------
+
+
+@pytest.mark.parametrize("is_newest_first", [False, True])
+def test_invitee_can_read_all_of_a_history_with_many_keys_and_pass_it_on(
+    is_newest_first: bool,
+) -> None:
+    ann, bob, _, dan, eve = family("bob join; sync")
+    batches, texts = write_with_new_keys(bob, MANY_KEYS)
+    ann.receive(batches)
+    ann.start()
+
+    play("ann invite dan history; ann mode +o dan", ann)
+    dan.receive(ann.batches()[:: -1 if is_newest_first else 1])
+    dan.start()
+    dan.perform("invite", "eve history")
+    eve.receive(dan.batches())
+
+    assert dan.texts() == eve.texts() == texts
+    assert len(written(ann, EntryKind.ROOM_HISTORY)) == 3
+
+
+def test_sharing_resumes_after_a_crash_and_is_not_repeated_afterward() -> None:
+    ann, bob, _, dan, _ = family("bob join; sync")
+    batches, texts = write_with_new_keys(bob, MANY_KEYS)
+    ann.receive(batches)
+    ann.key_searches_left = 2
+    ann.perform("invite", "dan history")
+    assert len(written(ann, EntryKind.ROOM_HISTORY)) == 2
+
+    ann.start()
+    count = len(written(ann, EntryKind.ROOM_HISTORY))
+    ann.perform("kick", "cat")
+    ann.perform("say", "later")
+    ann.start()
+
+    dan.receive(ann.batches())
+    assert dan.texts() == [*texts, "later"]
+    assert len(written(ann, EntryKind.ROOM_HISTORY)) == count
+
+
+def test_sharing_is_retried_after_a_failed_write() -> None:
+    ann, _, _, dan, _ = family("bob say one; sync")
+    ann.key_searches_left = 0
+    ann.perform("invite", "dan history")
+    (search,) = (each for each in ann.effects if isinstance(each, events.FindRoomKeys))
+    ann.key_searches_left = 99
+    ann.is_disk_full = True
+    ann.feed(search)
+    ann.is_disk_full = False
+
+    *_, retry = (each for each in ann.effects if isinstance(each, effects.StartTimer))
+    assert retry.delay == RETRY_DELAY
+    ann.feed(effects.TimerFired(retry.key))
+
+    dan.receive(ann.batches())
+    assert dan.texts() == ["one"]
+
+
+def test_invitee_gets_earlier_messages_that_reach_the_inviter_late() -> None:
+    ann, bob, _, dan, _ = family("bob say written offline")
+    play("ann invite dan history; sync", ann, dan)
+
+    sync(ann, bob, dan)
+
+    assert dan.texts() == ["written offline"]
+
+
+def test_keys_that_are_found_after_the_invitee_was_kicked_are_not_sent() -> None:
+    ann, _, _, dan, _ = family("bob say one; sync")
+    ann.key_searches_left = 0
+    play("ann invite dan history; ann kick dan; ann say secret", ann)
+    (search,) = (each for each in ann.effects if isinstance(each, events.FindRoomKeys))
+
+    ann.key_searches_left = 99
+    ann.feed(search)
+
+    dan.receive(ann.batches())
+    assert dan.texts() == []
+
+
+def test_member_cannot_obtain_another_rooms_key_by_publishing_its_hash() -> None:
+    """Eve copies the hash into her own room, and has Dan share that room's history."""
+    nodes = family("bob say secret; sync; ann invite dan history; sync")
+    _, bob, _, dan, eve = nodes
+    (body,) = written(bob, EntryKind.ROOM_KEY).values()
+    envelope = msgpack.decode(body, type=RoomKey).envelope
+    play("eve found; eve invite dan; eve mode +o dan", eve)
+    trap, grant = eve.access.require_member(ROOM, eve.owner)
+    copy = msgpack.encode(RoomKey(room=trap.id, by=grant.id, envelope=envelope))
+    dan.receive([*eve.batches(), eve.forge(EntryDraft(EntryKind.ROOM_KEY, copy))])
+    namesake = dan.access.readable_namesake(ROOM, dan.owner)
+    assert namesake is not None
+
+    dan.perform("invite", "bob history", room=namesake)
+
+    bob.receive(dan.batches())
+    rows = bob.database.execute("SELECT key_hash FROM room_secrets").fetchall()
+    assert rows
+    assert (envelope.sum,) not in rows
+
+
+def test_replacement_device_gets_all_keys_from_a_device_that_was_itself_sent_them() -> (
+    None
+):
+    office = Office("bob join; sync")
+    batches, texts = write_with_new_keys(office.nodes.pop("bob"), MANY_KEYS)
+    laptop = office["ann"]
+    laptop.receive(batches)
+    office.nodes = {"ann": laptop}
+    phone = office.link("phone", to="ann")
+    phone.receive(reversed(laptop.batches()))
+    phone.start()
+
+    del office.nodes["ann"]
+    tablet = office.link("tablet", to="ann")
+    tablet.receive(phone.batches())
+
+    assert phone.texts() == tablet.texts() == texts
+    assert tablet.chat.handovers.is_complete
+    assert not written(tablet, EntryKind.ROOM_HISTORY)
+
+
+def test_new_device_is_not_told_that_it_has_everything_before_the_room_keys() -> None:
+    office = Office("bob say one; sync")
+    laptop = office["ann"]
+    laptop.key_searches_left = 0
+    phone = office.link("phone", to="ann")
+    phone.receive(laptop.batches())
+    assert not phone.chat.handovers.is_complete
+
+    laptop.start()
+    phone.receive(laptop.batches())
+
+    assert phone.chat.handovers.is_complete
+    assert phone.texts() == ["one"]
+
+
+# --- Keys on disk ---------------------------------------------------------------------
+
+
+def test_startup_reads_one_key_per_sender_however_many_there_are() -> None:
+    ann, bob, *_ = family("bob join; sync")
+    before = startup.read_state(ann.database, WALL, 0, ann.key).records
+    ann.receive(write_with_new_keys(bob, 50)[0])
+
+    after = startup.read_state(ann.database, WALL, 0, ann.key).records
+
+    assert len(after) == len(before)
+
+
+def test_key_that_is_not_in_the_cache_is_read_from_disk() -> None:
+    ann, bob, *_ = family("bob say first; sync")
+    ann.chat.private_rooms.keys.cache.limit = 0
+    play("ann kick cat; ann say displaces the key", ann)
+
+    bob.perform("say", "second")
+    ann.receive(bob.batches())
+
+    assert ann.texts() == ["first", "displaces the key", "second"]
+    assert ann.delivered_texts() == ann.texts()
+
+
+def test_room_state_and_kicks_do_not_depend_on_cached_keys() -> None:
+    ann, bob, cat, *_ = family("bob say first; sync")
+    ann.chat.private_rooms.keys.cache.limit = 0
+    ann.perform("say", "displaces the key")
+    joined = [member for member in ann.view().members if member.has_joined]
+    assert ann.nicks(joined) == "ann bob"
+
+    play("ann kick bob; sync", ann, bob, cat)
+
+    assert cat.texts() == ["first", "displaces the key"]
+
+
+def test_late_key_rereads_only_its_own_messages() -> None:
+    ann, bob, *_ = family("bob join")
+    first_key = bob.batches()[-1]
+    bob.perform("say", "early")
+    batches, texts = write_with_new_keys(bob, 100)
+    ann.receive([bob.batches()[-1], *batches])
+    assert ann.texts() == texts
+    ann.effects.clear()
+
+    ann.receive([first_key])
+
+    (step,) = (each for each in ann.effects if isinstance(each, events.RereadDone))
+    assert len(step.ciphers) == 1
+    assert ann.delivered_texts() == ["early"]
+
+
+def test_restart_decrypts_no_message_again() -> None:
+    ann, *_ = family("bob say one; cat say two; sync; ann kick cat")
+    ann.effects.clear()
+
+    ann.start()
+
+    steps = [each for each in ann.effects if isinstance(each, events.RereadDone)]
+    assert steps
+    assert not any(step.ciphers for step in steps)
+
+
+def test_removal_voids_messages_even_if_the_node_crashes_before_rereading() -> None:
+    ann, bob, cat, *_ = family("bob say honest; sync; ann kick bob; bob say late")
+    cat.receive(bob.batches())
+    cat.runs_rereads = False
+    cat.receive(ann.batches())
+    assert cat.texts() == ["honest", "late"]
+
+    cat.start()
+
+    assert cat.texts() == ["honest"]
