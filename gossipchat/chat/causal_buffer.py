@@ -8,6 +8,7 @@ two seconds by default.
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import pairwise
 from math import inf
 from typing import TypeVar
 
@@ -106,6 +107,12 @@ class CausalBuffer:
         The number of entries that one call releases is limited. If ready batches are
         left over, ``deadline`` is in the past, and the next call continues with them.
         """
+        if self._is_plain_history(arrivals):
+            for incoming in arrivals:
+                incoming.missing = self._missing_from_other_feeds(incoming.batch)
+                yield incoming
+            return
+
         self._entries_left = MAX_RELEASED_ENTRIES
         # Register them all first, so that a batch can wait for a later one in the list.
         for incoming in arrivals:
@@ -137,6 +144,28 @@ class CausalBuffer:
             self._failed_writes.put(batch.feed, earliest)
         for incoming in self._held:
             self._add_dependencies(incoming, partial(_batches_contain, batches))
+
+    def _is_plain_history(self, arrivals: Sequence[IncomingBatch]) -> bool:
+        """
+        Return whether batches are old, already in order, and unrelated to held ones.
+
+        This is the usual case in backfill. No batch then waits or releases another.
+        """
+        if self._held or self._failed_writes:
+            return False
+        batches = [incoming.batch for incoming in arrivals]
+        return not any(incoming.is_recent for incoming in arrivals) and all(
+            batch.feed == following.feed and batch.last < following.first
+            for batch, following in pairwise(batches)
+        )
+
+    def _missing_from_other_feeds(self, batch: Batch) -> set[EntryId]:
+        return {
+            id
+            for entry in batch.entries()
+            for id in entry.after
+            if not self._holds(id) and id.feed != batch.feed
+        }
 
     def _follows_failed_write(self, batch: Batch) -> bool:
         """

@@ -53,6 +53,9 @@ MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
 The time is estimated, not measured, so that a simulation can be replayed."""
 
+BATCH_MICROSECONDS = 20
+"""Estimated CPU time for a batch, in addition to its entries."""
+
 ENTRY_MICROSECONDS = 8
 """Estimated CPU time for decoding an entry."""
 
@@ -172,6 +175,7 @@ class BatchDecoder:
                 failures.append(HandlingFailed(current.incoming, exc))
                 continue
             if current.is_complete:
+                self._microseconds_left -= BATCH_MICROSECONDS
                 finished.append(current.finish())
             else:
                 self._queue.appendleft(current)

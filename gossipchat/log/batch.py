@@ -67,6 +67,10 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     """The feed that the batch is stored under: ``signed`` or one of its branches."""
     first: int
     """The sequence number of the first entry."""
+    last: int
+    """The sequence number of the last entry."""
+    count: int
+    """The number of entries."""
     prev: bytes
     """The tip of the previous batch, or ``GENESIS`` if ``first`` is 1."""
     contents: tuple[bytes, ...]
@@ -102,16 +106,6 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
     def with_feed(self, feed: FeedId) -> Batch:
         """Return a copy of the batch with another feed ID, such as a branch's ID."""
         return self if feed == self.feed else replace(self, feed=feed)
-
-    @property
-    def count(self) -> int:
-        """The number of entries."""
-        return len(self.contents)
-
-    @property
-    def last(self) -> int:
-        """The sequence number of the last entry."""
-        return self.first + len(self.contents) - 1
 
     @property
     def footprint(self) -> int:
@@ -195,6 +189,8 @@ class Batch(Struct, frozen=True, eq=False, dict=True):
         return cls(
             feed=feed,
             first=first,
+            last=first + count - 1,
+            count=count,
             prev=prev,
             contents=_split_contents(encoded, count),
             signature=signature,

@@ -41,9 +41,10 @@ MAX_EVIDENCE_BYTES = 512 * 1024
 """Maximum total size of the statements in an ``Evidence`` frame."""
 
 MAX_BATCHES_PER_FRAME = 64
-MAX_MULTI_BATCH_BYTES = 8192
+MAX_MULTI_BATCH_BYTES = 20_480
 """Maximum total size of the batches in a frame that has more than one. A frame is
-verified without yielding to the reactor, so this must take only a few milliseconds."""
+verified without yielding to the reactor, so this must take only a few milliseconds. A
+page of short messages fits, so that backfill verifies one signature for it."""
 
 MAX_FEEDS_PER_FRAME = 512
 """Maximum number of feeds or authors that one frame lists."""
