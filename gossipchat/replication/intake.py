@@ -323,7 +323,8 @@ def _use_loaded_batch(
     """
     Record a stored batch that was read from disk for a comparison.
 
-    If it is missing or corrupt, drop the incoming batch that was waiting for it.
+    If it is missing or corrupt, which the store checks, drop the incoming batch that
+    was waiting for it.
     """
     _batch, link, offered = queue.arrivals[0]
     intake = _Intake(state, link, offered, now)
@@ -332,8 +333,7 @@ def _use_loaded_batch(
         _dequeue(queue)
         return intake.drop_uncompared()
     stored = loaded.batches[0].with_feed(loaded.feed)
-    if not _is_intact(stored) or not stored.first <= loaded.first <= stored.last:
-        # Comparing with a corrupt copy would report a fork by mistake.
+    if not stored.first <= loaded.first <= stored.last:
         _dequeue(queue)
         return intake.reject("dropped.not_compared")
     queue.loaded[loaded.feed] = Segment.of(stored)
@@ -610,14 +610,6 @@ def _as_offered(batch: EncodedBatch, branch: int | None) -> EncodedBatch:
     if branch is not None and branch not in REGISTERS and not _is_register(feed_id):
         feed_id = FeedId(feed_id.author, branch)
     return batch if batch.feed == feed_id else replace(batch, feed=feed_id)
-
-
-def _is_intact(batch: Batch) -> bool:
-    try:
-        verify_batch(batch)
-    except DecodeError:
-        return False
-    return True
 
 
 def _is_register(feed_id: FeedId) -> bool:

@@ -95,7 +95,7 @@ MAX_BYTES_PER_STEP = 256 * 1024
 FEED_CACHE_SIZE = 8192
 CONVERSATION_CACHE_SIZE = 2048
 
-_ROWS_PER_INSERT = (64, 16, 4, 1)
+_ROWS_PER_INSERT = (64, 32, 16, 8, 4, 2, 1)
 """The numbers of rows that one INSERT statement can have. Each statement releases the
 GIL, and reacquiring it takes milliseconds when the reactor is busy, so rows are
 inserted in bulk. Using only a few sizes keeps all of the statements in the statement
@@ -604,15 +604,23 @@ class LogTables:
             [message for _, message in messages], will_hold=may_hold
         )
         shown = []
+        rows_by_table: dict[str, list[Row]] = defaultdict(list)
         for position, (feed_row, message) in enumerate(messages):
-            if position not in orphans:
-                shown.append(self._insert_late(feed_row, message, wall_ms))
-            elif may_hold:
-                self._insert("future", [self._held.row_for(feed_row, message)])
-                self.written_bytes += _wal_bytes(message)
-            else:
-                flagged = replace(message, gap=True)
-                shown.append(self._insert_late(feed_row, flagged, wall_ms))
+            self.written_bytes += _wal_bytes(message)
+            is_orphan = position in orphans
+            if is_orphan and may_hold:
+                rows_by_table["future"].append(self._held.row_for(feed_row, message))
+                continue
+            visible = replace(message, gap=True) if is_orphan else message
+            n = self.next_n
+            self.next_n += 1
+            table, row = self._entry_row(n, feed_row, visible, wall_ms, is_local=False)
+            rows_by_table[table].append(row)
+            shown.append(visible.with_arrival(n, wall_ms))
+        for table, rows in rows_by_table.items():
+            self._insert(table, rows)
+        for message in shown:
+            self.eraser.handle_late_message(message)
         self._wake_replies(shown)
         return tuple(shown)
 
@@ -623,18 +631,6 @@ class LogTables:
         size = self._held.wake(shown)
         self.written_bytes += size
         return size > 0
-
-    def _insert_late(
-        self, feed_row: int, message: ChatMessage, wall_ms: int
-    ) -> ChatMessage:
-        """Insert a message from an already stored batch, with a new arrival number."""
-        n = self.next_n
-        self.next_n += 1
-        table, row = self._entry_row(n, feed_row, message, wall_ms, is_local=False)
-        self._insert(table, [row])
-        self.eraser.handle_late_message(message)
-        self.written_bytes += _wal_bytes(message)
-        return message.with_arrival(n, wall_ms)
 
     # --- Messages of devices that have left a team's roster ---------------------------
 

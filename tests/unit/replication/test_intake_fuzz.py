@@ -12,7 +12,6 @@ from itertools import pairwise
 from random import Random
 
 import pytest
-from msgspec.structs import replace
 
 from gossipchat.effects import (
     BatchesArrived,
@@ -212,17 +211,14 @@ class Fuzzer:
         ]
 
     def _read(self, load: Load) -> Loaded:
-        """Complete a read, which sometimes finds nothing or returns a corrupt copy."""
+        """Complete a read, which sometimes finds nothing, as for a corrupt copy."""
         found = [
             batch
             for batch in self._stored
             if batch.feed == load.feed and batch.first <= load.first <= batch.last
         ]
-        draw = self._rng.random()
-        if draw < 0.05:
+        if self._rng.random() < 0.15:
             found = []
-        elif draw < 0.15:
-            found = [replace(batch, signature=bytes(64)) for batch in found]
         return Loaded(load.link, load.feed, load.first, load.last, tuple(found))
 
     # --- Invariants -------------------------------------------------------------------
