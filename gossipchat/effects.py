@@ -302,6 +302,8 @@ class Gap(NamedTuple):
     feed: FeedId
     first: int
     last: int
+    max_hlc: int | None = None
+    """The timestamp of the feed's last entry, if a neighbor has reported it."""
 
 
 class BackfillRequest(Struct, frozen=True):

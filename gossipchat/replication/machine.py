@@ -317,15 +317,25 @@ class Replication:
         return list(dict.fromkeys(chain.from_iterable(offers)))
 
     def gaps(self) -> list[Gap]:
-        """Return up to ``MAX_GAPS`` ranges that we lack but a neighbor has."""
+        """
+        Return up to ``MAX_GAPS`` ranges that we lack but a neighbor has, newest first.
+        """
         neighbors = self.state.neighbors
-        offers = (islice(neighbor.offers, MAX_GAPS) for neighbor in neighbors)
+        last_hlcs: dict[FeedId, int] = {}
+        for neighbor in neighbors:
+            for feed in neighbor.offers:
+                reported = neighbor.last_hlcs.get(feed, 0)
+                last_hlcs[feed] = max(reported, last_hlcs.get(feed, 0))
         gaps = (
-            Gap(feed=feed, first=first, last=last)
-            for feed in dict.fromkeys(chain.from_iterable(offers))
+            Gap(feed=feed, first=first, last=last, max_hlc=last_hlcs[feed] or None)
+            for feed in sorted(last_hlcs, key=last_hlcs.__getitem__, reverse=True)
             for first, last in self._missing(feed, neighbors)
         )
-        return list(islice(gaps, MAX_GAPS))
+        return sorted(islice(gaps, MAX_GAPS), key=self._estimate_hlc, reverse=True)
+
+    def _estimate_hlc(self, gap: Gap) -> float:
+        estimate = self._inventory[gap.feed].estimate_hlc(gap.last)
+        return (gap.max_hlc or 0) if estimate is None else estimate
 
     def _missing(self, feed: FeedId, sources: Iterable[Neighbor]) -> Ranges:
         offered = NO_RANGES

@@ -288,11 +288,18 @@ def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -
     Request the newest entries of each gap ahead of the rest of the backfill.
 
     Entries that are already requested are requested again from the same neighbor, which
-    moves them to its urgent queue.
+    moves them to its urgent queue. The gaps after the first are skipped once the urgent
+    entries amount to half of the window, so pass the most important ones first.
     """
-    for feed, first, last in gaps:
-        first = max(first, last - state.config.page_entries + 1)
-        newest = state.inventory.missing(feed, span(first, last))
+    free_entries = _window_size(state, sources=1) // 2
+    for neighbor in state.neighbors:
+        for pending in neighbor.requests.values():
+            free_entries -= pending.ranges.intersection(pending.urgent).size
+
+    for gap in gaps:
+        feed = gap.feed
+        first = max(gap.first, gap.last - state.config.page_entries + 1)
+        newest = state.inventory.missing(feed, span(first, gap.last))
         for neighbor in state.neighbors:
             available = newest.intersection(neighbor.offered_ranges(feed))
             chosen = _requestable(state, neighbor, feed, available)
@@ -302,6 +309,9 @@ def request_urgently(state: ReplicationState, gaps: Iterable[Gap], now: float) -
                 chosen = chosen.union(newest.intersection(not_yet_urgent))
             if chosen:
                 _request(neighbor, feed, chosen, now, urgent=True)
+                free_entries -= chosen.size
+        if free_entries <= 0:
+            return
 
 
 def _request_registers(state: ReplicationState, neighbor: Neighbor, now: float) -> None:
@@ -337,7 +347,7 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     if state.inventory.cache.is_disk_behind or now < state.backfill_paused_until:
         return
 
-    window = _window_size(state)
+    window = _window_size(state, sum(bool(each.offers) for each in state.neighbors))
     outstanding = sum(request.ranges.size for request in neighbor.requests.values())
     free_entries = window - outstanding
     free_feeds = config.max_wanted_feeds - len(neighbor.requests)
@@ -358,14 +368,13 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
         _request(neighbor, feed, ranges, now, urgent=False)
 
 
-def _window_size(state: ReplicationState) -> int:
+def _window_size(state: ReplicationState, sources: int) -> int:
     """
-    Return how many entries may be requested from one neighbor at a time.
+    Return how many entries may be requested at a time from each of some neighbors.
 
     The network can deliver history much faster than it is written. Requesting more than
     fits in the memory for pending batches would only get it dropped and sent again.
     """
-    sources = sum(bool(neighbor.offers) for neighbor in state.neighbors)
     share = state.config.max_wanted_bytes / max(1, sources)
     return max(1, int(share / footprint_of(int(state.mean_entry_bytes), entries=1)))
 

@@ -391,7 +391,7 @@ class Reader:
 
     def _hlc_after(self, gap: Gap) -> float:
         hlc = self._first_hlc(gap.feed, f"seq > {gap.last} ORDER BY seq")
-        return inf if hlc is None else hlc
+        return (gap.max_hlc or inf) if hlc is None else hlc
 
     def _hlc_before(self, gap: Gap) -> int:
         return self._first_hlc(gap.feed, f"seq < {gap.first} ORDER BY seq DESC") or 0

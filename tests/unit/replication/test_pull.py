@@ -17,7 +17,7 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import CorruptionFound, LinkEnded
 from gossipchat.replication.pull import MAX_LINKS_PER_FEED
 from gossipchat.replication.state import TimerKey
-from gossipchat.wire.frames import Want
+from gossipchat.wire.frames import FeedRanges, Have, Want
 from tests.unit.replication.builders import (
     FEED,
     ReplicationHarness,
@@ -88,6 +88,23 @@ def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() ->
 
     node.handle(BackfillRequest(tuple(node.core.gaps())))
     assert take_wants(node) == []
+
+
+def test_waiting_user_gets_the_newest_gaps_urgently_but_not_all_of_them() -> None:
+    node = ReplicationHarness(1)
+    offers = [
+        FeedRanges.of(feed_of(number), ((1, 1000),), hlc=number)
+        for number in range(1, 100)
+    ]
+    node.receive(1, Have(tuple(offers)))
+    node.drain_all()
+
+    node.handle(BackfillRequest(tuple(node.core.gaps())))
+
+    ((_link, urgent),) = take_wants(node)
+    feeds = [item.feed for item in urgent.feeds]
+    assert 1 < len(feeds) < 20
+    assert feeds == [feed_of(99 - index) for index in range(len(feeds))]
 
 
 def test_forked_feed_is_requested_in_order_from_a_single_neighbor() -> None:

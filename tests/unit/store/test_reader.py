@@ -231,6 +231,11 @@ def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
     assert gaps_in(messages[:2], messages[2].id, 9, gaps) == gaps[:1]
     assert gaps_in(messages[3:4], None, 1, gaps, after=messages[2].id) == gaps[1:2]
 
+    unfetched = FIRST_ID.feed._replace(epoch=99)
+    ended_earlier = Gap(unfetched, 1, 9, max_hlc=messages[-2].hlc - 1)
+    assert gaps_in(messages[-2:], None, 2, [ended_earlier]) == []
+    assert gaps_in(messages, None, 5, [ended_earlier]) == [ended_earlier]
+
 
 def test_failing_query_reports_its_error_to_the_caller(store: BlockingStore) -> None:
     with pytest.raises(UsageError, match="not found"):

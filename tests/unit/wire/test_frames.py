@@ -167,7 +167,7 @@ MALFORMED = {
     ],
     "too-many-batches": [
         raw_frame(BATCHES, [b"abc"] * 65),
-        raw_frame(BATCHES, [bytes(5000)] * 2),
+        raw_frame(BATCHES, [bytes(frames.MAX_MULTI_BATCH_BYTES // 2 + 1)] * 2),
     ],
     "invalid-digest": [
         raw_frame(DIGEST, hashes)
