@@ -40,6 +40,9 @@ from gossipchat.wire.frames import FeedRanges
 MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""
 
+FEED_BYTES = 1024
+"""Approximate memory for a feed in the index, including its digest."""
+
 CACHED_BATCH_BYTES = 640
 """Approximate memory for a cached batch, in addition to its encoding."""
 
@@ -137,7 +140,12 @@ class Inventory:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of the inventory's tables."""
-        usage = [self._register_memory.usage(), *self.cache.memory_usage()]
+        feeds = MemoryUsage(
+            name="feeds",
+            used=int(self.index_size * FEED_BYTES),
+            limit=self._config.max_feeds * FEED_BYTES,
+        )
+        usage = [feeds, self._register_memory.usage(), *self.cache.memory_usage()]
         if self.restricted is not None:
             usage.append(self.restricted.unverified.usage())
         return usage
