@@ -9,6 +9,7 @@ users.
 import reprlib
 from collections.abc import Iterator
 from contextlib import contextmanager
+from os import PathLike
 
 
 class GossipChatError(Exception):
@@ -187,6 +188,16 @@ class NotPersistedError(StoreError, RefusedError):
 
 class StoreCorruptError(StoreError):
     """The database is corrupt."""
+
+
+def unsupported_data_error(path: PathLike[str]) -> StoreError:
+    """Return the error for a file whose format is too old to be upgraded."""
+    return StoreError(
+        f"{path} was written by gossipchat 1.0.0rc1 or earlier, whose data this version"
+        " cannot read, and has been left unchanged: start again in another directory"
+        " with --data DIR. To save the messages, run `gossipchat export` with the"
+        " version that wrote them"
+    )
 
 
 @contextmanager

@@ -79,12 +79,12 @@ from gossipchat.wire.frames import (
     take_frame,
 )
 
-LINK_VERSION = 3
+LINK_VERSION = 4
 """The version of the link protocol, which is sent in the hello frame."""
 
-MIN_LINK_VERSION = 3
-"""The version of the first release. Logs are exchanged with a peer that has this
-version or any later one, so it must not change when ``LINK_VERSION`` does."""
+MIN_LINK_VERSION = 4
+"""The first version with the current format of logs. Logs are exchanged with a peer
+that has this version or any later one."""
 
 HANDSHAKE_CHUNK_BYTES = 2048
 """Size of the chunks in which data is passed to TLS until the peer is authenticated."""
@@ -575,8 +575,8 @@ class Link(TcpConnection):
         self.settle(None)
         self.transport.registerProducer(self, streaming=True)
         self._manager.add(self)
-        # Development versions have another format for batches. The link still carries
-        # membership's frames, and the node tells its user to upgrade the peer.
+        # Versions up to 1.0.0rc1 have another format for batches. The link still
+        # carries membership's frames, and the node tells its user to upgrade the peer.
         is_older = hello.version < MIN_LINK_VERSION
         opened = events.LinkOpened(
             link=self.number,

@@ -140,8 +140,8 @@ RELAY_WITHOUT_CHAT_WARNING = (
 )
 
 OLDER_VERSION_WARNING = (
-    "is running an older version of gossipchat with an incompatible log format, so no"
-    " messages are exchanged with it; upgrade it"
+    "is running gossipchat 1.0.0rc1 or earlier, whose log format is incompatible, so no"
+    " messages are exchanged with it; upgrade it and give it a new data directory"
 )
 
 

@@ -16,7 +16,7 @@ from threading import Lock
 import msgspec
 from msgspec import Struct, msgpack
 
-from gossipchat.errors import StoreError
+from gossipchat.errors import StoreError, unsupported_data_error
 from gossipchat.node.data_dir import replace_file
 from gossipchat.node.settings import TEAM_DIRECTORY
 from gossipchat.platforms import move_file, sync_directory
@@ -97,7 +97,9 @@ def read_team(data: Path) -> StoredTeam | None:
     try:
         content = path.read_bytes()
         version = msgpack.decode(content, type=_Header).version
-        if version != FORMAT_VERSION:
+        if version < FORMAT_VERSION:
+            raise unsupported_data_error(path)
+        if version > FORMAT_VERSION:
             raise StoreError(
                 f"{path} has format {version}, but this version of gossipchat reads"
                 f" format {FORMAT_VERSION}; run the version that wrote it"

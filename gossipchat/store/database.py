@@ -16,6 +16,7 @@ from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,
     StoreError,
+    unsupported_data_error,
 )
 from gossipchat.log.batch import PREV_OFFSET
 from gossipchat.platforms import restrict_to_owner, sync_directory
@@ -564,11 +565,7 @@ def upgrade(database: sqlite3.Connection, path: Path) -> None:
 
 def _check_schema_version(version: int, path: Path) -> None:
     if version < FIRST_VERSION:
-        raise StoreError(
-            f"{path} was written by a development version of gossipchat (schema version"
-            f" {version}), which cannot be upgraded, and has been left unchanged:"
-            " choose another directory with --data DIR"
-        )
+        raise unsupported_data_error(path)
     if version > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat release (schema version"

@@ -14,47 +14,11 @@ Migration = Callable[[sqlite3.Connection], None]
 """Converts a database from one schema version to the next. It runs inside a
 transaction, so it must not commit, and must not call ``executescript``, which does."""
 
-FIRST_VERSION = 25
-"""The schema version of the first release. Lower versions were never released."""
+FIRST_VERSION = 28
+"""The oldest schema version that can be upgraded. Version 1.0.0rc1, which was never
+published, wrote lower ones."""
 
-
-def _add_held_replies(database: sqlite3.Connection) -> None:
-    database.execute("ALTER TABLE future ADD COLUMN parent BLOB")
-    database.execute(
-        "CREATE INDEX future_by_parent ON future (parent) WHERE parent IS NOT NULL"
-    )
-
-
-def _add_row_ids_to_old_rules(database: sqlite3.Connection) -> None:
-    triggers = database.execute(
-        "SELECT sql FROM sqlite_schema"
-        " WHERE type = 'trigger' AND tbl_name = 'old_rules'"
-    ).fetchall()
-    database.execute("CREATE TABLE old_rules_copy AS SELECT * FROM old_rules")
-    database.execute("DROP TABLE old_rules")
-    database.execute(
-        """
-        CREATE TABLE old_rules (
-            author BLOB NOT NULL,
-            epoch INTEGER NOT NULL,
-            seq INTEGER NOT NULL,
-            hlc INTEGER NOT NULL,
-            wall INTEGER NOT NULL,
-            room TEXT NOT NULL,
-            sender TEXT NOT NULL,
-            body BLOB NOT NULL,
-            PRIMARY KEY (author, epoch, seq)
-        ) STRICT
-        """
-    )
-    database.execute("INSERT INTO old_rules SELECT * FROM old_rules_copy")
-    database.execute("DROP TABLE old_rules_copy")
-    # The triggers come last, because the rows have already been charged to authors.
-    for (trigger,) in triggers:
-        database.execute(trigger)
-
-
-MIGRATIONS: Sequence[Migration] = (_add_held_replies, _add_row_ids_to_old_rules)
+MIGRATIONS: Sequence[Migration] = ()
 """The migrations in order. The first one upgrades a database from ``FIRST_VERSION``."""
 
 

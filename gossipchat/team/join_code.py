@@ -15,7 +15,7 @@ from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import FINGERPRINT_BYTES
 
 CODE_PREFIX = "gossipchat:"
-CODE_VERSION = 2
+CODE_VERSION = 3
 
 SECRET_BYTES = 16
 

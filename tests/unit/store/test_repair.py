@@ -159,12 +159,12 @@ def test_unreadable_file_is_reported_as_a_disk_failure(store: BlockingStore) -> 
     assert store.restart().salvage_from is None
 
 
-def test_database_of_a_development_version_is_refused_and_left_unchanged(
+def test_database_of_an_unpublished_version_is_refused_and_left_unchanged(
     store: BlockingStore,
 ) -> None:
     store.write("1")
 
-    with pytest.raises(StoreError, match=r"development version.*left unchanged"):
+    with pytest.raises(StoreError, match=r"1.0.0rc1 or earlier.*left unchanged"):
         store.restart(f"PRAGMA user_version = {FIRST_VERSION - 1}")
 
     assert not list(store.path.parent.glob("chat.db.damaged-*"))
