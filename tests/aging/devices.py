@@ -1,0 +1,331 @@
+"""
+The devices of an aging team, and the links between them.
+
+A device runs the real chat and replication state machines and the real store, with
+default settings, in its own data directory. Every start builds a new node from that
+directory. Threads, sockets, membership and file transfers are left out, and time is
+virtual.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import count
+from pathlib import Path
+from random import Random
+from typing import Any, NamedTuple, TypeVar, cast
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.python.failure import Failure
+
+from gossipchat.chat.entries import AuthorIntroduction
+from gossipchat.chat.machine import Chat
+from gossipchat.effects import MemberIdentified, Moment, Started
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.roster.statements import public_key_of
+from gossipchat.log.batch import claimed_author
+from gossipchat.log.feed import Author
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.driver import Driver
+from gossipchat.node.file_service import FileService
+from gossipchat.node.person_view import PersonView
+from gossipchat.node.settings import NodeSettings
+from gossipchat.node.status import ClockWarnings
+from gossipchat.peer import FILE_EVENTS
+from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.replication.machine import Replication
+from gossipchat.store.startup import StoredState
+from gossipchat.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
+from tests.inline_chat import (
+    InlineExecutor,
+    InlineReactor,
+    InlineStore,
+    InlineTransport,
+)
+from tests.inline_team import LogPeer
+
+T = TypeVar("T")
+
+REQUEST_TIMEOUT = 120.0
+"""Virtual seconds after which a request is considered to hang."""
+
+
+class Backup(NamedTuple):
+    """A copy of a data directory, and what else the device had at the time."""
+
+    directory: Path
+    roster: TeamRoster
+    public_file_count: int
+
+
+@dataclass(eq=False)
+class Device:
+    """What remains of a device while it is switched off."""
+
+    name: str
+    nick: str
+    person: PersonId
+    identity: Ed25519PrivateKey
+    directory: Path
+    roster: TeamRoster
+    """The latest roster that the device has seen."""
+    backup: Backup | None = None
+    public_files: list[tuple[EntryId, bytes]] = field(default_factory=list)
+    """The message and content of each file that the device has sent to a public room
+    and still has, oldest first."""
+
+    @property
+    def key(self) -> AuthorKey:
+        return public_key_of(self.identity)
+
+    def back_up(self) -> None:
+        copy = self.directory.with_suffix(".backup")
+        shutil.copytree(self.directory, copy)
+        self.backup = Backup(
+            directory=copy, roster=self.roster, public_file_count=len(self.public_files)
+        )
+
+    def restore(self) -> None:
+        """Replace the data directory with a copy of the backup."""
+        assert self.backup is not None
+        shutil.rmtree(self.directory)
+        shutil.copytree(self.backup.directory, self.directory)
+        shutil.rmtree(self.backup.directory)
+        self.roster = self.backup.roster
+        del self.public_files[self.backup.public_file_count :]
+        self.backup = None
+
+    def discard(self) -> None:
+        shutil.rmtree(self.directory, ignore_errors=True)
+        if self.backup is not None:
+            shutil.rmtree(self.backup.directory)
+
+
+class RunningDevice(ChatNode):
+    """
+    One run of a device, from its start until it is switched off.
+
+    Attributes:
+        authors: The only authors whose logs reach this node, or None for all authors.
+    """
+
+    name = NodeName("")
+
+    def __init__(
+        self, network: Network, device: Device, authors: frozenset[AuthorKey] | None
+    ) -> None:
+        self.clock = InlineReactor()
+        super().__init__(NodeSettings(device.directory), self.clock, _ignore, _reraise)
+        self.network = network
+        self.device = device
+        self.authors = authors
+        self.name = NodeName(device.name)
+        self.key = device.key
+
+        device.directory.mkdir(mode=0o700, exist_ok=True)
+        self.store = InlineStore(device.directory / "gossipchat.db")
+        stored = self.store.open(self.wall_ms, self.key)
+        self._closers.append(self.store.close)
+        transport: Any = InlineTransport(self.clock)
+        transport.links = self
+        transport.identity = device.identity
+        self.transport = transport
+        self.peer = self._make_peer(stored)
+        self.driver = Driver(
+            peer=self.peer,
+            transport=self.transport,
+            store=self.store,
+            keys=cast(Any, None),
+            on_event=self._handle_event,
+            on_crash=_reraise,
+        )
+        self._closers.append(self.driver.stop)
+        self._clock_warnings = ClockWarnings(
+            local_name=self.name,
+            name_of=self.peer.name_of,
+            feed=self.driver.feed,
+            on_warning=_ignore,
+        )
+        self._open_chat(stored)
+        self.driver.feed(Started())
+        self.file_service.start()
+
+    @property
+    def wall_ms(self) -> int:
+        return self.network.wall_ms
+
+    @property
+    def owner(self) -> PersonView:
+        return self.view(self.people.owner)
+
+    def learn(self, roster: TeamRoster) -> None:
+        """Tell the node about the current roster, as a neighbor would."""
+        previous = self.device.roster
+        if roster is not previous:
+            self.device.roster = roster
+            self.driver.feed(RosterChanged(roster=roster, previous=previous))
+
+    def send(self, link: int, frames: Iterable[Frame]) -> bool:
+        self.network.transmit(self, link, frames)
+        return True
+
+    def end(self, link: int, reason: str) -> None:
+        raise AssertionError(f"{self.name} closed a link to an honest node: {reason}")
+
+    def _make_file_service(self) -> FileService:
+        return FileService(self, self.clock, self._read, InlineExecutor)
+
+    def _make_peer(self, stored: StoredState) -> Any:
+        device = self.device
+        rng = Random(self.network.rng.getrandbits(64))
+        author = Author(device.identity, epoch=rng.getrandbits(64))
+        replication = Replication(
+            self.key,
+            self.settings.config_for("replication"),
+            rng,
+            feeds=stored.feeds,
+            author=author,
+            roster=device.roster,
+        )
+        chat = Chat(
+            author,
+            AuthorIntroduction(name=self.name),
+            self.settings.config_for("chat"),
+            stored,
+            random_bytes=os.urandom,
+            log=replication,
+            roster=device.roster,
+            person=device.person,
+        )
+        chat.people.name_owner(device.nick, is_default=True)
+        return _PeerWithoutTransfers(replication, chat, cast(Any, self))
+
+
+class Network:
+    """
+    The devices that are running, their links and their common virtual time.
+
+    Attributes:
+        wall_ms: The time on every device's wall clock.
+    """
+
+    def __init__(self, rng: Random, wall_ms: int) -> None:
+        self.rng = rng
+        self.wall_ms = wall_ms
+        self._nodes: list[RunningDevice] = []
+        self._links: dict[int, tuple[RunningDevice, RunningDevice]] = {}
+        self._link_numbers = count(1)
+        self._in_transit: deque[tuple[RunningDevice, int, Frame]] = deque()
+
+    def start(
+        self, device: Device, authors: frozenset[AuthorKey] | None = None
+    ) -> RunningDevice:
+        node = RunningDevice(self, device, authors)
+        self._nodes.append(node)
+        return node
+
+    def stop(self, node: RunningDevice) -> None:
+        """Shut a node down, and check that it has had no internal error."""
+        for link, pair in list(self._links.items()):
+            if node in pair:
+                del self._links[link]
+                for end in pair:
+                    end.driver.feed(LinkEnded(link, reason="leaving"))
+        for counter in ("messages.failed", "effects.failed"):
+            assert not node.driver.counts[counter], f"{node.name}: {counter}"
+        self.wait(Deferred.fromCoroutine(node.close()))
+        self._nodes.remove(node)
+
+    def link(self, dialer: RunningDevice, listener: RunningDevice) -> None:
+        link = next(self._link_numbers)
+        self._links[link] = (dialer, listener)
+        for local, remote in ((dialer, listener), (listener, dialer)):
+            address = Address("127.0.0.1", 7946)
+            local.driver.feed(MemberIdentified(remote.name, remote.key, address))
+            local.driver.feed(LinkOpened(link, remote.key, dialed=local is dialer))
+
+    def transmit(
+        self, sender: RunningDevice, link: int, frames: Iterable[Frame]
+    ) -> None:
+        for receiver in self._links.get(link, ()):
+            if receiver is not sender:
+                self._in_transit += [(receiver, link, frame) for frame in frames]
+
+    def run(self, seconds: float) -> None:
+        """Deliver frames and fire timers for some virtual time."""
+        self._run_until(lambda: False, seconds)
+
+    def wait(self, request: Deferred[T]) -> T:
+        """Run until a request is complete, and return its result or raise its error."""
+        results: list[T | Failure] = []
+        request.addBoth(results.append)
+        self._run_until(lambda: bool(results), REQUEST_TIMEOUT)
+        assert results, "the request was never completed"
+        (result,) = results
+        if isinstance(result, Failure):
+            result.raiseException()
+        return result
+
+    def _run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
+        self._deliver_frames()
+        while seconds > 0 and not is_done():
+            step = min([seconds, *map(_time_to_next_timer, self._nodes)])
+            seconds -= step
+            self.wall_ms += round(step * 1000)
+            for node in self._nodes:
+                node.clock.advance(step)
+            self._deliver_frames()
+
+    def _deliver_frames(self) -> None:
+        while self._in_transit:
+            receiver, link, sent = self._in_transit.popleft()
+            # Decoding applies the wire format's size limits.
+            frame = take_frame(bytearray(encode_frame(sent)))
+            assert frame is not None
+            if receiver.authors is not None:
+                frame = _limit_to(receiver.authors, frame)
+            if frame is not None and link in self._links:
+                receiver.driver.feed(FrameReceived(link, frame))
+
+
+class _PeerWithoutTransfers(LogPeer):
+    """Leaves each attachment on the device that uploaded it."""
+
+    def handle(self, event: Any, moment: Moment) -> list[Any]:
+        return [] if type(event) in FILE_EVENTS else super().handle(event, moment)
+
+
+def _time_to_next_timer(node: RunningDevice) -> float:
+    due = min((call.getTime() for call in node.clock.calls), default=float("inf"))
+    # The minimum keeps rounding from stopping the clock just short of a timer.
+    return max(due - node.clock.seconds(), 0.001)
+
+
+def _limit_to(authors: frozenset[AuthorKey], frame: Frame) -> Frame | None:
+    """Remove the logs of all other authors from a frame."""
+    if isinstance(frame, Have):
+        feeds = tuple(feed for feed in frame.feeds if feed.author in authors)
+        return replace(frame, feeds=feeds) if feeds else None
+    if isinstance(frame, Batches):
+        batches = tuple(
+            batch for batch in frame.batches if claimed_author(batch) in authors
+        )
+        return replace(frame, batches=batches) if batches else None
+    return frame
+
+
+def _ignore(event: object) -> None:
+    pass
+
+
+def _reraise() -> None:
+    Failure().raiseException()

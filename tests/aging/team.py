@@ -1,0 +1,503 @@
+"""
+The working life of a team: messages, private rooms, turnover, new laptops and restores.
+
+Every device is started once a day. It links to the device that ran before it, catches
+up and writes, and then serves the next one. The history is therefore handed along like
+a baton, and no device is always on.
+
+In a large team, only a sample of the people are *checked*. Their devices store
+everything. The other devices write and restart in the same way, but receive only the
+logs of their own person and of the checked people.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from pathlib import Path
+from random import Random
+
+from gossipchat.chat.bodies import Invitation, Kick, MessageKind, Say
+from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.room_view import RoomState
+from gossipchat.effects import RequestRejected
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.changes import TipsByDevice
+from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.team import events as team_events
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import EntryId, RoomName
+from tests.aging.devices import Device, Network, RunningDevice
+from tests.aging.ledger import Ledger, PrivateRoomRecord
+from tests.attachments import send_file
+from tests.teams import TeamBuilder
+
+DAYS_PER_YEAR = 250
+"""Working days."""
+
+WORKING_DAY_MS = 365 * 24 * 3_600_000 // DAYS_PER_YEAR
+
+PUBLIC_ROOMS = ("#lobby", *(f"#room{number}" for number in range(1, 10)))
+
+FOUNDERS = 2
+"""Number of people who create the private rooms. They never leave the team."""
+
+MAX_ROOM_SIZE = 10
+
+FILE_SHARE = 1 / 10
+REPLY_SHARE = 1 / 4
+OFFLINE_SHARE = 1 / 10
+"""The fraction of starts after which the person writes before the device is online."""
+
+BACKUP_AGE_DAYS = 10
+
+MIN_DAYS_BETWEEN_LAPTOPS = 3
+"""A person's new device gets their keys from the other one, which must still exist."""
+
+CATCH_UP_SECONDS = 1.0
+LINGER_SECONDS = 6.0
+"""Seconds for which a device stays online after its person has written."""
+
+SETTLE_SECONDS = 60.0
+
+
+@dataclass(frozen=True, kw_only=True)
+class Habits:
+    """How often things happen in a team. The rates are per person and year."""
+
+    messages_per_start: int = 1
+    departures: float = 1 / 5
+    new_laptops: float = 2 / 3
+    """Each of a person's two devices lasts three years."""
+    restores: float = 1 / 5
+    room_changes: float = 4
+
+
+@dataclass(eq=False)
+class Person:
+    """A current member of staff."""
+
+    nick: str
+    id: PersonId
+    is_checked: bool
+    devices: list[Device] = field(default_factory=list)
+    """The primary device, and then the linked one."""
+    linked_on: int = 0
+    """The day on which the linked device was added."""
+    tasks: deque[Callable[[RunningDevice], None]] = field(default_factory=deque)
+    """What the person will do the next time that one of their devices is online."""
+
+
+class AgingTeam:
+    """
+    A team that lives one working day at a time.
+
+    Args:
+        home: The directory for the devices' data directories.
+        people: The size of the staff.
+        days: The number of working days that will be lived. The last is in the past.
+        checked: The number of people whose devices store and check everything.
+        habits: How often things happen.
+        seed: Determines what happens on each day.
+
+    Attributes:
+        ledger: The messages so far.
+        counts: How often each kind of event has happened.
+    """
+
+    def __init__(
+        self,
+        home: Path,
+        *,
+        people: int,
+        days: int,
+        checked: int,
+        habits: Habits,
+        seed: int = 0,
+    ) -> None:
+        self.ledger = Ledger()
+        self.counts: Counter[str] = Counter()
+        self.builder = TeamBuilder("person0", seed=seed)
+        self.staff: list[Person] = []
+        self.day = 0
+        self.days = days
+        self._home = home
+        self._habits = habits
+        self._rng = Random(seed)
+        self._first_day_ms = int(time.time() * 1000) - (days + 1) * WORKING_DAY_MS
+        self._network = Network(self._rng, self._first_day_ms)
+        self._numbers = count(1)
+        self._ids: dict[str, PersonId] = {}
+        self._last_message: dict[str, EntryId] = {}
+        self._restores: dict[Device, int] = {}
+        self._room_size = min(MAX_ROOM_SIZE, people * 3 // 4)
+        self._owners_machine = TeamMachine(
+            self.builder.identities["person0"],
+            self.builder.stored("person0"),
+            random_bytes=os.urandom,
+        )
+
+        self._set_up("person0", is_checked=True)
+        for index in range(1, people):
+            self._hire(is_checked=index < checked)
+        for index in range(max(FOUNDERS, people // 2)):
+            founder = self.staff[index % FOUNDERS]
+            founder.tasks.append(partial(self._create_room, f"&private{index}"))
+        self._relay = self._network.start(self.staff[0].devices[-1])
+
+    @property
+    def checked_devices(self) -> list[Device]:
+        return [
+            device
+            for person in self.staff
+            if person.is_checked
+            for device in person.devices
+        ]
+
+    def live_until(self, day: int) -> None:
+        """Live through the working days up to the given one."""
+        while self.day < day:
+            self.day += 1
+            morning_ms = self._first_day_ms + self.day * WORKING_DAY_MS
+            self._network.wall_ms = max(self._network.wall_ms, morning_ms)
+            self._change_things()
+            for person, device in self._round():
+                is_restored = self._back_up_or_restore(device)
+                is_offline = is_restored or self._rng.random() < OFFLINE_SHARE
+                work = partial(self._work, person)
+                self._visit(person, device, work, writes_offline=is_offline)
+
+    def settle(self) -> None:
+        """Start each checked device twice more, without writing, so all catch up."""
+        for _ in range(2):
+            for person, device in self._round():
+                if person.is_checked:
+                    self._visit(person, device, self._idle)
+
+    def problems(self) -> list[str]:
+        """Describe each checked device's warnings and differences from the ledger."""
+        problems: list[str] = []
+
+        def check(node: RunningDevice) -> None:
+            found = self.ledger.problems(node.device.nick, self._read_everything(node))
+            found += [text for source in node.warning_sources for text in source()]
+            problems.extend(f"{node.name}: {problem}" for problem in found)
+
+        for person, device in self._round():
+            if person.is_checked:
+                self._visit(person, device, check)
+        return problems
+
+    def feed_count(self) -> int:
+        """Return the number of feeds that a checked device stores."""
+        replication = self._relay.peer.replication
+        authors = [proof.device for proof in self.builder.proofs.values()]
+        return sum(len(replication.feeds_by(author)) for author in authors)
+
+    def switch_off(self) -> None:
+        """Stop the device that is still running, so that its files can be used."""
+        self._network.stop(self._relay)
+
+    def switch_on(self) -> None:
+        """Undo ``switch_off``."""
+        self._relay = self._network.start(self._relay.device)
+
+    # --- Starting the devices ---------------------------------------------------------
+
+    def _round(self) -> list[tuple[Person, Device]]:
+        """Return every device in random order, with the running one last."""
+        devices = [(person, each) for person in self.staff for each in person.devices]
+        self._rng.shuffle(devices)
+        return sorted(devices, key=lambda pair: pair[1] is self._relay.device)
+
+    def _visit(
+        self,
+        person: Person,
+        device: Device,
+        use: Callable[[RunningDevice], None],
+        *,
+        writes_offline: bool = False,
+    ) -> None:
+        """Start a device, let it catch up, use it, and switch a device off again."""
+        authors = None
+        if not person.is_checked:
+            followed = [*self.checked_devices, *person.devices]
+            authors = frozenset(each.key for each in followed)
+        node = self._network.start(device, authors)
+        self.counts["starts"] += 1
+        if writes_offline:
+            self._write_in_public(node)
+
+        node.learn(self._owners_machine.roster)
+        self._network.link(node, self._relay)
+        self._network.run(CATCH_UP_SECONDS)
+        use(node)
+        if person.is_checked:
+            self._network.stop(self._relay)
+            self._relay = node
+        else:
+            self._network.stop(node)
+
+    def _back_up_or_restore(self, device: Device) -> bool:
+        if device not in self._restores:
+            return False
+        if device.backup is None and device.directory.exists():
+            device.back_up()
+        if device.backup is None or self.day < self._restores[device]:
+            return False
+        device.restore()
+        del self._restores[device]
+        self.counts["restores"] += 1
+        return True
+
+    def _idle(self, node: RunningDevice) -> None:
+        self._network.run(SETTLE_SECONDS)
+
+    # --- Writing ----------------------------------------------------------------------
+
+    def _work(self, person: Person, node: RunningDevice) -> None:
+        ways = [self._write_in_public, self._write_directly]
+        # A new device learns of the private rooms once the other device has run.
+        is_new = self.day == person.linked_on and node.device is person.devices[-1]
+        if not is_new:
+            ways.append(self._write_in_private)
+            while person.tasks:
+                person.tasks.popleft()(node)
+        for _ in range(self._habits.messages_per_start):
+            self._rng.choice(ways)(node)
+        self._network.run(LINGER_SECONDS)
+
+    def _write_in_public(self, node: RunningDevice) -> None:
+        name = self._rng.choice(PUBLIC_ROOMS)
+        self._write(node, PublicRoom(RoomName(name)), self.ledger.public[name])
+
+    def _write_in_private(self, node: RunningDevice) -> None:
+        rooms = self.ledger.rooms_of(node.device.nick)
+        if rooms:
+            record = self._rng.choice(rooms)
+            self._write(node, self._enter(node, record), record.texts)
+
+    def _write_directly(self, node: RunningDevice) -> None:
+        nick = node.device.nick
+        known = node.device.roster.people
+        others = [each for each in self.staff if each.nick != nick and each.id in known]
+        if others:
+            other = self._rng.choice(others)
+            texts = self.ledger.direct[frozenset({nick, other.nick})]
+            self._write(node, node.owner.direct(other.id), texts)
+
+    def _write(
+        self, node: RunningDevice, conversation: Conversation, texts: list[str]
+    ) -> None:
+        """Send a file, a reply or a plain message, and add it to ``texts``."""
+        self.counts["messages"] += 1
+        text = f"message {self.counts['messages']} from day {self.day}"
+        view = node.owner
+        wait = self._network.wait
+        parent = self._last_message.get(conversation.id)
+        if self._rng.random() < FILE_SHARE:
+            self.counts["files"] += 1
+            sent = wait(send_file(view, conversation, text.encode(), caption=text))
+            if isinstance(conversation, PublicRoom):
+                node.device.public_files.append((sent, text.encode()))
+        elif parent and self._rng.random() < REPLY_SHARE and wait(view.message(parent)):
+            self.counts["replies"] += 1
+            sent = wait(view.reply(parent, Say(text=text)))
+        else:
+            sent = wait(view.send(conversation, Say(text=text)))
+        self._last_message[conversation.id] = sent
+        texts.append(text)
+        wait(view.mark_read(conversation))
+
+    def _read_everything(self, node: RunningDevice) -> dict[str, list[str]]:
+        view = node.owner
+        wait = self._network.wait
+        shown = {}
+        for state in wait(view.conversations()):
+            messages = page = wait(view.history(state.conversation, limit=1000))
+            while page:
+                before = page[0].id
+                page = wait(view.history(state.conversation, before, limit=1000))
+                messages = page + messages
+            shown[view.name_of(state.conversation)] = [
+                message.text for message in messages if message.kind is MessageKind.SAY
+            ]
+        return shown
+
+    # --- Private rooms ----------------------------------------------------------------
+
+    def _create_room(self, name: str, node: RunningDevice) -> None:
+        self._network.wait(node.owner.create_private_room(name))
+        record = PrivateRoomRecord(name=name, founder=node.device.nick)
+        record.add(record.founder, shares_history=True)
+        self.ledger.private.append(record)
+        self._fill_room(record, node)
+
+    def _fill_room(self, record: PrivateRoomRecord, node: RunningDevice) -> None:
+        """Invite people until a room has its usual size again."""
+        room = self._enter(node, record)
+        candidates = [each for each in self.staff if each.nick not in record.members]
+        vacancies = max(0, self._room_size - len(record.members))
+        for person in self._rng.sample(candidates, vacancies):
+            is_returning = person.nick in record.former_members
+            shares_history = is_returning or self._rng.random() < 3 / 4
+            invitation = Invitation(person=person.id, shares_history=shares_history)
+            self._network.wait(node.owner.send(room, invitation))
+            record.add(person.nick, shares_history=shares_history)
+            self.counts["room invitations"] += 1
+
+    def _kick(self, record: PrivateRoomRecord, nick: str, node: RunningDevice) -> None:
+        if nick in record.members:
+            kick = Kick(person=self._ids[nick])
+            self._network.wait(node.owner.send(self._enter(node, record), kick))
+            self.counts["room removals"] += 1
+            self._record_departure(record, nick)
+
+    def _leave(self, record: PrivateRoomRecord, node: RunningDevice) -> None:
+        if node.device.nick in record.members:
+            self._network.wait(node.owner.leave_private_room(self._enter(node, record)))
+            self.counts["room departures"] += 1
+            self._record_departure(record, node.device.nick)
+
+    def _record_departure(self, record: PrivateRoomRecord, nick: str) -> None:
+        record.remove(nick)
+        self._person(record.founder).tasks.append(partial(self._fill_room, record))
+
+    def _enter(self, node: RunningDevice, record: PrivateRoomRecord) -> PrivateRoom:
+        """Return a room of the node's owner, who first accepts any invitation to it."""
+        room = PrivateRoom(RoomName(record.name))
+        view = node.owner.private_room(room)
+        assert view is not None, f"{node.name} does not know {record.name}"
+        if view.state is RoomState.INVITED:
+            self._network.wait(node.owner.join_private_room(room))
+        return room
+
+    def _change_a_room(self) -> None:
+        if not self.ledger.private:
+            return
+        record = self._rng.choice(self.ledger.private)
+        members = [nick for nick in record.members if nick != record.founder]
+        if not members:
+            return
+        nick = self._rng.choice(members)
+        if self._rng.random() < 1 / 2:
+            self._person(nick).tasks.append(partial(self._leave, record))
+        else:
+            self._person(record.founder).tasks.append(partial(self._kick, record, nick))
+
+    # --- People and their devices -----------------------------------------------------
+
+    def _change_things(self) -> None:
+        habits = self._habits
+        for _ in self._due(habits.departures):
+            self._replace_a_person()
+        for _ in self._due(habits.new_laptops):
+            self._replace_a_laptop()
+        for _ in self._due(habits.restores):
+            device = self._rng.choice(self._rng.choice(self.staff).devices)
+            self._restores.setdefault(device, self.day + BACKUP_AGE_DAYS)
+        for _ in self._due(habits.room_changes):
+            self._change_a_room()
+
+    def _due(self, rate: float) -> Iterator[int]:
+        """Yield once for each of today's events, which are spread evenly."""
+        per_day = rate * len(self.staff) / DAYS_PER_YEAR
+        yield from range(int(per_day * (self.day - 1)), int(per_day * self.day))
+
+    def _hire(self, *, is_checked: bool) -> None:
+        nick = f"person{next(self._numbers)}"
+        self._publish(self.builder.invite(nick, view=self._owners_machine.roster))
+        self._set_up(nick, is_checked=is_checked)
+
+    def _set_up(self, nick: str, *, is_checked: bool) -> None:
+        person = Person(nick=nick, id=self.builder.person(nick), is_checked=is_checked)
+        self._ids[nick] = person.id
+        self.staff.append(person)
+        self._add_device(person, nick)
+        self._link_device(person)
+
+    def _link_device(self, person: Person) -> None:
+        name = f"{person.nick}-laptop{next(self._numbers)}"
+        roster = self._owners_machine.roster
+        self._publish(self.builder.link(name, to=person.devices[0].name, view=roster))
+        self._add_device(person, name)
+        person.linked_on = self.day
+
+    def _add_device(self, person: Person, name: str) -> None:
+        device = Device(
+            name=name,
+            nick=person.nick,
+            person=person.id,
+            identity=self.builder.identities[name],
+            directory=self._home / name,
+            roster=self._owners_machine.roster,
+        )
+        person.devices.append(device)
+        self.counts["devices"] += 1
+
+    def _replace_a_person(self) -> None:
+        relay = self._relay.device
+        candidates = [
+            person for person in self.staff[FOUNDERS:] if relay not in person.devices
+        ]
+        person = self._rng.choice(candidates)
+        self._publish(self.builder.remove(person.nick, tips=self._cutoffs(person)))
+        self.staff.remove(person)
+        for device in person.devices:
+            device.discard()
+        for record in self.ledger.rooms_of(person.nick):
+            self._record_departure(record, person.nick)
+        self._hire(is_checked=person.is_checked)
+        self._relay.learn(self._owners_machine.roster)
+        self.counts["departures"] += 1
+
+    def _replace_a_laptop(self) -> None:
+        """Remove a person's older device, which is wiped, and link a new one."""
+        candidates = [
+            person
+            for person in self.staff
+            if self._relay.device not in person.devices
+            and self.day - person.linked_on >= MIN_DAYS_BETWEEN_LAPTOPS
+        ]
+        if not candidates:
+            return
+        person = self._rng.choice(candidates)
+        tips = self._cutoffs(person)
+        owner = self.builder.owner
+        if person.nick == owner:
+            old = person.devices.pop()
+            self._publish(self.builder.unlink(old.name, by=owner, tips=tips))
+        else:
+            old = person.devices.pop(0)
+            self._publish(self.builder.remove_device(old.name, by=owner, tips=tips))
+        old.discard()
+        self._link_device(person)
+        self._relay.learn(self._owners_machine.roster)
+        self.counts["new laptops"] += 1
+
+    def _cutoffs(self, person: Person) -> TipsByDevice:
+        replication = self._relay.peer.replication
+        return {each.key: replication.cutoff_tips(each.key) for each in person.devices}
+
+    def _publish(self, statement: RosterStatement) -> None:
+        """Add a statement through a real team state machine, which applies limits."""
+        request = team_events.AddStatementsRequest(
+            request_id=object(), statements=(statement,)
+        )
+        events: deque[team_events.Event] = deque([request])
+        while events:
+            for effect in self._owners_machine.handle(events.popleft(), now=0):
+                assert not isinstance(effect, RequestRejected), effect
+                if isinstance(effect, team_events.VerifyStatements):
+                    events.append(team_events.StatementsVerified(effect.task.run()))
+                elif isinstance(effect, team_events.PersistTeam):
+                    events.append(team_events.TeamPersisted())
+        assert statement.id in self._owners_machine.roster.retained
+
+    def _person(self, nick: str) -> Person:
+        return next(person for person in self.staff if person.nick == nick)
