@@ -144,6 +144,7 @@ bench-full: .venv/benched
 	$(BENCH)/message_path.py $(addprefix --with ,$(BASELINE))
 	$(BENCH)/newcomer.py --messages 300000 $(addprefix --with ,$(BASELINE))
 	$(BENCH)/rebalance.py
+	$(BENCH)/aging.py
 	$(BENCH)/irc_load.py
 	$(BENCH)/private_rooms.py
 	$(BENCH)/large_list.py --seconds 60

@@ -16,7 +16,7 @@ from gossipchat.team.join_code import JoinCode
 from gossipchat.types import Address
 from tests.compat import later_features
 from tests.compat.contents import read_contents, read_files, read_messages
-from tests.compat.releases import RELEASES, Release, project
+from tests.compat.releases import FIXTURES, RELEASES, Release, project, unpack
 from tests.compat.scenario import FRONTENDS
 from tests.compat.versions import build_later_version, use_version
 from tests.e2e.harness import Lab, NodeProcess
@@ -161,6 +161,22 @@ def test_data_directory_of_a_newer_release_is_refused_and_left_unchanged(
 
     assert node.wait_for_exit() != 0
     assert f"{path} {message}" in node.output()
+    assert read_all_files(data_dir) == before
+
+
+@pytest.mark.parametrize(
+    ("name", "file"), [("anna", "team/state.msgpack"), ("sam", "gossipchat.db")]
+)
+def test_data_directory_of_the_first_release_candidate_is_refused_and_left_unchanged(
+    lab: Lab, name: str, file: str
+) -> None:
+    data_dir = unpack(FIXTURES / "1.0.0rc1.tar.gz", name, lab.home)
+    before = read_all_files(data_dir)
+
+    node = lab.launch(name)
+
+    assert node.wait_for_exit() != 0
+    assert f"{data_dir / file} was written by gossipchat 1.0.0rc1" in node.output()
     assert read_all_files(data_dir) == before
 
 

@@ -1,0 +1,194 @@
+"""
+Measure how a node's costs change as its team gets older.
+
+A team lives through working days in compressed time, as in the aging test. At each age,
+two of its devices are copied and started as real nodes. One of them is then restarted
+several times, and the table gives the medians. It has missed nothing when it
+reconnects, so the traffic is the fixed cost of a reconnection, in both directions and
+including TLS. Counting it needs ``ss`` from iproute2.
+
+Examples:
+    python bench/aging.py
+    python bench/aging.py --people 5 --days 5,50
+"""
+
+import re
+import shutil
+import statistics
+import subprocess
+import time
+from argparse import Namespace
+from collections.abc import Sequence
+from contextlib import closing
+from dataclasses import asdict, astuple, dataclass
+from pathlib import Path
+
+from bench.harness import options
+from bench.harness.results import markdown_table, save_results
+from tests.aging.real_nodes import fast_directory
+from tests.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
+from tests.e2e.harness import Lab, NodeProcess
+
+CHECKED_PEOPLE = 3
+
+RECONNECT_SECONDS = 5.0
+"""Seconds after a restart for which the traffic is counted."""
+
+IDLE_POLL_INTERVAL = 2.0
+IDLE_READ_BYTES = 100_000
+"""The bytes per poll below which a node has finished checking and indexing its copy."""
+
+
+@dataclass
+class Costs:
+    """What one restart of a node costs."""
+
+    start_s: float
+    memory_mb: float
+    reconnect_kb: float
+    public_room_ms: float
+    private_room_ms: float
+
+
+def main(argv: Sequence[str] | None = None) -> None:
+    """Run the benchmark, print the table and save the results."""
+    args = _parse_args(argv)
+    rows = []
+    data = {}
+    with fast_directory() as home:
+        team = AgingTeam(
+            home,
+            people=args.people,
+            days=max(args.days),
+            checked=CHECKED_PEOPLE,
+            habits=Habits(messages_per_start=args.messages),
+        )
+        for day in sorted(args.days):
+            team.live_until(day)
+            team.settle()
+            team.switch_off()
+            costs = measure(team, args.restarts)
+            team.switch_on()
+            data[f"day {day}"] = {**asdict(costs), **team.counts}
+            rows.append(_format_row(team, costs))
+    header = [
+        f"Working days of {args.people} people",
+        "Restarts",
+        "Messages",
+        "Start (s)",
+        "Memory (MB)",
+        "Reconnect (kB)",
+        "Open a public room (ms)",
+        "Open a private room (ms)",
+    ]
+    report = markdown_table(header, rows)
+    save_results("aging", data, report)
+    print(report, end="")
+
+
+def measure(team: AgingTeam, restarts: int) -> Costs:
+    """Return the median costs of restarting a copy of one of the team's devices."""
+    with closing(Lab(record_timing=lambda description, seconds: None)) as lab:
+        devices = [person.devices[0] for person in team.staff[:2]]
+        for device in devices:
+            shutil.copytree(device.directory, lab.home / device.name)
+            team.builder.install(device.name, lab.home / device.name)
+        nodes = lab.cluster(*(device.name for device in devices))
+        for node in nodes:
+            _wait_until_idle(node)
+        room = next(
+            room for room in team.ledger.private if room.founder == devices[1].nick
+        )
+        samples = [astuple(_restart(nodes[1], room.name)) for _ in range(restarts)]
+    return Costs(*map(statistics.median, zip(*samples, strict=True)))
+
+
+def _restart(node: NodeProcess, private_room: str) -> Costs:
+    node.stop()
+    started_at = time.monotonic()
+    node.restart()
+    start_s = time.monotonic() - started_at
+    public_room_ms = _open_room(node, "#lobby")
+    private_room_ms = _open_room(node, private_room)
+    node.lab.wait_for(node.links)
+    time.sleep(RECONNECT_SECONDS)
+    return Costs(
+        start_s=start_s,
+        memory_mb=node.memory() / 1e6,
+        reconnect_kb=_tcp_bytes(node) / 1e3,
+        public_room_ms=public_room_ms,
+        private_room_ms=private_room_ms,
+    )
+
+
+def _open_room(node: NodeProcess, room: str) -> float:
+    """Return the milliseconds that it takes to get a room's latest 50 messages."""
+    with node.connect() as client:
+        started_at = time.monotonic()
+        list(client.stream("history", room=room, limit=50))
+        return (time.monotonic() - started_at) * 1000
+
+
+def _tcp_bytes(node: NodeProcess) -> int:
+    """Return the bytes sent and received on a node's open TCP connections."""
+    command = ["ss", "--tcp", "--info", "--processes", "--oneline"]
+    lines = subprocess.check_output(command, text=True).splitlines()
+    own = " ".join(line for line in lines if f"pid={node.pid}," in line)
+    return sum(map(int, re.findall(r"bytes_(?:sent|received):(\d+)", own)))
+
+
+def _wait_until_idle(node: NodeProcess) -> None:
+    def bytes_read() -> int:
+        return int(Path(f"/proc/{node.pid}/io").read_text("ascii").split()[1])
+
+    while True:
+        before = bytes_read()
+        time.sleep(IDLE_POLL_INTERVAL)
+        if bytes_read() - before < IDLE_READ_BYTES:
+            return
+
+
+def _format_row(team: AgingTeam, costs: Costs) -> list[str]:
+    return [
+        str(team.day),
+        f"{team.counts['starts']:,}",
+        f"{team.counts['messages']:,}",
+        f"{costs.start_s:.2f}",
+        f"{costs.memory_mb:.0f}",
+        f"{costs.reconnect_kb:.1f}",
+        f"{costs.public_room_ms:.0f}",
+        f"{costs.private_room_ms:.0f}",
+    ]
+
+
+def _parse_args(argv: Sequence[str] | None) -> Namespace:
+    parser = options.new_parser(__doc__)
+    parser.add_argument(
+        "--people",
+        type=options.integer(4),
+        default=10,
+        help="number of people in the team (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--days",
+        type=options.list_of(options.integer(2)),
+        default=[5, DAYS_PER_YEAR, 3 * DAYS_PER_YEAR],
+        help="the ages to measure, in working days (default: a week, 1 and 3 years)",
+    )
+    parser.add_argument(
+        "--messages",
+        type=options.integer(),
+        default=1,
+        help="number of messages per device and day (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--restarts",
+        type=options.integer(),
+        default=5,
+        help="number of restarts that are measured at each age (default: %(default)s)",
+    )
+    return options.parse(parser, argv)
+
+
+if __name__ == "__main__":
+    main()
