@@ -13,6 +13,7 @@ import os
 import shutil
 from collections import deque
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -42,6 +43,8 @@ from gossipchat.node.status import ClockWarnings
 from gossipchat.peer import FILE_EVENTS
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
+from gossipchat.store.database import connect
+from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
@@ -87,6 +90,10 @@ class Device:
     def key(self) -> AuthorKey:
         return public_key_of(self.identity)
 
+    @property
+    def database(self) -> Path:
+        return self.directory / "gossipchat.db"
+
     def back_up(self) -> None:
         copy = self.directory.with_suffix(".backup")
         shutil.copytree(self.directory, copy)
@@ -94,12 +101,19 @@ class Device:
             directory=copy, roster=self.roster, public_file_count=len(self.public_files)
         )
 
-    def restore(self) -> None:
-        """Replace the data directory with a copy of the backup."""
+    def restore(self, *, is_snapshot: bool) -> None:
+        """
+        Replace the data directory with a copy of the backup.
+
+        The node cannot tell that a snapshot of its whole disk has been restored.
+        """
         assert self.backup is not None
         shutil.rmtree(self.directory)
         shutil.copytree(self.backup.directory, self.directory)
         shutil.rmtree(self.backup.directory)
+        if is_snapshot:
+            with closing(connect(self.database)) as database:
+                renew_marker(database, self.database)
         self.roster = self.backup.roster
         del self.public_files[self.backup.public_file_count :]
         self.backup = None
@@ -132,7 +146,7 @@ class RunningDevice(ChatNode):
         self.key = device.key
 
         device.directory.mkdir(mode=0o700, exist_ok=True)
-        self.store = InlineStore(device.directory / "gossipchat.db")
+        self.store = InlineStore(device.database)
         stored = self.store.open(self.wall_ms, self.key)
         self._closers.append(self.store.close)
         transport: Any = InlineTransport(self.clock)
@@ -187,7 +201,7 @@ class RunningDevice(ChatNode):
     def _make_peer(self, stored: StoredState) -> Any:
         device = self.device
         rng = Random(self.network.rng.getrandbits(64))
-        author = Author(device.identity, epoch=rng.getrandbits(64))
+        author = Author(device.identity, rng.getrandbits(64), resume=stored.local_end)
         replication = Replication(
             self.key,
             self.settings.config_for("replication"),
@@ -195,6 +209,7 @@ class RunningDevice(ChatNode):
             feeds=stored.feeds,
             author=author,
             roster=device.roster,
+            received=stored.received,
         )
         chat = Chat(
             author,
@@ -234,7 +249,8 @@ class Network:
         return node
 
     def stop(self, node: RunningDevice) -> None:
-        """Shut a node down, and check that it has had no internal error."""
+        """Shut a node down, and check that it has neither failed nor refused data."""
+        assert node.peer.replication.refusals() == [], node.name
         for link, pair in list(self._links.items()):
             if node in pair:
                 del self._links[link]

@@ -250,9 +250,12 @@ class AgingTeam:
             device.back_up()
         if device.backup is None or self.day < self._restores[device]:
             return False
-        device.restore()
+        is_snapshot = (
+            self.counts["backups restored"] > self.counts["snapshots restored"]
+        )
+        device.restore(is_snapshot=is_snapshot)
         del self._restores[device]
-        self.counts["restores"] += 1
+        self.counts["snapshots restored" if is_snapshot else "backups restored"] += 1
         return True
 
     def _idle(self, node: RunningDevice) -> None:

@@ -19,6 +19,18 @@ REAL_NODES = 6
 
 TIMEOUT = 600.0
 
+EVENTS = (
+    "departures",
+    "new laptops",
+    "backups restored",
+    "snapshots restored",
+    "room departures",
+    "room removals",
+    "replies",
+    "files",
+)
+"""The things that must have happened in every run."""
+
 HECTIC = Habits(
     messages_per_start=2, departures=5, new_laptops=8, restores=8, room_changes=20
 )
@@ -57,10 +69,12 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
     counts = team.counts
     for event, count in counts.items():
         lab.record_timing(event, count)
-    for event in ("departures", "new laptops", "restores", "room removals", "files"):
+    for event in EVENTS:
         assert counts[event], f"the team has had no {event}"
     assert team.problems() == []
-    assert team.feed_count() <= counts["devices"] + counts["restores"]
+    # A restored snapshot forks a feed into two branches, and then begins a new feed.
+    extra_feeds = counts["backups restored"] + 3 * counts["snapshots restored"]
+    assert team.feed_count() <= counts["devices"] + extra_feeds
 
     team.switch_off()
     devices = team.checked_devices[:REAL_NODES]
@@ -82,7 +96,7 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
     for node in nicks:
         status = node.status()
         assert status["warnings"] == []
-        assert status["store_ok"]
+        assert status["healthy"]
 
 
 def invite_to_oldest_room(
