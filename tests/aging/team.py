@@ -27,8 +27,8 @@ from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
 from gossipchat.chat.room_view import RoomState
 from gossipchat.effects import RequestRejected
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.changes import TipsByDevice
 from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.log.chains import TipsByDevice
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import EntryId, RoomName

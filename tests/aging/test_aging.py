@@ -83,7 +83,7 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
     owner = nodes[0]
     newcomer = invite(owner, "newcomer", "--nick=newcomer")
     nicks[newcomer] = "newcomer"
-    invite_to_oldest_room(team.ledger, owner, newcomer)
+    invite_to_a_private_room(team.ledger, owner, newcomer)
     for node, nick in nicks.items():
         wait_for_ledger(team.ledger, node, nick)
 
@@ -99,10 +99,10 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
         assert status["healthy"]
 
 
-def invite_to_oldest_room(
+def invite_to_a_private_room(
     ledger: Ledger, founder: NodeProcess, newcomer: NodeProcess
 ) -> None:
-    room = ledger.private[0]
+    room = next(room for room in ledger.private if room.founder == founder.name)
     founder.lab.wait_for(
         lambda: any(row["nick"] == newcomer.name for row in founder.stream("people"))
     )
