@@ -118,6 +118,7 @@ bench: .venv/benched
 	$(BENCH)/reactor_stalls.py --seconds 2
 	$(BENCH)/message_path.py
 	$(BENCH)/newcomer.py
+	$(BENCH)/long_history.py
 	$(BENCH)/partition_recovery.py --seeds 2
 	$(BENCH)/crash_detection.py --sizes 16
 	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
@@ -143,6 +144,7 @@ bench-full: .venv/benched
 	$(BENCH)/ablation.py --members 128 --no-links --seeds 2 $(ABLATED)
 	$(BENCH)/message_path.py $(addprefix --with ,$(BASELINE))
 	$(BENCH)/newcomer.py --messages 300000 $(addprefix --with ,$(BASELINE))
+	$(BENCH)/long_history.py --messages 300000 $(addprefix --with ,$(BASELINE))
 	$(BENCH)/rebalance.py
 	$(BENCH)/aging.py
 	$(BENCH)/irc_load.py

@@ -329,7 +329,7 @@ def _use_loaded_batch(
     _batch, link, offered = queue.arrivals[0]
     intake = _Intake(state, link, offered, now)
     if not loaded.batches:
-        # The stored batch was moved or deleted during the read.
+        # The stored batch is corrupt, or was moved or deleted during the read.
         _dequeue(queue)
         return intake.drop_uncompared()
     stored = loaded.batches[0].with_feed(loaded.feed)

@@ -46,10 +46,11 @@ SEARCH_INDEX = """fts5 (text, filters, content = '', columnsize = 0,
 because many Asian scripts write their vowels with them. ``filters`` has a word for
 a message's conversation and one for its sender."""
 
-SHARD_SIZE = 1 << 14
+SHARD_SIZE = 1 << 15
 """Number of consecutive arrival numbers that a shard of the search index covers.
 Deleting a message indexes its shard again, and a search for a rare word visits every
-shard. See ``search``."""
+shard. Each shard also adds about 0.3 ms to startup and 20 kB of memory. See
+``search``."""
 
 _MARK_SHARD_STALE = f"""
     UPDATE shards SET stale_bytes = stale_bytes
