@@ -46,6 +46,22 @@ def unpadded_texts(store: BlockingStore) -> list[str]:
     return [text.removesuffix(PADDING) for text in store.texts()]
 
 
+def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
+    store.write(make_entry("word old", wall_ms=1000))
+    store.start_next_shard()
+    store.write("word new")
+    store.wait_for_index()
+    count_shards = "SELECT count(*) FROM sqlite_schema WHERE name GLOB 'words_?'"
+    assert store.fetch_value(count_shards) == 2
+
+    store.trim(max_age=DAY)
+
+    wait_until(lambda: store.fetch_value(count_shards) == 1)
+    store.write("word newer")
+    store.wait_for_index()
+    assert store.search("word") == ["word new", "word newer"]
+
+
 def test_age_limit_deletes_old_messages_and_their_index_entries(
     store: BlockingStore,
 ) -> None:
