@@ -212,7 +212,7 @@ class Peer:
         return member.name if member is not None else None
 
     def memory_usage(self) -> list[MemoryUsage]:
-        """Return the usage of every budget of the state machines."""
+        """Return the memory usage of every table of the state machines."""
         chat_usage = self._chat.memory_usage() if self._chat else []
         return [
             *self.membership.memory_usage(),

@@ -31,7 +31,7 @@ from gossipchat.chat.masks import matches
 from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import milliseconds
-from gossipchat.memory import MIB, MemoryCap, text_size
+from gossipchat.memory import KIB, MIB, MemoryCap, text_size
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 RULE_KINDS = (
@@ -75,7 +75,7 @@ RULE_BYTES = 600
 ROOM_BYTES = 400
 """Approximate memory for each room in which an author has rules, without its name."""
 
-SENDING_MARGIN_BYTES = MIB
+SENDING_MARGIN_BYTES = 256 * KIB
 """Room that must be left for a device to add a rule. Other nodes may already have rules
 that this node lacks, and would then ignore a rule that only just fits here."""
 

@@ -116,7 +116,7 @@ class EventPump:
             unsubscribe()
 
     def _new_tail(self) -> Tail:
-        # The pump has its own memory budget, so that slow clients cannot hold it up.
+        # The pump has its own memory limit, so that slow clients cannot hold it up.
         totals = MessageTotals("irc_relay")
         source = _Arrivals(self._node)
         return Tail(source, totals, conversation=None, since=None, last=0, follow=True)
