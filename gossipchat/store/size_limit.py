@@ -186,8 +186,8 @@ class SizeLimit:
 
         A person may have as much as is still free of the shared space (Choudhury and
         Hahne's dynamic threshold). One flooder therefore gets half of that space, while
-        many equal users can fill nearly all of it. Nobody with less than the average is
-        paused, because writes that were under way can overfill the space.
+        many equal users can fill nearly all of it. Nobody with less than an equal share
+        is paused, because writes that were under way can overfill the space.
         """
         limit = self._retention.budget.directory
         shared = limit * SHARED_KEPT_FRACTION
@@ -196,7 +196,7 @@ class SizeLimit:
         paused: list[AuthorKey] = []
         if total > shared / 2:
             people = accounting.read_usage(self._database, self._retention.owners)
-            threshold = max(shared - total, total / len(people))
+            threshold = max(shared - total, shared / len(people))
             for person in people:
                 if person.kept > threshold:
                     paused += person.devices

@@ -101,6 +101,20 @@ def test_web_ui_shows_delivery_and_backfill_progress_until_each_is_complete(
         assert not ui.console_errors()
 
 
+def test_banner_names_the_person_whose_messages_are_paused(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    allowance = lab.config_option("replication.allowance_bytes = 600_000")
+    anna, bert = lab.start_team(team, options=(*WEB_UI_OPTIONS, *allowance))
+
+    with open_browsers(anna) as (ui,):
+        for _ in range(3):
+            bert.say("x" * 20_000)
+
+        ui.wait_for(lambda: ui.texts(".refusal-banner"), "the banner")
+        assert "messages from bert are paused" in ui.texts(".refusal-banner")[0]
+        assert not ui.console_errors()
+
+
 def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
     """
     Check the delivery status of messages sent before and after the node restarts.

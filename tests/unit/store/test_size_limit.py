@@ -291,6 +291,20 @@ def test_person_who_floods_data_that_is_never_deleted_is_paused_until_the_limit_
     assert reports[-1] == AuthorsPaused(frozenset())
 
 
+@pytest.mark.full
+def test_identities_that_flood_at_the_same_rate_do_not_make_the_store_refuse_others(
+    store: BlockingStore,
+) -> None:
+    store.write("before")
+    store.enforce(max_bytes=LIMIT)
+
+    flood_with(store, FLOODS["changes in our room"], identities=20, writes=600)
+    store.write("after")
+
+    assert not store.raw.refusal
+    assert store.texts() == ["before", "after"]
+
+
 def test_store_says_why_it_refuses_everyone_if_max_bytes_is_too_low_for_its_room_keys(
     store: BlockingStore,
 ) -> None:
