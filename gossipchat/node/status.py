@@ -22,7 +22,7 @@ from gossipchat.memory import MIB, MemoryUsage
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
 from gossipchat.node.log_events import COPIED_KEY_WARNING, UDP_BLOCKED_WARNING
-from gossipchat.replication.allowance import Refusal, RefusalReason
+from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.replication.events import (
     ForkSeen,
     FrameReceived,
@@ -285,7 +285,7 @@ def memory_warnings(tables: Iterable[MemoryUsage]) -> list[StatusWarning]:
 
 
 def refusal_warnings(
-    refusals: Iterable[Refusal], name_of: Callable[[AuthorKey], str]
+    refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
 ) -> list[str]:
     """Return one warning for each reason for which authors' entries are refused."""
     names_by_reason: dict[RefusalReason, set[str]] = {}

@@ -53,7 +53,7 @@ class RefusalReason(Enum):
     """One of the author's feeds has too many gaps."""
 
 
-class Refusal(NamedTuple):
+class RefusedAuthor(NamedTuple):
     """An author whose entries are on offer, but are not being accepted."""
 
     author: AuthorKey

@@ -26,8 +26,8 @@ from gossipchat.memory import LruCache, MemoryCap, MemoryUsage
 from gossipchat.replication.allowance import (
     FEED_COST,
     Allowances,
-    Refusal,
     RefusalReason,
+    RefusedAuthor,
     batch_cost,
 )
 from gossipchat.replication.config import ReplicationConfig
@@ -324,10 +324,10 @@ class Inventory:
 
     # --- Refusals ---------------------------------------------------------------------
 
-    def refusals(self) -> list[Refusal]:
+    def refusals(self) -> list[RefusedAuthor]:
         """Return the authors whose entries have been refused, and still would be."""
         return [
-            Refusal(author=author, reason=reason)
+            RefusedAuthor(author=author, reason=reason)
             for author, (feed_id, reason) in self._refused.items()
             if self._is_over_limit(feed_id, reason)
         ]

@@ -33,7 +33,7 @@ from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.memory import MIB, MemoryCap, MemoryUsage
 from gossipchat.replication import events, intake, pull, push
-from gossipchat.replication.allowance import Refusal
+from gossipchat.replication.allowance import RefusedAuthor
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
@@ -176,7 +176,7 @@ class Replication:
         """The part of the allowance that this node's person has used."""
         return self._inventory.allowances.fraction_used(self.local_key)
 
-    def refusals(self) -> list[Refusal]:
+    def refusals(self) -> list[RefusedAuthor]:
         """Return the authors whose entries this node is refusing, with the reasons."""
         return self._inventory.refusals()
 

@@ -30,7 +30,7 @@ from gossipchat.node.status import (
     STATUS_REFRESH_DELAY,
     NodeStatus,
 )
-from gossipchat.replication.allowance import Refusal, RefusalReason
+from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
 from tests.unit.store.builders import make_author, make_entry, stored_batch
@@ -248,7 +248,7 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     peer.replication.behind = lambda _: {}
     peer.chat.people.__contains__.return_value = True
     peer.chat.people.get.return_value.nick = "mallory"
-    refusals = [Refusal(FEED.author, reason)]
+    refusals = [RefusedAuthor(FEED.author, reason)]
     peer.replication.refusals = lambda: refusals
 
     (during,) = outcome(node.status())

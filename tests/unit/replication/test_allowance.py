@@ -7,8 +7,8 @@ from gossipchat.replication.allowance import (
     FEED_COST,
     TEN_YEARS,
     Allowances,
-    Refusal,
     RefusalReason,
+    RefusedAuthor,
     batch_cost,
 )
 from gossipchat.replication.config import ReplicationConfig
@@ -47,7 +47,7 @@ def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
 
     assert node.core.entries == 3 + 1
     assert not has_requested(node)
-    assert node.core.refusals() == [Refusal(FEED.author, RefusalReason.ALLOWANCE)]
+    assert node.core.refusals() == [RefusedAuthor(FEED.author, RefusalReason.ALLOWANCE)]
 
     node.handle(UptimeCounted(TEN_YEARS // 10))
 
@@ -75,7 +75,7 @@ def test_author_whom_the_store_has_paused_is_fetched_once_the_pause_ends() -> No
     node.receive(1, have(1, 6))
 
     assert not has_requested(node)
-    assert node.core.refusals() == [Refusal(FEED.author, RefusalReason.MAX_BYTES)]
+    assert node.core.refusals() == [RefusedAuthor(FEED.author, RefusalReason.MAX_BYTES)]
 
     node.handle(AuthorsPaused(frozenset()))
 
@@ -113,7 +113,7 @@ def test_gaps_count_toward_max_feeds_until_they_are_filled() -> None:
     node.receive_batches(1, *batches[::2])
 
     assert node.core.entries == 3
-    assert node.core.refusals() == [Refusal(FEED.author, RefusalReason.GAPS)]
+    assert node.core.refusals() == [RefusedAuthor(FEED.author, RefusalReason.GAPS)]
 
     node.receive_batches(1, batches[1], batches[3], batches[6])
 
@@ -194,7 +194,7 @@ def test_usage_survives_a_restart_and_removing_the_flooder_ends_the_refusal() ->
 
     assert 0 < stored == anna.peer.replication.contiguous_end(evil.feed) < len(flood)
     assert anna.peer.replication.refusals() == [
-        Refusal(evil.feed.author, RefusalReason.ALLOWANCE)
+        RefusedAuthor(evil.feed.author, RefusalReason.ALLOWANCE)
     ]
     assert anna.texts() == ["during the flood"]
 
