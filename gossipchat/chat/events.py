@@ -143,9 +143,9 @@ class KeyOwner(NamedTuple):
 
     def digest(self) -> bytes:
         """Return a hash that changes whenever the messages may decode differently."""
-        person, was_admin, cutoffs = self.standing
+        person, was_admin, cutoffs, is_complete = self.standing
         tips = None if cutoffs is None else sorted(cutoffs.items())
-        encoded = msgpack.encode([self.room.name, person, was_admin, tips])
+        encoded = msgpack.encode([self.room.name, person, was_admin, tips, is_complete])
         return sha256(encoded).digest()
 
 

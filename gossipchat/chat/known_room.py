@@ -1,7 +1,7 @@
 """Everything that this node has in memory about one private room."""
 
 from collections import Counter
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import Annotated
 
 from msgspec import Meta, Struct
@@ -38,6 +38,10 @@ device's owner."""
 LEAVE_BYTES = 4 * MIB
 """Memory limit, per room, for all statements with which members leave."""
 
+CONTINUATION_BYTES = 6 * MIB
+"""Memory limit, per room, for the continuations of removals and leaves. They have their
+own limit, so that a person with many feeds cannot cause a removal to be refused."""
+
 OPENED_SNAPSHOT_BYTES = 4 * MIB
 """Memory limit, per room, for the names, topics and rules that came with
 invitations."""
@@ -65,6 +69,7 @@ VOUCHED_BYTES = 16
 which their IDs are shortened so that the snapshot fits in a log entry."""
 
 _LEAVES = "leaves"
+_CONTINUATIONS = "continuations"
 
 _ShortId = Annotated[bytes, Meta(max_length=VOUCHED_BYTES)]
 
@@ -176,6 +181,8 @@ class KnownRoom:
         """The total bytes of statements that are not hidden, for each memory budget."""
         self._lapsed_usage = Counter[AuthorKey]()
         self._left: set[MembershipId] = set()
+        self._continuations: set[bytes] = set()
+        """The IDs of the continuations that removals and leaves have named."""
 
     @property
     def size(self) -> int:
@@ -230,10 +237,24 @@ class KnownRoom:
         """
         if statement.id in self.ratified:
             return True
-        if statement.terms.is_leave and statement.membership in self._left:
+        if statement.terms.is_continuation:
+            if statement.id not in self._continuations:
+                return False
+        elif statement.terms.is_leave and statement.membership in self._left:
             return False
         payer, limit = self._allowance_for(statement)
         return self._usage[payer] + _size_of(statement) <= share * limit
+
+    def take_fitting(
+        self, continuations: Iterable[RoomStatement]
+    ) -> Iterator[RoomStatement]:
+        """Yield the first of some new continuations, as far as they fit in memory."""
+        used = self._usage[_CONTINUATIONS]
+        for statement in continuations:
+            used += _size_of(statement)
+            if used > CONTINUATION_BYTES:
+                return
+            yield statement
 
     def count_signed_by(self, person: PersonId) -> int:
         """Return the number of invitations, removals and role changes by a person."""
@@ -284,6 +305,7 @@ class KnownRoom:
         self._lapsed_usage.clear()
         self.ratified.clear()
         self._left.clear()
+        self._continuations.clear()
         for id, statement in self.statements.items():
             if id not in hidden:
                 self._index(statement)
@@ -322,11 +344,15 @@ class KnownRoom:
 
     def _index(self, statement: RoomStatement) -> None:
         self.devices.update(statement.all_devices(self._people))
+        if not statement.terms.is_continuation:
+            self._continuations.update(statement.terms.continuations)
         if statement.id in self.lapsed:
             self._lapsed_usage[statement.signed.signer] += _size_of(statement)
             return
         payer, _ = self._allowance_for(statement)
         self._usage[payer] += _size_of(statement)
+        if statement.terms.is_continuation:
+            return
         if statement.terms.is_leave:
             self._left.add(statement.membership)
         elif statement.grant.rank >= TeamRank.OWNER:
@@ -339,6 +365,8 @@ class KnownRoom:
         A statement normally counts against its signer's budget. Departures from the
         room count against a separate budget, which all members share.
         """
+        if statement.terms.is_continuation:
+            return _CONTINUATIONS, CONTINUATION_BYTES
         if statement.terms.is_leave:
             return _LEAVES, LEAVE_BYTES
         holder = self.statements.get(statement.grant.authority or b"", statement)

@@ -34,6 +34,7 @@ from gossipchat.chat.known_room import (
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_access import MAX_SNAPSHOT_RULES, RoomAccess
 from gossipchat.chat.room_roster import (
+    MAX_CONTINUATIONS,
     MAX_MEMBERS,
     MAX_READERS,
     AccountHost,
@@ -53,7 +54,7 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
-from gossipchat.log.chains import CutoffTip, cutoff_tips
+from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
 from gossipchat.memory import MIB
 from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
 
@@ -444,7 +445,9 @@ class RoomActions:
         # Send the message first, so that the removed member can read the reason. A room
         # that is over its limit cannot have messages, but must allow removals.
         steps: list[Step] = [message] if len(roster.readers) <= MAX_READERS else []
-        return [*steps, *(self._removal(known, remover, id) for id in removed)]
+        for id in removed:
+            steps += self._removal(known, remover, id, is_requested=True)
+        return steps
 
     def _hosted_invitees(self, known: KnownRoom, host: PersonId) -> Iterator[PersonId]:
         """
@@ -491,7 +494,7 @@ class RoomActions:
 
     def _leave(self, request: LeaveRoomRequest) -> list[Step]:
         known, grant = self.access.require_member(request.room, request.sender)
-        return [*self._leave_entries(known, grant)]
+        return [*self._leave_entries(known, grant, is_requested=True)]
 
     # --- Automatic changes ------------------------------------------------------------
 
@@ -557,7 +560,7 @@ class RoomActions:
             is_admin = decision.grant.role is TeamRank.ADMIN
             has_left = decision.membership in roster.leaves
             if is_admin and has_left and self._queue_once(decision.id):
-                yield self._removal(known, founder, person)
+                yield from self._removal(known, founder, person)
 
     def _removals_that_lapsed(
         self, known: KnownRoom, remover: PersonId
@@ -572,7 +575,7 @@ class RoomActions:
         for membership in roster.lapsed_endings:
             person, _ = membership
             if roster.outranks(remover, person) and self._queue_once(membership):
-                yield self._removal(known, remover, person)
+                yield from self._removal(known, remover, person)
 
     def _snapshot_for_new_devices(
         self, room: PrivateRoom, grant: RoomStatement
@@ -690,17 +693,34 @@ class RoomActions:
         return by_arrival[:MAX_OPERATOR_CHANGES]
 
     def _removal(
-        self, known: KnownRoom, remover: PersonId, person: PersonId
-    ) -> EntryDraft:
+        self,
+        known: KnownRoom,
+        remover: PersonId,
+        person: PersonId,
+        *,
+        is_requested: bool = False,
+    ) -> list[EntryDraft]:
+        roster = known.roster
+        grant = roster.decisions[person]
+        lapsed = roster.lapsed_removal_of(person)
+        tips = roster.tips_in(lapsed) if lapsed else self._cutoff_tips(known, grant)
+        signer = roster.roster.people[remover]
         ratified = self._grants_to_ratify(known, remover, person)
-        free_bytes = MAX_REMOVAL_BYTES - len(msgpack.encode(ratified))
-        terms = self._ending_terms(known, known.roster.decisions[person], free_bytes)
-        if lapsed := known.roster.lapsed_removal_of(person):
-            terms = replace(terms, cutoffs=lapsed.terms.cutoffs)
-        return _change_entry(self._sign(known, remover, person, None, terms))
+        terms, continuations = self._add_cutoffs(
+            known,
+            RosterGrant(
+                authority=signer.grant, rank=signer.role, person=person, role=None
+            ),
+            self._continued_terms(known, grant),
+            tips,
+            free_bytes=MAX_REMOVAL_BYTES - len(msgpack.encode(ratified)),
+            is_requested=is_requested,
+        )
+        removal = self._sign(known, remover, person, None, terms)
+        return [_change_entry(statement) for statement in (removal, *continuations)]
 
     def _leave_entries(
-        self, known: KnownRoom, grant: RoomStatement
+        self, known: KnownRoom, grant: RoomStatement, *, is_requested: bool = False
     ) -> list[EntryDraft]:
         """
         Build the log entries with which a member leaves a room.
@@ -709,7 +729,7 @@ class RoomActions:
         who later removes the admin has those changes and can declare them still valid.
         """
         terms = replace(
-            self._ending_terms(known, grant, MAX_REMOVAL_BYTES),
+            self._continued_terms(known, grant),
             hlc=self._state.clock.value,
             is_leave=True,
         )
@@ -720,8 +740,16 @@ class RoomActions:
             rank=TeamRank.ADMIN,
             person=grant.person,
             role=None,
-            terms=msgpack.encode(terms),
         )
+        terms, continuations = self._add_cutoffs(
+            known,
+            body,
+            terms,
+            self._cutoff_tips(known, grant),
+            free_bytes=MAX_REMOVAL_BYTES,
+            is_requested=is_requested,
+        )
+        body = replace(body, terms=msgpack.encode(terms))
         roster = known.roster.roster
         leave = RosterStatement.sign(roster.team, self._author.signing_key, body)
         self._check_space(known, grant.person, leave, REMOVAL_SHARE)
@@ -731,7 +759,7 @@ class RoomActions:
             if grant.grant.role is TeamRank.ADMIN
             and statement.body.authority == grant.id
         ]
-        return [*copies, _change_entry(leave)]
+        return [*copies, _change_entry(leave), *map(_change_entry, continuations)]
 
     def _check_space(
         self, known: KnownRoom, signer: PersonId, signed: RosterStatement, share: float
@@ -773,43 +801,96 @@ class RoomActions:
             history_start=known.roster.granted_start(grant),
         )
 
-    def _ending_terms(
-        self, known: KnownRoom, grant: RoomStatement, free_bytes: int
-    ) -> RoomTerms:
+    def _add_cutoffs(
+        self,
+        known: KnownRoom,
+        body: RosterGrant,
+        terms: RoomTerms,
+        tips: TipsByDevice,
+        *,
+        free_bytes: int,
+        is_requested: bool,
+    ) -> tuple[RoomTerms, list[RosterStatement]]:
         """
-        Return the details for a statement that ends a person's membership of a room.
+        Add cutoff tips to the terms of a removal or leave, and sign its continuations.
 
-        They list the cutoff tips of the person's feeds, as far as ``free_bytes`` allow.
+        Args:
+            known: The room.
+            body: The removal or leave, without its terms.
+            terms: The terms, without cutoff tips.
+            tips: The cutoff tips.
+            free_bytes: The space for tips in the statement itself.
+            is_requested: Whether a user has asked for the change.
+
+        Raises:
+            RefusedError: The tips do not fit even in continuations. A user's repeated
+                request succeeds, so that nobody can prevent their own removal.
         """
-        cutoffs: dict[bytes, list[CutoffTip]] = {}
-        for device, tip in dict.fromkeys(self._cutoff_tips(known, grant)):
-            free_bytes -= len(
-                msgpack.encode(tip if device in cutoffs else (device, [tip]))
+        first, *rest = _split_tips(tips, free_bytes)
+        team = known.roster.roster.team
+        candidates = []
+        for cutoffs in rest[:MAX_CONTINUATIONS]:
+            continued = replace(terms, cutoffs=cutoffs, is_continuation=True)
+            grant = replace(body, terms=msgpack.encode(continued))
+            signed = RosterStatement.sign(team, self._author.signing_key, grant)
+            candidates.append(
+                RoomStatement(signed=signed, grant=grant, terms=continued)
             )
-            if free_bytes < 0:
-                break
-            cutoffs.setdefault(device, []).append(tip)
-        return replace(
-            self._continued_terms(known, grant),
-            cutoffs={device: tuple(tips) for device, tips in cutoffs.items()},
-        )
+        continuations = [item.signed for item in known.take_fitting(candidates)]
 
-    def _cutoff_tips(
-        self, known: KnownRoom, grant: RoomStatement
-    ) -> Iterator[tuple[bytes, CutoffTip]]:
-        """Yield the cutoff tips that cover a member's messages, with their devices."""
+        lost = rest[len(continuations) :]
+        warning = ("lost cutoffs", known.id, body.person, terms.invitation)
+        if lost and (not is_requested or self._queue_once(warning)):
+            entries = sum(
+                tip.seq for part in lost for each in part.values() for tip in each
+            )
+            raise RefusedError(
+                f"{self._nick(body.person)}'s devices have more separate logs than"
+                f" {known.name} can record, so this would hide up to {entries:,} of"
+                " their messages; repeat the command to do it anyway"
+            )
+        ids = tuple(statement.id for statement in continuations)
+        return replace(terms, cutoffs=first, continuations=ids), continuations
+
+    def _cutoff_tips(self, known: KnownRoom, grant: RoomStatement) -> TipsByDevice:
+        """Return the cutoff tips that cover a member's messages."""
+        leave = known.roster.leaves.get(grant.membership)
+        of_leave = {} if leave is None else known.roster.tips_in(leave)
         author = self._author
+        tips = {}
         for device in grant.all_devices(self._people):
+            found = cutoff_tips(self._state.log.feeds_by(device))
             # Replication may not know of our latest batch yet.
             if device == self._local_key and author.next_seq > 1:
                 last = author.next_seq - 1
-                yield device, CutoffTip(author.feed.epoch, last, author.tip)
-            for tip in cutoff_tips(self._state.log.feeds_by(device)):
-                yield device, tip
-        leave = known.roster.leaves.get(grant.membership)
-        if leave is not None:
-            for key, tips in leave.terms.cutoffs.items():
-                yield from ((key, tip) for tip in tips)
+                found.insert(0, CutoffTip(author.feed.epoch, last, author.tip))
+            tips[device] = list(dict.fromkeys([*found, *of_leave.get(device, ())]))
+        return tips
+
+
+def _split_tips(
+    tips: TipsByDevice, free_bytes: int
+) -> list[dict[bytes, tuple[CutoffTip, ...]]]:
+    """
+    Divide cutoff tips among a statement with ``free_bytes`` and its continuations.
+
+    The devices take turns, so that one with many feeds does not displace the others.
+    """
+    turns = sorted(
+        (position, device, tip)
+        for device, listed in tips.items()
+        for position, tip in enumerate(listed)
+    )
+    parts: list[dict[bytes, list[CutoffTip]]] = [{}]
+    for _, device, tip in turns:
+        size_with_device = len(msgpack.encode((device, [tip]))) + 1
+        if size_with_device > free_bytes:
+            parts.append({})
+            free_bytes = MAX_REMOVAL_BYTES
+        is_listed = device in parts[-1]
+        free_bytes -= len(msgpack.encode(tip)) if is_listed else size_with_device
+        parts[-1].setdefault(device, []).append(tip)
+    return [{key: tuple(listed) for key, listed in part.items()} for part in parts]
 
 
 def _change_entry(statement: RosterStatement, *, is_copy: bool = False) -> EntryDraft:

@@ -11,6 +11,9 @@ A *leave* is a removal that a person signs for themselves. It gives nobody any a
 and takes none away, so it is not passed to ``evaluate``. The person stops being a
 member, but stays on the roster, where someone of higher rank can still remove them.
 
+A removal or a leave lists cutoff tips. Those that do not fit in it go in
+*continuations*, which it names by hash, and which have no other effect.
+
 A statement *lapses* if its device is removed from the team and the removal does not
 list the statement as still valid. Whoever signs that removal chooses what to list, and
 need not have any rights in the room. A lapsed statement therefore grants nothing, but a
@@ -38,6 +41,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
 )
 from gossipchat.log.chains import Anchor, CutoffTip, anchors_by_feed
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_MEMBERS = 250
@@ -49,6 +53,13 @@ in one entry."""
 MAX_CHANGE_BYTES = 47_000
 """Maximum size of an encoded membership statement. It is below the entry size limit, so
 that any member can republish the statement in an entry of their own."""
+
+MAX_CONTINUATIONS = 6
+"""Maximum number of continuations of a removal or a leave. Each holds about 1,000
+cutoff tips, so they cover two devices that begin a new feed every day for ten years."""
+
+_UNKNOWN_CUTOFF = (Anchor(seq=MAX_SEQ, hash=b""),)
+"""A cutoff that leaves every entry of a feed undecided."""
 
 _SHARED_KEY_CLUSTER = Team(
     id=sha256(b"gossipchat shared-key cluster 1\0").digest(), root_keys=frozenset()
@@ -111,7 +122,17 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     snapshot can be added later."""
     cutoffs: dict[Bytes32, tuple[CutoffTip, ...]] = {}
     """In a removal or a leave, the cutoff tips of each of the person's devices."""
+    continuations: Annotated[
+        tuple[Bytes32, ...], Meta(max_length=MAX_CONTINUATIONS)
+    ] = ()
+    """The IDs of the statements that hold the rest of the cutoff tips."""
     is_leave: bool = False
+    is_continuation: bool = False
+
+    @property
+    def is_grant(self) -> bool:
+        """Whether the statement takes part in deciding who has which role."""
+        return not self.is_leave and not self.is_continuation
 
     @property
     def tip_count(self) -> int:
@@ -225,10 +246,16 @@ class Standing(NamedTuple):
     was_admin: bool
     cutoffs: Mapping[FeedId, tuple[Anchor, ...]] | None
     """The cutoff tips of each feed if the membership has ended, or else None."""
+    is_complete: bool = True
+    """Whether all of the continuations that hold cutoff tips have arrived."""
 
     def cutoff_of(self, signed: FeedId) -> tuple[Anchor, ...] | None:
         """Return a feed's cutoff tips, or None if the membership has not ended."""
-        return None if self.cutoffs is None else self.cutoffs.get(signed, ())
+        if self.cutoffs is None:
+            return None
+        if not self.is_complete:
+            return _UNKNOWN_CUTOFF + self.cutoffs.get(signed, ())
+        return self.cutoffs.get(signed, ())
 
 
 def new_room(people: People, creator: PersonId, nonce: bytes) -> Team:
@@ -245,7 +272,7 @@ def evaluate_room(
 
     The iterator yields None after each step, and finally the resulting roster.
     """
-    grants = [item for item in statements.values() if not item.terms.is_leave]
+    grants = [item for item in statements.values() if item.terms.is_grant]
     signers: dict[PersonId, set[AuthorKey]] = {}
     root_keys: set[AuthorKey] = set()
     for item in grants:
@@ -298,9 +325,14 @@ class RoomRoster:
     ) -> None:
         self.statements = statements
         self._people = people
-        grants = [item for item in statements.values() if not item.terms.is_leave]
+        self._with_lapsed = (
+            statements if with_lapsed is None else with_lapsed.statements
+        )
+        grants = [item for item in statements.values() if item.terms.is_grant]
         self.leaves = {
-            item.membership: item for item in statements.values() if item.terms.is_leave
+            item.membership: item
+            for item in statements.values()
+            if item.terms.is_leave and not item.terms.is_continuation
         }
         self.roster = roster
         signers = roster.team.signers or {}
@@ -429,11 +461,25 @@ class RoomRoster:
         if grant.invitation != decision.invitation:
             # Being invited back does not reveal what was sent after the removal.
             ending = self._past_ending_of(grant) or ending
+        was_admin = person in self._past_admins
+        if ending is None:
+            return Standing(person=person, was_admin=was_admin, cutoffs=None)
         return Standing(
             person=person,
-            was_admin=person in self._past_admins,
-            cutoffs=None if ending is None else self._cutoffs_of(ending),
+            was_admin=was_admin,
+            cutoffs=self._cutoffs_of(ending),
+            is_complete=all(
+                id in self._with_lapsed for id in ending.terms.continuations
+            ),
         )
+
+    def tips_in(self, ending: RoomStatement) -> dict[AuthorKey, list[CutoffTip]]:
+        """Return the cutoff tips in a removal or a leave, and in its continuations."""
+        tips: dict[AuthorKey, list[CutoffTip]] = {}
+        for part in (ending, *self._continuations_of(ending)):
+            for device, listed in part.terms.cutoffs.items():
+                tips.setdefault(AuthorKey(device), []).extend(listed)
+        return tips
 
     def lapsed_removal_of(self, person: PersonId) -> RoomStatement | None:
         """
@@ -448,14 +494,20 @@ class RoomRoster:
 
     def required_statements(self) -> Iterator[RoomStatement]:
         """Yield the statements that another node needs to rebuild this member list."""
-        yield from (self.statements[id] for id in self.roster.counting)
-        yield from self.leaves.values()
+        counting = (self.statements[id] for id in self.roster.counting)
+        for statement in (*counting, *self.leaves.values()):
+            yield statement
+            yield from self._continuations_of(statement)
+
+    def _continuations_of(self, ending: RoomStatement) -> list[RoomStatement]:
+        known = self._with_lapsed
+        return [known[id] for id in ending.terms.continuations if id in known]
 
     def _cutoffs_of(self, ending: RoomStatement) -> dict[FeedId, tuple[Anchor, ...]]:
         if ending.id not in self._cutoffs:
             cutoffs = self._cutoffs[ending.id] = {}
-            for device, tips in ending.terms.cutoffs.items():
-                cutoffs.update(anchors_by_feed(AuthorKey(device), tips))
+            for device, tips in self.tips_in(ending).items():
+                cutoffs.update(anchors_by_feed(device, tips))
         return self._cutoffs[ending.id]
 
     def _hash_audience(self, with_lapsed: RoomRoster) -> bytes:

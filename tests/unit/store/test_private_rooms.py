@@ -410,6 +410,58 @@ def test_operators_can_invite_and_kick_but_not_promote_after_founder_leaves() ->
         play("bob invite ann", *nodes)
 
 
+def give_feeds(member: Node, count: int, *nodes: Node) -> None:
+    """Make nodes start with many feeds of a member, all of whose entries expired."""
+    rows = [(member.key, 2**40 + n, 2**40 + n, bytes(32)) for n in range(count)]
+    for node in nodes:
+        node.database.executemany(
+            "INSERT INTO feeds (author, epoch, signed, floor, floor_tip)"
+            " VALUES (?, ?, ?, 20, ?)",
+            rows,
+        )
+        node.start()
+
+
+@pytest.mark.parametrize("ending", ["ann kick bob", "bob leave"])
+@pytest.mark.parametrize("step", [1, -1])
+def test_departure_covers_more_feeds_than_fit_in_one_statement(
+    ending: str, step: int
+) -> None:
+    """Bob's message is in his last feed, whose cutoff tip is in a continuation."""
+    ann, bob, cat, *_ = family("bob join; sync")
+    bob.author.start_new_epoch(b"")
+    play("bob say in the last feed; sync", ann, bob, cat)
+    # Expired feeds are listed in the order of their epochs, and this one is highest.
+    for node in (ann, bob):
+        node.trim()
+    give_feeds(bob, 2500, ann, bob)
+    late = bob.forge(*bob.encrypted("too late"))
+    bob.start()
+    play(ending, ann, bob)
+
+    cat.receive([late, *[*ann.batches(), *bob.batches()][::step]])
+    cat.start()
+
+    assert cat.members() == "ann cat"
+    assert cat.texts() == ["in the last feed"]
+    roster = cat.access.known(ROOM).roster
+    standing = roster.standing_of(roster.decisions[bob.owner])
+    assert standing.is_complete
+    assert len(standing.cutoffs or ()) > 2500
+
+
+def test_member_with_too_many_feeds_is_kicked_after_a_warning() -> None:
+    ann, bob, *_ = family()
+    give_feeds(bob, 7500, ann)
+
+    with pytest.raises(RefusedError, match="would hide up to"):
+        ann.perform("kick", "bob")
+    assert ann.members() == "ann bob cat"
+
+    ann.perform("kick", "bob")
+    assert ann.members() == "ann cat"
+
+
 def test_member_cannot_keep_writing_after_leaving() -> None:
     """
     Bob forges a leave statement whose cutoff is an entry that he has not written yet.
