@@ -8,7 +8,7 @@ is addressed to the devices of the sender and of the recipient.
 In a private room, each member encrypts with its own key, like Signal's sender keys and
 Matrix's Megolm, so no key state has to be merged after a partition. The member
 publishes the key's envelope in a log entry (``RoomKey``), and each message refers to
-that entry by its sequence number and by a prefix of the key's hash.
+that entry by its sequence number and by a short hash, the key's *tag*.
 
 There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 """
@@ -42,7 +42,7 @@ KEY_DOMAIN = b"gossipchat private 1\0"
 KEY_BYTES = 32
 NONCE_BYTES = 12
 TAG_BYTES = 8
-"""Length of a room key's *tag*, which is a prefix of its hash."""
+"""Length of ``RoomKey.tag``."""
 
 PADDING = 32
 MAX_PADDING_STEP = 4096
@@ -92,7 +92,7 @@ class Envelope(Struct, frozen=True):
         return replace(self, keys=keys)
 
 
-class RoomKey(Struct, frozen=True):
+class RoomKey(Struct, frozen=True, omit_defaults=True):
     """The body of a ``room-key`` or ``room-welcome`` entry."""
 
     room: RoomId
@@ -104,11 +104,29 @@ class RoomKey(Struct, frozen=True):
     """The hybrid timestamp at which a key was created."""
     audience: Annotated[bytes, Meta(max_length=32)] = b""
     """For a key, the ``RoomRoster.audience`` for which it was created."""
+    copy_of: Bytes32 | None = None
+    """If this is a copy of a key whose entry has expired, the device that created the
+    key. Anyone can publish a copy, because its tag proves that it is genuine."""
 
     @property
     def tag(self) -> bytes:
-        """The prefix of the key's hash with which messages refer to it."""
-        return self.envelope.sum[:TAG_BYTES]
+        """The hash with which messages refer to the key."""
+        fields = (self.room, self.by, self.envelope.sum, self.hlc)
+        return sha256(msgpack.encode(fields)).digest()[:TAG_BYTES]
+
+    def creator(self, publisher: AuthorKey) -> AuthorKey:
+        """Return the device that created the key, given the author of its entry."""
+        return AuthorKey(self.copy_of or publisher)
+
+    def as_copy(self, publisher: AuthorKey) -> RoomKey:
+        """Return what a node needs to use the key, apart from the key itself."""
+        return RoomKey(
+            room=self.room,
+            by=self.by,
+            envelope=Envelope(pen=bytes(32), keys={}, sum=self.envelope.sum, box=b""),
+            hlc=self.hlc,
+            copy_of=self.creator(publisher),
+        )
 
 
 class KeyId(NamedTuple):

@@ -440,6 +440,8 @@ class RoomKeysFound(Struct, frozen=True, kw_only=True):
     """The response to ``FindRoomKeys``."""
 
     keys: tuple[bytes, ...] = ()
+    copies: tuple[RoomKey, ...] = ()
+    """Copies of the keys' records that the recipient may be unable to fetch."""
     resume_after: int = 0
     is_finished: bool = False
     """Whether the search has reached the end and has no keys left to send."""

@@ -262,9 +262,13 @@ class Handovers:
     def announce_completion(self) -> list[Effect]:
         """Tell the owner's other devices if they have been sent all earlier keys."""
         is_scanned = not self._needs_scan and not self._is_scanning
-        if is_scanned and self.is_complete and self._has_sent_room_keys():
-            for device in sorted(self.other_devices):
-                self._queue(SharedItem(ItemKind.COMPLETION, device))
+        if not is_scanned or not self.is_complete:
+            return self.advance()
+        if not self._has_sent_room_keys():
+            retry = self._state.call_later(SCAN_DELAY, self.announce_completion)
+            return retry + self.advance()
+        for device in sorted(self.other_devices):
+            self._queue(SharedItem(ItemKind.COMPLETION, device))
         return self.advance()
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:

@@ -267,6 +267,9 @@ class PrivateRooms:
             return None
         envelope = room_key.envelope
         people = self._people
+        if room_key.copy_of is not None:
+            copy = msgpack.encode(room_key.as_copy(record.id.author))
+            return record._replace(kind=EntryKind.ROOM_KEY, body=copy)
         if record.kind == EntryKind.ROOM_KEY:
             if len(envelope.box) > MAX_KEY_BOX_BYTES:
                 return None
@@ -433,17 +436,21 @@ class PrivateRooms:
         room_key = try_decode(record.body, RoomKey)
         if room_key is None:
             return
-        author = record.id.author
+        creator = room_key.creator(record.id.author)
         grant = room.statements.get(room_key.by)
-        if grant is None or author not in grant.all_devices(self._people):
+        if grant is None or creator not in grant.all_devices(self._people):
             room.has_skipped = True  # The statement or the device may yet arrive.
             return
-        self.keys.add(record.id, room_key, secret)
-        if author == self._local_key:
-            room.own_keys[grant.id] = (record.id, room_key)
-        sender = RoomSender(room=room.id, grant=grant.id, author=author)
+        sender = RoomSender(room=room.id, grant=grant.id, author=creator)
         if sender not in room.senders:
             room.senders[sender] = None
+            self._dirty_rooms.setdefault(room, False)
+        if room_key.copy_of is not None:
+            return  # A copy may be invented, so it says nothing about its creator.
+        self.keys.add(record.id, room_key, secret)
+        if creator == self._local_key:
+            room.own_keys[grant.id] = (record.id, room_key)
+        if grant.membership not in room.accepted:
             room.accepted.add(grant.membership)
             self._dirty_rooms.setdefault(room, False)
 

@@ -6,6 +6,9 @@ and the other devices of this node's owner. For each of them, the store goes thr
 room's keys in order of arrival (``FindRoomKeys``), and each portion is sent in one log
 entry. The store remembers how far it got, so a transfer of any length resumes after a
 restart, and keys that arrive late are sent too.
+
+A key can outlive the entry that published it. If retention has deleted that entry but
+not all of the key's messages, a copy of the entry is published as well.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -63,7 +66,7 @@ class RoomSharing:
     def is_idle(self) -> bool:
         """Whether every key on disk has been sent to all who need it."""
         is_busy = self._request is not None or self._unchecked
-        return not is_busy and not self._rooms.is_loading
+        return not (is_busy or self._rooms.is_loading or self._rooms.has_changes)
 
     def check(self, name: RoomName) -> list[Effect]:
         """Look for keys to send in a room. Call this whenever the room changes."""
@@ -103,7 +106,11 @@ class RoomSharing:
         entry = write_room_keys(
             self._rooms.cipher, request.room, found.keys, request.recipient.readers
         )
-        return self._append([entry])
+        copies = [
+            EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(copy))
+            for copy in found.copies
+        ]
+        return self._append([*copies, entry])
 
     def _notice_key(self, room_id: bytes, hlc: int) -> list[Effect]:
         room = self._rooms.get(room_id)

@@ -10,7 +10,6 @@ from struct import Struct
 from typing import Any
 
 from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.encryption import TAG_BYTES
 from gossipchat.chat.entries import EntryKind
 from gossipchat.errors import (
     DecodeError,
@@ -98,9 +97,6 @@ _FORGET_MENTIONS = f"""
 IS_ROOM_KEY = f"kind = '{EntryKind.ROOM_KEY}'"
 """An SQL condition on ``room_records`` for the keys with which messages are
 encrypted."""
-
-KEY_TAG = f"substr(key_hash, 1, {TAG_BYTES})"
-"""An SQL expression on ``room_records`` for the tag of a key."""
 
 _DEVICE_BYTES = 32
 
@@ -307,16 +303,21 @@ SCHEMA = f"""
         room BLOB,
         grant_id BLOB,  -- the `by` of a key or a snapshot
         key_hash BLOB,  -- the `sum` of its envelope
-        is_replaced INTEGER NOT NULL DEFAULT 0,  -- whether its sender has a later key
+        tag BLOB,  -- of a key
+        creator BLOB,  -- the device that created a key
+        is_copy INTEGER NOT NULL DEFAULT 0,  -- whether a key has `copy_of`
+        is_replaced INTEGER NOT NULL DEFAULT 0,  -- whether its creator has a later key
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
     CREATE INDEX current_records ON room_records (room) WHERE NOT is_replaced;
     CREATE INDEX snapshots ON room_records (room)
         WHERE kind = '{EntryKind.ROOM_SNAPSHOT}';
-    CREATE INDEX keys_by_sender ON room_records (room, grant_id, author, is_replaced)
+    CREATE INDEX keys_by_sender ON room_records (room, grant_id, creator, is_replaced)
         WHERE {IS_ROOM_KEY};
-    CREATE INDEX keys_by_tag ON room_records ({KEY_TAG}, author, epoch, seq);
+    CREATE INDEX keys_by_tag ON room_records (tag, creator, is_copy)
+        WHERE tag IS NOT NULL;
+    CREATE INDEX keys_by_hash ON room_records (key_hash) WHERE key_hash IS NOT NULL;
 
     -- One row per encrypted message of a private room. For this table and the next
     -- three, see room_keys.

@@ -11,14 +11,14 @@ All functions must be called inside a transaction.
 """
 
 import sqlite3
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from enum import IntEnum
 from functools import cache, lru_cache, partial
 from typing import NamedTuple
 
 from msgspec import msgpack
 
-from gossipchat.chat.encryption import TAG_BYTES, KeyId, MessageCipher, RoomKey
+from gossipchat.chat.encryption import KeyId, MessageCipher, RoomKey
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
     FindRoomKeys,
@@ -31,14 +31,14 @@ from gossipchat.chat.events import (
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_decryption import key_id_of
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
-from gossipchat.log.batch import Batch
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import Anchor, ChainTrace, trace_chains
 from gossipchat.store.database import (
     IS_ROOM_KEY,
-    KEY_TAG,
     fetch_value,
     pack_devices,
     to_signed,
+    to_unsigned,
     unpack_devices,
 )
 from gossipchat.store.feeds import read_batch, read_branches, read_tip
@@ -166,8 +166,8 @@ class RoomKeyTables:
     def _is_known_key(self, tag: bytes) -> bool:
         """Return whether a key is stored, and chat knows whose it is."""
         query = (
-            "SELECT 1 FROM room_records CROSS JOIN room_senders"
-            f" USING (room, grant_id, author) WHERE {KEY_TAG} = ? LIMIT 1"
+            "SELECT 1 FROM room_records AS record CROSS JOIN room_senders AS sender"
+            " USING (room, grant_id) WHERE tag = ? AND sender.author = creator LIMIT 1"
         )
         return bool(fetch_value(self._database, query, tag))
 
@@ -208,7 +208,8 @@ class RoomKeyTables:
             f"""
             UPDATE room_messages SET state = {_State.DUE}
             WHERE state IN ({", ".join(map(str, states))}) AND tag IN (
-                SELECT {KEY_TAG} FROM room_records WHERE {IS_ROOM_KEY} AND {_OF_SENDER}
+                SELECT tag FROM room_records WHERE {IS_ROOM_KEY}
+                AND room = :room AND grant_id = :grant AND creator = :author
             )
             """,
             sender._asdict(),
@@ -248,26 +249,25 @@ class RoomKeyTables:
 
     def _apply_secret(self, room: bytes, key_hash: bytes) -> int:
         """Put a new shared key to use, and return how many messages are now due."""
-        tag = key_hash[:TAG_BYTES]
         rows = self._database.execute(
-            f"SELECT rowid FROM room_records WHERE {KEY_TAG} = ?"
-            f" AND +room = ? AND {IS_ROOM_KEY}",
-            (tag, room),
+            "SELECT rowid, tag FROM room_records"
+            " WHERE key_hash = ? AND +room = ? AND +tag IS NOT NULL",
+            (key_hash, room),
         ).fetchall()
         # Move the record to the end, where ``find_keys`` will come across it again.
         self._database.executemany(
             "UPDATE room_records SET rowid = (SELECT max(rowid) + 1 FROM room_records)"
             " WHERE rowid = ?",
-            rows,
+            [(row_id,) for row_id, _ in rows],
         )
-        return self._retry_waiting(tag) if rows else 0
+        return sum(self._retry_waiting(tag) for _, tag in rows)
 
     def _opens_snapshot(self, room: bytes, key_hash: bytes) -> bool:
         query = (
-            f"SELECT 1 FROM room_records WHERE {KEY_TAG} = ? AND +room = ?"
+            "SELECT 1 FROM room_records WHERE key_hash = ? AND +room = ?"
             f" AND +kind = '{EntryKind.ROOM_SNAPSHOT}'"
         )
-        return bool(fetch_value(self._database, query, key_hash[:TAG_BYTES], room))
+        return bool(fetch_value(self._database, query, key_hash, room))
 
     # --- Decrypting stored messages ---------------------------------------------------
 
@@ -310,15 +310,14 @@ class RoomKeyTables:
 
     def open_key(self, request: Reread, key_id: KeyId) -> _OpenKey | None:
         """Return a message's key, or None if the key or its owner is unknown."""
-        author, epoch, seq = key_id.entry
+        author = key_id.entry.author
+        # Unlike a copy, the original may be addressed to this node.
         body = fetch_value(
             self._database,
-            f"SELECT body FROM room_records WHERE {KEY_TAG} = ?"
-            f" AND author = ? AND epoch = ? AND seq = ? AND +{IS_ROOM_KEY}",
+            "SELECT body FROM room_records WHERE tag = ? AND creator = ?"
+            " ORDER BY is_copy LIMIT 1",
             key_id.tag,
             author,
-            to_signed(epoch),
-            seq,
         )
         room_key = try_decode(body or b"", RoomKey)
         if room_key is None:
@@ -344,19 +343,28 @@ class RoomKeyTables:
         """Collect the next few keys of a room that a recipient needs."""
         position, backlog_end = self._resume_sharing(request)
         rows = self._database.execute(
-            "SELECT rowid, author, kind, body FROM room_records"
+            "SELECT rowid, author, epoch, seq, kind, body FROM room_records"
             " WHERE room = ? AND rowid > ? ORDER BY rowid LIMIT ?",
             (request.room, position, MAX_SCANNED_RECORDS),
         )
         keys: list[bytes] = []
+        copies = []
         count = 0
-        for row_id, author, kind, body in rows:
+        for row_id, author, epoch, seq, kind, body in rows:
             position = row_id
             count += 1
             room_key = try_decode(body, RoomKey)
             is_late = position > backlog_end
-            if room_key and request.recipient.needs(kind, room_key, is_late=is_late):
-                keys += self._unshared_key(request, author, room_key)
+            if not room_key or not request.recipient.needs(
+                kind, room_key, is_late=is_late
+            ):
+                continue
+            secret = self._unshared_key(request, author, room_key)
+            if not secret:
+                continue
+            keys.append(secret)
+            if self._needs_copy(room_key, EntryId(author, to_unsigned(epoch), seq)):
+                copies.append(room_key.as_copy(author))
             if len(keys) == MAX_ROOM_KEYS_PER_ENTRY:
                 break
         rows.close()
@@ -364,6 +372,7 @@ class RoomKeyTables:
             self._save_position(request, position)
         return RoomKeysFound(
             keys=tuple(keys),
+            copies=tuple(copies),
             resume_after=position,
             is_finished=not keys and count < MAX_SCANNED_RECORDS,
         )
@@ -392,16 +401,34 @@ class RoomKeyTables:
 
     def _unshared_key(
         self, request: FindRoomKeys, author: AuthorKey, room_key: RoomKey
-    ) -> Iterator[bytes]:
+    ) -> bytes:
+        """Return a key that we have and the recipient lacks, or else empty bytes."""
         lacking = request.recipient.devices.difference(room_key.envelope.keys)
-        if not lacking:
-            return
         secret, holders = self._secret(request.room, room_key.envelope.sum)
         if lacking <= holders:
-            return
-        secret = secret or request.unwrap(author, room_key)
-        if secret:
-            yield secret
+            return b""
+        return secret or request.unwrap(author, room_key)
+
+    def _needs_copy(self, room_key: RoomKey, id: EntryId) -> bool:
+        """Return whether retention has deleted a key's entry, but not all messages."""
+        is_stored = fetch_value(
+            self._database,
+            "SELECT 1 FROM feeds CROSS JOIN runs ON feed = feeds.id WHERE author = ?"
+            " AND signed = ? AND first BETWEEN ? AND ? AND last >= ?",
+            id.author,
+            to_signed(id.epoch),
+            id.seq - MAX_BATCH_ENTRIES,
+            id.seq,
+            id.seq,
+        )
+        query = "SELECT 1 FROM room_messages WHERE tag = ? LIMIT 1"
+        return not is_stored and bool(fetch_value(self._database, query, room_key.tag))
+
+
+def has_key(database: sqlite3.Connection, tag: bytes, creator: AuthorKey) -> bool:
+    """Return whether a room key, or a copy of it, is stored."""
+    query = "SELECT 1 FROM room_records WHERE tag = ? AND creator = ? LIMIT 1"
+    return bool(fetch_value(database, query, tag, creator))
 
 
 def has_due_messages(database: sqlite3.Connection) -> bool:

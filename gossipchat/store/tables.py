@@ -74,7 +74,7 @@ from gossipchat.store.held_replies import HeldReplies
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
-from gossipchat.store.room_keys import NewBatch, RoomKeyTables
+from gossipchat.store.room_keys import NewBatch, RoomKeyTables, has_key
 from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
@@ -861,20 +861,35 @@ def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None
         "room": room_of(record),
         "grant": None if room_key is None else room_key.by,
         "key_hash": None if room_key is None else room_key.envelope.sum,
+        "tag": None,
+        "creator": None,
+        "is_copy": False,
         "body": record.body,
     }
-    if record.kind == EntryKind.ROOM_KEY:
+    if room_key is not None and record.kind == EntryKind.ROOM_KEY:
+        creator = room_key.creator(author)
+        is_copy = room_key.copy_of is not None
+        if is_copy and has_key(database, room_key.tag, creator):
+            return
+        columns["tag"] = room_key.tag
+        columns["creator"] = creator
+        columns["is_copy"] = is_copy
+        # A copy must not replace an original, which shows that its creator has joined.
         database.execute(
             f"UPDATE room_records SET is_replaced = 1 WHERE {IS_ROOM_KEY}"
-            " AND room = :room AND grant_id = :grant AND author = :author"
-            " AND is_replaced = 0",
+            " AND room = :room AND grant_id = :grant AND creator = :creator"
+            " AND is_replaced = 0 AND is_copy >= :is_copy",
             columns,
         )
     database.execute(
         """
         INSERT INTO room_records
-            (hash, author, epoch, seq, kind, room, grant_id, key_hash, body)
-        VALUES (:hash, :author, :epoch, :seq, :kind, :room, :grant, :key_hash, :body)
+            (hash, author, epoch, seq, kind, room, grant_id, key_hash, tag, creator,
+            is_copy, body)
+        VALUES (
+            :hash, :author, :epoch, :seq, :kind, :room, :grant, :key_hash, :tag,
+            :creator, :is_copy, :body
+        )
         ON CONFLICT DO UPDATE SET epoch = :epoch, seq = :seq, is_replaced = 0
         """,
         columns,

@@ -27,9 +27,10 @@ from gossipchat.chat.entries import (
     MessagePayload,
 )
 from gossipchat.chat.handovers import SEND_DELAY
-from gossipchat.chat.machine import Chat
+from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.modes import parse_mode_changes
+from gossipchat.chat.outgoing import MAX_HOLD_AFTER_START
 from gossipchat.chat.presence_types import PeopleEdited
 from gossipchat.chat.room_access import RoomAccess
 from gossipchat.chat.room_roster import RoomStatement
@@ -111,6 +112,7 @@ class Node:
         self.tables = LogTables(self.database, 1, self.key)
         self.effects: list[Any] = []
         self.is_disk_full = False
+        self._waited = 0.0
         self.clock_offset_ms = clock_offset_ms
         self.start()
 
@@ -122,6 +124,7 @@ class Node:
     def start(self, *, continues_feed: bool = True) -> None:
         """Restart as if after a crash, keeping nothing but the database."""
         self.runs_rereads = True
+        self._effects_at_start = len(self.effects)
         self.key_searches_left = inf
         state = startup.read_state(self.database, WALL, 0, self.key)
         resume = state.local_end if continues_feed else None
@@ -148,6 +151,17 @@ class Node:
         self.feed(effects.Started())
         if self.roster is not None:
             self.feed(*self._validity_reports(self.log.handle(effects.Started(), 0)))
+
+    def end_hold(self) -> None:
+        """Let the time pass for which a restarted node holds back automatic entries."""
+        self._waited += MAX_HOLD_AFTER_START
+        timers = dict.fromkeys(
+            each.key
+            for each in self.effects[self._effects_at_start :]
+            if isinstance(each, effects.StartTimer)
+            and each.delay == HOLD_CHECK_INTERVAL
+        )
+        self.feed(*map(effects.TimerFired, timers))
 
     def follow(self, team: TeamBuilder) -> None:
         """Learn of the latest changes to the team's roster."""
@@ -200,7 +214,9 @@ class Node:
                 raise exc
         tick = next(TICKS)
         wall_ms = WALL + tick + self.clock_offset_ms
-        return self.chat.handle(item, effects.Moment(tick / 1000, wall_ms))
+        return self.chat.handle(
+            item, effects.Moment(self._waited + tick / 1000, wall_ms)
+        )
 
     def _write(
         self, request: events.Persist | events.Reread | events.Reveal

@@ -938,7 +938,7 @@ def test_member_list_survives_a_database_rebuild(
         body = entry_of(invite_stranger(ann)).body
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
-            " room, NULL, NULL, 0, ? FROM room_records LIMIT 1",
+            " room, NULL, NULL, NULL, NULL, 0, 0, ? FROM room_records LIMIT 1",
             (body[:100] + bytes(8) + body[108:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:

@@ -1,10 +1,12 @@
 """Tests for the lifetime, sharing and late arrival of the keys of private rooms."""
 
 import sqlite3
+from collections.abc import Callable
 from contextlib import closing
 
 import pytest
 from msgspec import msgpack
+from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
@@ -15,11 +17,14 @@ from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.store import startup
+from gossipchat.store.config import StoreConfig
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId, batched
 from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 from tests.unit.store.test_private_rooms import family
 from tests.unit.store.test_team_rooms import Office
+
+DAY_MS = 86_400_000
 
 MANY_KEYS = 2 * MAX_ROOM_KEYS_PER_ENTRY + 10
 """A number of keys that takes three entries to share."""
@@ -179,10 +184,12 @@ def test_sharing_resumes_after_a_crash_and_is_not_repeated_afterward() -> None:
     assert len(written(ann, EntryKind.ROOM_HISTORY)) == 2
 
     ann.start()
+    ann.end_hold()
     count = len(written(ann, EntryKind.ROOM_HISTORY))
     ann.perform("kick", "cat")
     ann.perform("say", "later")
     ann.start()
+    ann.end_hold()
 
     dan.receive(ann.batches())
     assert dan.texts() == [*texts, "later"]
@@ -214,6 +221,52 @@ def test_invitee_gets_earlier_messages_that_reach_the_inviter_late() -> None:
     sync(ann, bob, dan)
 
     assert dan.texts() == ["written offline"]
+
+
+def expire_until_now(node: Node, then: Callable[[], None]) -> None:
+    """Let retention delete a node's batches, except those that ``then`` adds later."""
+    node.clock_offset_ms = 2 * DAY_MS
+    then()
+    node.tables.retention.expire(StoreConfig(max_age=86_400), WALL + 2 * DAY_MS)
+    node.tables.clear_caches()
+    node.start()
+
+
+def test_history_includes_the_messages_whose_key_entry_has_expired() -> None:
+    """Dan and Eve are new nodes, which never saw the entry that published Bob's key."""
+    ann, bob, *_ = family("bob say expired; sync")
+    bob.clock_offset_ms = 2 * DAY_MS
+    expire_until_now(ann, then=lambda: play("bob say retained; sync", ann, bob))
+    assert ann.texts() == ["retained"]
+    assert key_count(bob) == 1
+    dan, eve = (Node(nick, clock_offset_ms=2 * DAY_MS) for nick in ("dan", "eve"))
+
+    play("sync; ann invite dan history; ann mode +o dan; sync", ann, dan)
+    dan.start()
+    play("sync; dan invite eve history; sync", dan, eve)
+
+    assert dan.texts() == eve.texts() == ["retained"]
+
+
+def test_forged_copy_of_a_key_neither_hides_messages_nor_makes_a_member_join() -> None:
+    ann, bob, cat, _, eve = family("bob join; bob say hello")
+    (body,) = written(bob, EntryKind.ROOM_KEY).values()
+    genuine = msgpack.decode(body, type=RoomKey).as_copy(bob.key)
+    cats_grant = cat.access.require_member(ROOM, cat.owner)[1].id
+    copies = [
+        genuine,
+        replace(genuine, by=cats_grant),
+        replace(genuine, by=cats_grant, copy_of=cat.key),
+    ]
+    drafts = (EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(copy)) for copy in copies)
+
+    ann.receive([eve.forge(*drafts)])
+    ann.receive(reversed(bob.batches()))
+    ann.start()
+
+    assert ann.texts() == ["hello"]
+    joined = [member for member in ann.view().members if member.has_joined]
+    assert ann.nicks(joined) == "ann bob"
 
 
 def test_keys_that_are_found_after_the_invitee_was_kicked_are_not_sent() -> None:
@@ -261,6 +314,7 @@ def test_replacement_device_gets_all_keys_from_a_device_that_was_itself_sent_the
     phone = office.link("phone", to="ann")
     phone.receive(reversed(laptop.batches()))
     phone.start()
+    phone.end_hold()
 
     del office.nodes["ann"]
     tablet = office.link("tablet", to="ann")
@@ -280,6 +334,7 @@ def test_new_device_is_not_told_that_it_has_everything_before_the_room_keys() ->
     assert not phone.chat.handovers.is_complete
 
     laptop.start()
+    laptop.end_hold()
     phone.receive(laptop.batches())
 
     assert phone.chat.handovers.is_complete
