@@ -605,10 +605,15 @@ class SimulatedDisk:
         Returns:
             The event with which the real store would report the new floor.
         """
-        last_deleted = rng.choice(self.batches())
+        return self.trim(rng.choice(self.batches()))
+
+    def trim(self, last_deleted: Batch) -> FloorRaised:
+        """Like ``trim_random_feed``, but up to a given batch."""
         feed = last_deleted.feed
         floor = last_deleted.last
-        self._feeds[feed].raise_floor(floor, last_deleted.tip)
+        deleted = [each for each in self._batches[feed].values() if each.first <= floor]
+        hlc = max(batch.entries()[-1].hlc for batch in deleted)
+        self._feeds[feed].raise_floor(floor, last_deleted.tip, hlc)
         self._batches[feed] = {
             first: batch
             for first, batch in self._batches[feed].items()
@@ -619,7 +624,7 @@ class SimulatedDisk:
             for message in self.messages
             if message.id.feed != feed or message.id.seq > floor
         ]
-        return FloorRaised(feed, floor, last_deleted.tip)
+        return FloorRaised(feed, floor, last_deleted.tip, hlc)
 
 
 class WriteBackDisk(SimulatedDisk):

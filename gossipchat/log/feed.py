@@ -130,6 +130,8 @@ class Feed:
         floor: The highest sequence number that retention has deleted, or 0. Entries up
             to the floor are not fetched again.
         floor_tip: The tip of the batch that ends at the floor, if it is known.
+        floor_hlc: The highest timestamp that retention has deleted. A later entry below
+            the floor was written after a restore, and belongs to another branch.
         root: Where the feed starts, even if retention has deleted that entry.
         segments: The stored segments, sorted and separated by gaps.
         corrupt: The batches within those segments that are corrupt on disk. Their
@@ -149,6 +151,7 @@ class Feed:
         signed: FeedId | None = None,
         *,
         floor_tip: bytes | None = None,
+        floor_hlc: int = 0,
         root: Root | None = None,
         last_hlc: int = 0,
     ) -> None:
@@ -164,6 +167,7 @@ class Feed:
         self.corrupt: Sequence[Segment] = ()
         self.ranges = NO_RANGES
         self.floor_tip = floor_tip
+        self.floor_hlc = floor_hlc
         self.root = FEED_START
         self.last_hlc = last_hlc
         self._sample: tuple[int, int] | None = None
@@ -313,10 +317,11 @@ class Feed:
         to.add(part, corrupt=[batch for batch in self.corrupt if batch.first in moved])
         self.remove(part)
 
-    def raise_floor(self, floor: int, tip: bytes) -> None:
+    def raise_floor(self, floor: int, tip: bytes, hlc: int) -> None:
         """
         Remove all entries up to and including entry ``floor``, whose hash is ``tip``.
         """
+        self.floor_hlc = max(self.floor_hlc, hlc)
         if floor >= self.floor:
             self.floor = floor
             self.floor_tip = tip

@@ -92,7 +92,9 @@ def compare(
             part = Segment(root.first, segment.last, prev=prev, tip=segment.tip)
             divergence = Divergence(feed, part, first_hash=stored.tip)
 
-    is_attached = has_predecessor or divergence is not None
+    is_attached = has_predecessor or (
+        divergence is not None and divergence.feed.holds(batch.first - 1)
+    )
     if any(_may_have_deleted(feed, batch, is_attached=is_attached) for feed in feeds):
         return Duplicate(found_in=None)
     return New(divergence)
@@ -114,7 +116,8 @@ def _may_have_deleted(feed: Feed, batch: Batch, *, is_attached: bool) -> bool:
 
     Only the hashes at both ends of a deleted range remain, so the batches within it
     cannot be compared. Accepting one again would show its messages twice, so it is new
-    only if it provably belongs to another branch.
+    only if its hashes show that it belongs to another branch, or if it is newer than
+    everything that was deleted.
 
     Args:
         feed: The original feed or one of its branches.
@@ -122,6 +125,8 @@ def _may_have_deleted(feed: Feed, batch: Batch, *, is_attached: bool) -> bool:
         is_attached: Whether the batch before it is stored, or ends a deleted range.
     """
     if batch.first < feed.root.first or batch.last > feed.floor:
+        return False
+    if batch.entries()[-1].hlc > feed.floor_hlc:
         return False
     if batch.last == feed.floor and feed.floor_tip is not None:
         return batch.tip == feed.floor_tip

@@ -588,10 +588,10 @@ class Inventory:
             if move.old != raised.feed or raised.floor < part.first:
                 continue
             if raised.floor > part.last:
-                moved = FloorRaised(move.new, part.last, part.tip)
+                moved = FloorRaised(move.new, part.last, part.tip, raised.hlc)
             else:
-                moved = FloorRaised(move.new, raised.floor, raised.tip)
-                raised = FloorRaised(move.old, part.first - 1, part.prev)
+                moved = FloorRaised(move.new, raised.floor, raised.tip, raised.hlc)
+                raised = FloorRaised(move.old, part.first - 1, part.prev, raised.hlc)
             floors += self._follow_moves(moved, moves[index + 1 :])
         source = self.feeds.get(raised.feed)
         if source is not None and source.root.first <= raised.floor:

@@ -592,7 +592,7 @@ class Replication:
                 self._refetch_corrupt_batch(feed, segment)
             case events.FloorRaised():
                 for raised in self._inventory.current_floors(event):
-                    self._raise_floor(raised.feed, raised.floor, raised.tip)
+                    self._raise_floor(raised)
             case events.BatchesErased(originals):
                 for encoded in originals:
                     self._inventory.cache.invalidate(encoded)
@@ -619,9 +619,11 @@ class Replication:
         for neighbor in self.state.neighbors[:2]:
             neighbor.doubt(feed_id, lost)
 
-    def _raise_floor(self, feed_id: FeedId, floor: int, tip: bytes) -> None:
+    def _raise_floor(self, raised: events.FloorRaised) -> None:
+        feed_id = raised.feed
+        floor = raised.floor
         with self._inventory.removing(feed_id, 1, floor) as feed:
-            feed.raise_floor(floor, tip)
+            feed.raise_floor(floor, raised.tip, raised.hlc)
         for neighbor in self.state.neighbors:
             neighbor.outbox.remove(feed_id, span(1, floor))
             neighbor.advertise(feed_id)

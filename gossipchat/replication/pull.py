@@ -106,6 +106,8 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         _examine_forked_feed(state, sender, item)
     elif _has_conflicting_tip(state, feed_id, ranges.highest, item.tip):
         sender.doubt(feed_id, span(ranges.highest, ranges.highest))
+    else:
+        _doubt_below_floor(sender, item, inventory[feed_id])
     sender.learn(feed_id, ranges)
     sender.last_hlcs[feed_id] = item.hlc
     if item.floor:
@@ -130,7 +132,7 @@ def _examine_forked_feed(
     if item.feed != signed:
         # Do not request entries that retention may have deleted here, because they
         # would be dropped on arrival.
-        deleted = min([feeds[0].floor, *(feed.end.first - 1 for feed in feeds[1:])])
+        deleted = min([feeds[0].floor, *map(_end_of_settled, feeds[1:])])
         sender.mark_examined(item.feed, span(1, deleted))
     if not offered or not item.tip:
         return
@@ -146,6 +148,30 @@ def _examine_forked_feed(
             return
     if last > feeds[0].floor:
         _doubt_unless_settled(state, sender, item.feed, last)
+    _doubt_below_floor(sender, item, feeds[0])
+
+
+def _end_of_settled(branch: Feed) -> int:
+    """Return the last sequence number that a branch has no more use for."""
+    if branch.is_provisional and not branch.floor:
+        return branch.root.first - FORK_SEARCH_STEP - 1
+    return branch.end.first - 1
+
+
+def _doubt_below_floor(sender: Neighbor, item: FeedRanges, ours: Feed) -> None:
+    """
+    Request an entry below our floor if it may be newer than those that we deleted.
+
+    A device that is restored from an old snapshot reuses sequence numbers that may have
+    expired here. Fetching its last entry reveals the fork.
+    """
+    ends = [last for _, last in item.ranges if last <= ours.floor]
+    if not ends:
+        return
+    # The advertised timestamp describes only the last range.
+    is_last_range = len(ends) == len(item.ranges)
+    if not is_last_range or item.hlc > ours.floor_hlc:
+        sender.doubt(item.feed, span(ends[-1], ends[-1]))
 
 
 def _doubt_unless_settled(
@@ -176,7 +202,7 @@ def search_for_fork_point(
     Request the entries that precede a provisional branch.
 
     Those entries extend the branch when they arrive, so the search walks backward until
-    it reaches entries that we already have.
+    it reaches entries that we already have or have deleted.
 
     Args:
         state: The replication state.
@@ -188,8 +214,10 @@ def search_for_fork_point(
     """
     if not branch.is_provisional or branch.floor:
         return
-    inventory = state.inventory
-    floor = max(inventory[branch.signed].floor, inventory[their_id].floor)
+    original = state.inventory[branch.signed]
+    floor = max(original.floor, state.inventory[their_id].floor)
+    if branch.last_hlc > original.floor_hlc:
+        floor = 0  # The branch may have been written after a restore.
     start = branch.root.first
     earlier = span(max(floor + 1, start - FORK_SEARCH_STEP), start - 1)
     if not is_new:

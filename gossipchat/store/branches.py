@@ -119,6 +119,11 @@ def _move_floor(
     ).fetchone()
     if floor < part.first:
         return
+    database.execute(
+        "UPDATE feeds SET floor_hlc ="
+        " (SELECT max(floor_hlc) FROM feeds WHERE id IN (?1, ?2)) WHERE id = ?2",
+        (old_row, new_row),
+    )
     set_floor = "UPDATE feeds SET floor = ?1, floor_tip = ?2 WHERE id = ?3"
     raise_floor = f"{set_floor} AND floor < ?1"
     if floor > part.last:

@@ -110,6 +110,7 @@ SCHEMA = f"""
         signed INTEGER NOT NULL,  -- the epoch in its batches, which differs in a branch
         floor INTEGER NOT NULL DEFAULT 0,
         floor_tip BLOB,  -- the tip of the batch that ends at the floor
+        floor_hlc INTEGER NOT NULL DEFAULT {-(2**63)},  -- the highest deleted timestamp
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,

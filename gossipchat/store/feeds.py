@@ -17,11 +17,11 @@ def read_feeds(
 ) -> Iterator[Feed]:
     """Yield the feeds that match an SQL condition, in the order of first arrival."""
     rows = database.execute(
-        "SELECT id, author, epoch, signed, floor, floor_tip, root_first, root_prev"
-        f" FROM feeds WHERE {where} ORDER BY id",
+        "SELECT id, author, epoch, signed, floor, floor_tip, floor_hlc, root_first,"
+        f" root_prev FROM feeds WHERE {where} ORDER BY id",
         parameters,
     )
-    for feed_row, author, epoch, signed_epoch, floor, floor_tip, first, prev in rows:
+    for feed_row, author, epoch, signed_epoch, floor, tip, hlc, first, prev in rows:
         segments = list(_read_segments(database, feed_row))
         if segments or floor:
             feed_id = FeedId(author, to_unsigned(epoch))
@@ -32,7 +32,8 @@ def read_feeds(
                 segments,
                 floor,
                 signed_id,
-                floor_tip=floor_tip,
+                floor_tip=tip,
+                floor_hlc=to_unsigned(hlc),
                 root=root,
                 last_hlc=_read_last_hlc(database, feed_row),
             )

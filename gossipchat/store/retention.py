@@ -182,11 +182,11 @@ class Retention:
         # Entries are counted by their batches, because only messages have rows.
         batches = execute(
             "DELETE FROM runs WHERE feed = :feed AND first <= :last"
-            " RETURNING last - first + 1, cost",
+            " RETURNING last - first + 1, cost, hlc",
             parameters,
         ).fetchall()
-        step.deleted_entries += sum(length for length, _ in batches)
-        freed = sum(cost for _, cost in batches)
+        step.deleted_entries += sum(length for length, _, _ in batches)
+        freed = sum(cost for _, cost, _ in batches)
         accounting.refund_batches(self._database, author, freed)
         for table in ("entries", "future"):
             execute(f"DELETE FROM {table} {below_floor}", parameters)
@@ -197,14 +197,18 @@ class Retention:
         )
 
         # A batch that was in flight may have been stored below the existing floor.
-        epoch, floor, floor_tip = execute(
+        epoch, floor, floor_tip, floor_hlc = execute(
             "UPDATE feeds SET floor_tip = iif(floor < :last, :tip, floor_tip),"
-            " floor = max(floor, :last) WHERE id = :feed"
-            " RETURNING epoch, floor, floor_tip",
-            parameters,
+            " floor = max(floor, :last), floor_hlc = max(floor_hlc, :hlc)"
+            " WHERE id = :feed RETURNING epoch, floor, floor_tip, floor_hlc",
+            {**parameters, "hlc": max(hlc for _, _, hlc in batches)},
         ).fetchone()
         feed = FeedId(author, to_unsigned(epoch))
-        step.floors.append(FloorRaised(feed=feed, floor=floor, tip=floor_tip))
+        step.floors.append(
+            FloorRaised(
+                feed=feed, floor=floor, tip=floor_tip, hlc=to_unsigned(floor_hlc)
+            )
+        )
 
 
 def fair_share(sizes: Iterable[int], excess: int) -> int:

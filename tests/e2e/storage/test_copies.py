@@ -1,7 +1,8 @@
 """
 Tests for data directories that are moved, copied, restored or deleted.
 
-A message ID must never be reused, and every node must end up with every message.
+Every node must end up with every message, and a message ID must not be reused unless a
+snapshot has hidden the restore from the node.
 """
 
 import shutil
@@ -12,9 +13,11 @@ from contextlib import closing
 
 import pytest
 
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, FeedEnd
 from gossipchat.node.data_dir import read_identity
+from gossipchat.store.local_feed import renew_marker
 from gossipchat.types import EntryId
+from tests.e2e.chat.test_private_rooms import ROOM, create_room, start_people
 from tests.e2e.harness import Lab, NodeProcess, loopback_host
 from tests.unit.store.builders import make_entry, open_store
 
@@ -44,6 +47,102 @@ def assert_same_history(nodes: list[NodeProcess], sent: SentMessages) -> None:
         assert {row["id"]: row["text"] for row in node.history()} == sent
         shown = node.run_json("tail", "lobby", "--since", "0")
         assert Counter(row["text"] for row in shown) == Counter(sent.values())
+
+
+def test_node_keeps_one_feed_across_clean_stops_and_crashes(lab: Lab) -> None:
+    anna, ben = lab.cluster("anna", "ben")
+    sent = SentMessages()
+    sent.send(anna, "first")
+    for number, stop in enumerate((anna.stop, anna.kill, anna.stop)):
+        stop()
+        anna.restart()
+        sent.send(anna, f"after restart {number}")
+
+    assert_same_history([anna, ben], sent)
+    assert len({EntryId.parse(message_id).feed for message_id in sent}) == 1
+
+
+def converse(node: NodeProcess, label: str) -> list[str]:
+    """
+    Send a question and a reply in both rooms, and return the questions' IDs.
+
+    Each question is edited, and a third message is sent and deleted again.
+    """
+    questions = []
+    for room in ("lobby", ROOM):
+        question = node.say(f"{label} draft", room)
+        node.run_json("edit", question, f"{label} question")
+        node.run_json("reply", question, f"{label} answer")
+        node.run_json("delete", node.say(f"{label} mistake", room))
+        questions.append(question)
+    return questions
+
+
+def threads(node: NodeProcess, room: str) -> list[tuple[str, str]]:
+    """Return the text of each visible message and of its parent, sorted."""
+    rows = [row for row in node.history(room) if row["kind"] == "say" and row["text"]]
+    texts = {row["id"]: row["text"] for row in rows}
+    return sorted((row["text"], texts.get(row.get("reply_to"), "")) for row in rows)
+
+
+@pytest.mark.parametrize("kind", ["backup", "snapshot", "clone"])
+def test_copy_of_a_node_loses_and_duplicates_nothing(lab: Lab, kind: str) -> None:
+    """
+    Anna writes after her data was copied, and the copy then writes while it is alone.
+
+    Both create a key for the private room, because she had not written there before.
+    """
+    anna, bert = start_people(lab, 2)
+    create_room(bert, anna)
+    lab.wait_for(lambda: anna.entries() == bert.entries(), "anna is invited")
+    assert anna.stop() == 0
+    copy_data_dir(anna, "copy")
+    anna.restart()
+    original_ids = converse(anna, "original")
+    lab.wait_for(lambda: anna.entries() == bert.entries(), "bert has everything")
+    assert bert.stop() == 0
+    anna.kill()
+
+    original_dir = anna.data_dir
+    if kind == "clone":
+        anna.data_dir = lab.home / "copy"
+    else:
+        for path in anna.data_dir.glob("gossipchat.db-*"):
+            path.unlink()
+        shutil.copytree(lab.home / "copy", anna.data_dir, dirs_exist_ok=True)
+    if kind == "snapshot":
+        # A real snapshot brings back the marker file's inode and change time too.
+        path = anna.data_dir / "gossipchat.db"
+        with closing(sqlite3.connect(path)) as database, database:
+            renew_marker(database, path)
+    anna.restart()
+    copy_ids = converse(anna, "copy")
+    assert (copy_ids[0] == original_ids[0]) == (kind == "snapshot")
+    bert.restart()
+
+    expected = [
+        ("copy answer", "copy question"),
+        ("copy question", ""),
+        ("original answer", "original question"),
+        ("original question", ""),
+    ]
+    greetings = [("hello", ""), ("hello", "")]
+
+    def has_everything(node: NodeProcess) -> bool:
+        has_lobby = threads(node, "lobby") == sorted(expected + greetings)
+        return has_lobby and threads(node, ROOM) == expected
+
+    lab.wait_for_each([anna, bert], has_everything, "both have every message once", 60)
+    if kind == "clone":
+        anna.kill()
+        anna.data_dir = original_dir
+        anna.restart()
+        lab.wait_for_each([anna], has_everything, "the original has them too", 60)
+
+    last_id = anna.say("afterward", ROOM)
+    lab.wait_for(lambda: last_id in bert.ids(ROOM), "bert can read anna's next message")
+    for room in ("lobby", ROOM):
+        assert anna.ids(room) == bert.ids(room)
 
 
 def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> None:
@@ -120,10 +219,8 @@ def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
     with open_store(replica.data_dir / "gossipchat.db") as store:
         feeds = [feed for feed in store.state.feeds if feed.author == public_key]
         last_segment = store.state.feeds[feeds[-1]].segments[-1]
-    author = Author(key, feeds[-1].epoch)
-    author.next_seq = last_segment.last + 1
-    author.tip = last_segment.tip
-    return author
+    end = FeedEnd(feed=feeds[-1], last=last_segment.last, tip=last_segment.tip)
+    return Author(key, epoch=1, resume=end)
 
 
 def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:

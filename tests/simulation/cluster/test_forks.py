@@ -130,6 +130,49 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
     assert newcomer.history() == history
 
 
+@pytest.mark.parametrize("has_witness", [False, True])
+@pytest.mark.parametrize(
+    ("expired", "written"), [(8, 3), (8, 8), (8, 12), (5, 3), (5, 6), (5, 12)]
+)
+def test_messages_after_a_restore_are_accepted_although_their_numbers_have_expired(
+    expired: int, written: int, has_witness: bool
+) -> None:
+    """
+    After the snapshot, n0 sends eight messages, of which n1 has since deleted some or
+    all. If there is a witness, it has kept them, and is the first to see the fork.
+    """
+    cluster = start_cluster(1, size=3 if has_witness else 2)
+    restored, trimming = cluster.nodes["n0"], cluster.nodes["n1"]
+
+    def send(texts: list[str]) -> None:
+        for text in texts:
+            cluster.say("n0", text)
+            cluster.run(0.3)
+
+    send(["trunk"])
+    snapshot = restored.disk.snapshot()
+    send(numbered("old", 8))
+    last = restored.sent_ids[f"old {expired - 1}"]
+    (batch,) = trimming.disk.load(last.feed, last.seq, last.seq, max_bytes=1)
+    trimming.handle(trimming.disk.trim(batch))
+    for name in cluster.nodes:
+        cluster.crash(name)
+
+    restored.disk = snapshot
+    cluster.start("n0")
+    send(numbered("new", written))
+    if has_witness:
+        cluster.start("n2", seeds=["n0"])
+        cluster.run(5)
+    cluster.start("n1", seeds=["n0"])
+    cluster.run(10)
+
+    kept = numbered("old", 8)[expired:] + numbered("new", written)
+    assert stored_texts(trimming) == sorted(kept)
+    assert set(kept) <= set(stored_texts(restored))
+    assert len(set(delivered_texts(trimming))) == len(delivered_texts(trimming))
+
+
 @seeds(2)
 def test_batches_that_several_nodes_receive_repeatedly_are_delivered_once(
     seed: int,

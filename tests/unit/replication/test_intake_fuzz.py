@@ -151,7 +151,9 @@ class Fuzzer:
                     for stored in self._stored
                     if stored.feed != victim.feed or stored.last > victim.last
                 ]
-                return events.FloorRaised(victim.feed, victim.last, victim.tip)
+                return events.FloorRaised(
+                    victim.feed, victim.last, victim.tip, victim.entries()[-1].hlc
+                )
             if victim.tip not in self._corrupt:
                 self._corrupt.add(victim.tip)
                 return events.CorruptionFound(victim.feed, Segment.of(victim))

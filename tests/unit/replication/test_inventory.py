@@ -98,7 +98,9 @@ def test_batches_that_exceed_an_inventory_limit_are_dropped_and_counted(
 def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
     """The node also advertises the floor to its neighbors."""
     node = node_with(BATCHES)
-    node.handle(FloorRaised(FEED, floor=3, tip=BATCHES[2].tip))
+    node.handle(
+        FloorRaised(FEED, floor=3, tip=BATCHES[2].tip, hlc=BATCHES[2].entries()[-1].hlc)
+    )
     assert node.drain_all() == [(1, Have((FeedRanges.of(FEED, ((4, 5),), floor=3),)))]
 
     node.receive(1, have(1, 5))
@@ -292,7 +294,9 @@ def test_batch_that_retention_deleted_from_its_branch_is_dropped_as_a_duplicate(
     node = node_with([ours, theirs])
     node.handle(BatchesPersisted((ours, theirs)))
 
-    node.handle(FloorRaised(branch_id(ours), floor=2, tip=ours.tip))
+    node.handle(
+        FloorRaised(branch_id(ours), floor=2, tip=ours.tip, hlc=ours.entries()[-1].hlc)
+    )
 
     assert Count("batches.duplicate") in node.receive_batches(1, ours)
     assert node.core.entries == 2

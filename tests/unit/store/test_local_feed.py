@@ -38,6 +38,7 @@ def test_feed_is_continued_after_retention_has_deleted_all_of_it(
 ) -> None:
     old = store.write(make_entry(wall_ms=WALL - 10_000), is_local=True)
     assert store.trim(max_age=1)
+    assert store.restart().feeds[old.feed].floor_hlc == old.entries()[-1].hlc
 
     new = store.write("hello", by=resumed(store), is_local=True)
 

@@ -71,7 +71,12 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
     The floor never decreases, and it keeps the hash that the next batch chains to.
     """
     batches = write_daily_batches(store, 300)
-    floor = FloorRaised(feed=store.ann.feed, floor=596, tip=batches[-3].tip)
+    floor = FloorRaised(
+        feed=store.ann.feed,
+        floor=596,
+        tip=batches[-3].tip,
+        hlc=batches[-3].entries()[-1].hlc,
+    )
     store.wait_for_index()
 
     assert store.trim(max_age=1.5 * DAY)[-1] == floor
@@ -227,4 +232,6 @@ def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     old = store.write(Entry(1 << 16, 1, (), "x-unknown", b""))
     store.write(Entry(WALL << 16, WALL, (), "x-unknown", b""))
 
-    assert store.trim(max_age=DAY) == [FloorRaised(feed=old.feed, floor=1, tip=old.tip)]
+    assert store.trim(max_age=DAY) == [
+        FloorRaised(feed=old.feed, floor=1, tip=old.tip, hlc=old.entries()[-1].hlc)
+    ]
