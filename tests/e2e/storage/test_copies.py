@@ -23,6 +23,8 @@ from tests.unit.store.builders import make_entry, open_store
 
 pytestmark = pytest.mark.processes
 
+REACTIONS = {"original": "👍", "copy": "🎉"}
+
 
 def copy_data_dir(node: NodeProcess, name: str) -> None:
     """Copy a stopped node's data directory to a sibling directory called `name`."""
@@ -66,14 +68,15 @@ def converse(node: NodeProcess, label: str) -> list[str]:
     """
     Send a question and a reply in both rooms, and return the questions' IDs.
 
-    Each question is edited, and a third message is sent and deleted again.
+    Each question gets an edit and a reaction, and a third message is deleted again.
     """
     questions = []
     for room in ("lobby", ROOM):
         question = node.say(f"{label} draft", room)
-        node.run_json("edit", question, f"{label} question")
-        node.run_json("reply", question, f"{label} answer")
-        node.run_json("delete", node.say(f"{label} mistake", room))
+        node.request("edit", target=question, text=f"{label} question")
+        node.request("react", target=question, text=REACTIONS[label])
+        node.request("reply", target=question, text=f"{label} answer")
+        node.request("redact", target=node.say(f"{label} mistake", room))
         questions.append(question)
     return questions
 
@@ -143,6 +146,14 @@ def test_copy_of_a_node_loses_and_duplicates_nothing(lab: Lab, kind: str) -> Non
     lab.wait_for(lambda: last_id in bert.ids(ROOM), "bert can read anna's next message")
     for room in ("lobby", ROOM):
         assert anna.ids(room) == bert.ids(room)
+        reactions = [
+            (row["text"], reaction["emoji"])
+            for row in bert.history(room)
+            for reaction in row.get("reactions", ())
+        ]
+        assert reactions == [
+            (f"{label} question", REACTIONS[label]) for label in REACTIONS
+        ]
 
 
 def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> None:

@@ -67,6 +67,23 @@ def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
     return [derive_deletion_key(secret, id, hlc) for secret in secrets]
 
 
+def test_restarting_devices_writes_nothing_to_the_log(team: Devices) -> None:
+    laptop, bert = team.laptop, team.bert
+    phone = team.link("phone")
+    room = result_of(laptop.owner.create_private_room("plans"))
+    laptop.say(room, "private")
+    laptop.say(laptop.direct(bert), "direct")
+    phone.say(LOBBY, "public")
+    exchange_through(bert, [laptop, phone])
+    batches = [device.batches() for device in team.all]
+
+    for device in team.all:
+        device.restart()
+        device.settle(10)
+
+    assert [device.batches() for device in team.all] == batches
+
+
 # --- Direct messages ------------------------------------------------------------------
 
 
