@@ -30,9 +30,9 @@ CACHED_KEY_BYTES = 1500
 STANDINGS_PER_STEP = 128
 """Maximum number of senders whose standing is reported in one ``Reread``."""
 
-MAX_BACKFILLED_KEYS = 3
-"""Maximum number of keys per feed that are backfilled ahead of the surrounding entries.
-Each one adds a gap to the feed, and a feed can have only a few gaps."""
+MAX_BACKFILLED_KEYS = 16
+"""Maximum number of keys per feed that are being fetched ahead of the surrounding
+entries at one time. Any others are requested when more of their messages arrive."""
 
 
 class RoomKeys:
@@ -118,7 +118,7 @@ class RoomKeys:
         if contiguous_end >= batch.first:
             return []  # The common case.
         requested = self._requested.get(batch.feed, ())
-        pending = [seq for seq in requested if seq > contiguous_end]
+        pending = [seq for seq in requested if not log.holds(batch.feed.entry(seq))]
         requests = []
         for entry in reversed(batch.entries()):
             key_id = key_id_of(batch, entry)

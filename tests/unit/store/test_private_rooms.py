@@ -29,6 +29,7 @@ from gossipchat.chat.private_rooms import (
     records_in,
 )
 from gossipchat.chat.room_actions import MAX_OPERATOR_CHANGES
+from gossipchat.chat.room_keys import MAX_BACKFILLED_KEYS
 from gossipchat.chat.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
@@ -216,6 +217,28 @@ def test_messages_are_held_until_their_missing_key_arrives(
         ann.start()
     assert ann.texts() == ann.delivered_texts() == texts
     assert not startup.read_state(ann.database, WALL, 0, ann.key).has_due_room_messages
+
+
+def test_every_missing_key_is_requested_while_a_feed_is_fetched_backward() -> None:
+    ann, bob, *_ = family()
+    before = len(bob.batches())
+    count = MAX_BACKFILLED_KEYS + 2
+    for change in ("kick", "invite") * (count // 2):
+        ann.perform(change, "cat")
+        bob.receive(ann.batches())
+        bob.perform("say", "with a new key")
+        bob.perform("say", "with a new key")
+    batches = {batch.first: batch for batch in bob.batches()[before:]}
+
+    for batch in reversed(batches.values()):
+        if batch.entries()[0].kind == EntryKind.ROOM_MESSAGE:
+            ann.effects.clear()
+            ann.receive([batch])
+            for effect in list(ann.effects):
+                if isinstance(effect, effects.BackfillRequest):
+                    ann.receive([batches[gap.first] for gap in effect.gaps])
+
+    assert ann.texts().count("with a new key") == 2 * count
 
 
 def test_future_dated_message_stays_hidden_when_its_key_arrives_late() -> None:
