@@ -110,8 +110,12 @@ def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
     # From here on nobody writes, so only a retry can make up for a lost frame.
     cluster.run(60)
     dropper.reset()
-    node = cluster.nodes["n1"]
-    node.handle(node.disk.corrupt_random_batch(cluster.scheduler.rng))
+    # Three nodes lose the same batch, so some of their requests cannot be served.
+    corruption = cluster.nodes["n1"].disk.corrupt_random_batch(cluster.scheduler.rng)
+    for name in ("n1", "n2", "n3"):
+        node = cluster.nodes[name]
+        node.disk.corrupt_batches |= cluster.nodes["n1"].disk.corrupt_batches
+        node.handle(corruption)
     assert_converges(cluster, message_count=17)
 
     dropper.reset()
