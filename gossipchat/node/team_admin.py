@@ -53,15 +53,15 @@ MAX_REPORTS = 20
 """Maximum number of overruled roster changes that are reported to the user at a
 time."""
 
-MAX_EXAMINED_VOID_STATEMENTS = 512
-"""Maximum number of overruled statements that are examined for one report. This limits
-CPU time, because a removed admin can sign thousands of statements."""
-
 MIN_ID_DIGITS = 4
 """The shortest prefix by which a user can name a device or a change."""
 
 LEAVE_CHECK_INTERVAL = 1.0
 """Seconds between attempts to remove the people who have asked to leave."""
+
+TURN_SECONDS = 2.0
+"""Seconds by which each admin's node follows the previous one in removing the people
+who ask to leave. Otherwise, the roster would gain a removal from every admin."""
 
 SPREAD_TIMEOUT = 5.0
 """Seconds to wait for another node to receive our own request to leave."""
@@ -318,7 +318,7 @@ class TeamAdmin:
         self._watchers.notify(None)
         if not self._is_removing_leavers and _leave_requests(self.roster):
             self._is_removing_leavers = True
-            self._member.transport.call_later(0, self._remove_leavers)
+            self._member.transport.call_later(self._turn_delay(), self._remove_leavers)
 
     def stop(self) -> None:
         """Stop automatically removing the people who ask to leave the team."""
@@ -416,7 +416,7 @@ class TeamAdmin:
             for statement in void_in_fair_order(roster)
             if statement.id.hex() not in self._dismissed
         )
-        for statement in islice(statements, MAX_EXAMINED_VOID_STATEMENTS):
+        for statement in statements:
             edit = unmet_intent(roster, statement)
             if edit is not None:
                 yield statement, edit
@@ -464,8 +464,16 @@ class TeamAdmin:
         self._is_removing_leavers = is_waiting or self.roster is not roster
         if self._is_removing_leavers:
             self._member.transport.call_later(
-                LEAVE_CHECK_INTERVAL, self._remove_leavers
+                LEAVE_CHECK_INTERVAL + self._turn_delay(), self._remove_leavers
             )
+
+    def _turn_delay(self) -> float:
+        """Return how long to leave automatic removals to the owner and other admins."""
+        people = self.roster.people
+        signers = [key for key, entry in people.items() if entry.role >= TeamRank.ADMIN]
+        signers.sort(key=lambda key: (-people[key].role, key))
+        person = self._people.owner
+        return TURN_SECONDS * signers.index(person) if person in signers else 0.0
 
     def _may_remove_automatically(self) -> bool:
         signer = self.roster.people.get(self._people.owner)
