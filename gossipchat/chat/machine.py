@@ -900,7 +900,12 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     if entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
-    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.HANDOVER, EntryKind.FILE)
+    unacknowledged = (
+        EntryKind.ROOM_MESSAGE,
+        EntryKind.ROOM_HISTORY,
+        EntryKind.HANDOVER,
+        EntryKind.FILE,
+    )
     return any(entry.kind not in unacknowledged for entry in entries)
 
 
