@@ -45,7 +45,7 @@ KEPT_TABLES = {
     "deletions": f"{2 * ROW_BYTES}",
     "room_records": f"{3 * ROW_BYTES} + length({{row}}.body)",
     "room_senders": f"{ROW_BYTES}",
-    "room_secrets": f"{2 * ROW_BYTES}",
+    "shared_room_keys": f"{2 * ROW_BYTES}",
     "old_rules": f"{ROW_BYTES} + length({{row}}.body)",
     "people": f"{8 * ROW_BYTES}",  # A rename can grow a record to this size.
 }

@@ -346,7 +346,7 @@ SCHEMA = f"""
     CREATE INDEX awaiting_senders ON room_senders (awaited_seq) WHERE awaited_seq > 0;
 
     -- The room keys that were sent to or from the owner's devices after publication.
-    CREATE TABLE room_secrets (
+    CREATE TABLE shared_room_keys (
         room BLOB NOT NULL,
         key_hash BLOB NOT NULL,
         author BLOB NOT NULL,  -- the device that first sent it

@@ -222,7 +222,7 @@ class RoomKeyTables:
     ) -> tuple[bytes, frozenset[AuthorKey]]:
         """Return a shared key and the devices that were sent it, or empty values."""
         row = self._database.execute(
-            "SELECT key, holders FROM room_secrets WHERE room = ? AND key_hash = ?",
+            "SELECT key, holders FROM shared_room_keys WHERE room = ? AND key_hash = ?",
             (room, key_hash),
         ).fetchone()
         return (row[0], unpack_devices(row[1])) if row else (b"", frozenset())
@@ -235,7 +235,7 @@ class RoomKeyTables:
             if not known:
                 new.append(key_hash)
             self._database.execute(
-                "INSERT INTO room_secrets VALUES (?, ?, ?, ?, ?)"
+                "INSERT INTO shared_room_keys VALUES (?, ?, ?, ?, ?)"
                 " ON CONFLICT DO UPDATE SET holders = excluded.holders",
                 (
                     shared.room,

@@ -36,7 +36,7 @@ _SELECT_ROOMS = f"""
             INDEXED BY snapshots
             WHERE kind = '{EntryKind.ROOM_SNAPSHOT}' AND (
                 instr(body, :local) OR EXISTS (
-                    SELECT 1 FROM room_secrets
+                    SELECT 1 FROM shared_room_keys
                     WHERE room = snapshot.room AND key_hash = snapshot.key_hash
                 )
             )
@@ -117,7 +117,7 @@ def _read_records(
     rows = database.execute(
         f"""
         SELECT rowid, author, epoch, seq, kind, body, (
-            SELECT key FROM room_secrets
+            SELECT key FROM shared_room_keys
             WHERE room = room_records.room AND key_hash = room_records.key_hash
         ) FROM {_CURRENT} AND rowid > ? ORDER BY rowid
         """,

@@ -298,7 +298,7 @@ def test_member_cannot_obtain_another_rooms_key_by_publishing_its_hash() -> None
     dan.perform("invite", "bob history", room=namesake)
 
     bob.receive(dan.batches())
-    rows = bob.database.execute("SELECT key_hash FROM room_secrets").fetchall()
+    rows = bob.database.execute("SELECT key_hash FROM shared_room_keys").fetchall()
     assert rows
     assert (envelope.sum,) not in rows
 
