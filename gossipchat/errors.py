@@ -9,7 +9,6 @@ users.
 import reprlib
 from collections.abc import Iterator
 from contextlib import contextmanager
-from os import PathLike
 
 
 class GossipChatError(Exception):
@@ -190,7 +189,7 @@ class StoreCorruptError(StoreError):
     """The database is corrupt."""
 
 
-def unsupported_data_error(path: PathLike[str]) -> StoreError:
+def unsupported_data_error(path: str) -> StoreError:
     """Return the error for a file whose format is too old to be upgraded."""
     return StoreError(
         f"{path} was written by gossipchat 1.0.0rc1 or earlier, whose data this version"

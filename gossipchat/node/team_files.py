@@ -98,7 +98,7 @@ def read_team(data: Path) -> StoredTeam | None:
         content = path.read_bytes()
         version = msgpack.decode(content, type=_Header).version
         if version < FORMAT_VERSION:
-            raise unsupported_data_error(path)
+            raise unsupported_data_error(str(path))
         if version > FORMAT_VERSION:
             raise StoreError(
                 f"{path} has format {version}, but this version of gossipchat reads"

@@ -568,7 +568,7 @@ def upgrade(database: sqlite3.Connection, path: Path) -> None:
 
 def _check_schema_version(version: int, path: Path) -> None:
     if version < FIRST_VERSION:
-        raise unsupported_data_error(path)
+        raise unsupported_data_error(str(path))
     if version > SCHEMA_VERSION:
         raise StoreError(
             f"{path} was written by a newer gossipchat release (schema version"
