@@ -30,7 +30,8 @@ class FileUsage(Struct, frozen=True, kw_only=True):
     evictions: int = 0
     """The number of files that have been evicted since startup."""
     pinned_bytes: int = 0
-    """The part of ``used_bytes`` that is this node's uploads and replicas."""
+    """The part of ``used_bytes`` that is this node's uploads and replicas, including
+    the replicas that are still arriving."""
 
     @property
     def is_nearly_full(self) -> bool:

@@ -224,6 +224,7 @@ class FileStore:
         self._drafts: set[FileDraft] = set()
         self._unsent: set[FileRef] = set()
         self._downloads: dict[FileRef, _Writer] = {}
+        self._arriving_replicas: set[FileRef] = set()
         self._open_for_reading: dict[FileRef, int] = {}
 
     def usage(self) -> FileUsage:
@@ -377,6 +378,9 @@ class FileStore:
         writer = self._downloads.pop(file, None)
         if writer is not None:
             writer.close()
+        if file in self._arriving_replicas:
+            self._arriving_replicas.remove(file)
+            self._pinned_bytes -= charge_for(file)
 
     def _create_download(
         self, file: FileRef, lock: bytes, purpose: SpacePurpose
@@ -389,6 +393,9 @@ class FileStore:
             self._path_of(stored), self._config.min_free_bytes, file.stored_bytes
         )
         self._add(stored)
+        if purpose is SpacePurpose.REPLICA:
+            self._arriving_replicas.add(file)
+            self._pinned_bytes += charge_for(file)
         return b"\1" * file.chunk_count
 
     def _download(self, file: FileRef) -> _Writer:
