@@ -296,13 +296,14 @@ class InvariantChecker:
         """Record a node's loss of unsynced messages, so that redelivery is allowed."""
         self._members_that_lost_data.add(node.name)
         hostname = node.hostname
+        # A held reply is stored in one write and made visible in a later one.
+        visible = set(map(Fingerprint.of, node.disk.messages))
         self.delivered[hostname] = {
             entry: message
             for entry, message in self.delivered[hostname].items()
-            if node.disk.has_entry(entry)
+            if entry in visible
         }
-        loaded = self.loaded_at_startup[hostname]
-        self.loaded_at_startup[hostname] = set(filter(node.disk.has_entry, loaded))
+        self.loaded_at_startup[hostname] &= visible
 
     # --- Periodic checks --------------------------------------------------------------
 
@@ -550,7 +551,6 @@ def _misordered_replies(
         stored = _positions(filter(None, map(node.disk.fingerprint, ids)))
         messages = list(checker.delivered[node.hostname].values())
         delivered = _positions(map(Fingerprint.of, messages))
-        forked = {Fingerprint.of(each) for each in node.disk.messages if each.fork}
         for parent, hostname, request_id in checker.replies:
             reply = checker.acknowledged.get((hostname, request_id))
             if reply is None:
@@ -558,9 +558,6 @@ def _misordered_replies(
             if _precedes(stored, reply, parent):
                 yield f"{node.name} sorts reply {request_id} before its parent"
             if _precedes(delivered, reply, parent):
-                if parent in forked and messages[delivered[reply]].reply_to is None:
-                    # Only an explicit reply says which side of a fork it follows.
-                    continue
                 # This is allowed if users have been warned that a message is missing.
                 up_to_reply = messages[: delivered[reply] + 1]
                 if not any(message.gap for message in up_to_reply):

@@ -345,6 +345,13 @@ class FaultScenario:
             self.destroy(twins[-1])
 
 
+class RestoreScenario(FaultScenario):
+    """A scenario in which nodes are also restored from snapshots, which forks feeds."""
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        super().__init__(seed, script=RESTORE_SCRIPT, **settings)
+
+
 # --- Chat actions ---------------------------------------------------------------------
 
 
@@ -705,12 +712,15 @@ FOURTH_SCRIPT: dict[Action, int] = {
     delete: 6,
 }
 
-FIFTH_SCRIPT: dict[Action, int] = {
+RESTORE_SCRIPT: dict[Action, int] = {
     **FOURTH_SCRIPT,
-    reply_in_thread: 4,
+    reply: 0,
+    reply_in_thread: 8,
     reboot: 2,
     revert_to_snapshot: 3,
 }
+"""A script that forks feeds. Its replies name their parents, because an ordinary
+message does not say which side of a fork it follows."""
 
 PAUSE_SCRIPT: dict[Action, int] = {
     say: 6,
@@ -721,5 +731,5 @@ PAUSE_SCRIPT: dict[Action, int] = {
 }
 """A script without partitions, which would excuse most verdicts on paused members."""
 
-SCRIPT = FIFTH_SCRIPT
-"""The default script, which includes every kind of fault."""
+SCRIPT = FOURTH_SCRIPT
+"""The default script, which includes every kind of fault except snapshots."""

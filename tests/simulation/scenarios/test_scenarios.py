@@ -18,6 +18,7 @@ from simulator.scenarios import (
     THIRD_SCRIPT,
     Action,
     FaultScenario,
+    RestoreScenario,
 )
 from simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import seeds
@@ -171,6 +172,11 @@ def assert_no_violations(scenario: FaultScenario) -> None:
 @seeds(100, in_main_suite=15)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
+
+
+@seeds(20, in_main_suite=3)
+def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(RestoreScenario(seed))
 
 
 @seeds(10, in_main_suite=2)
