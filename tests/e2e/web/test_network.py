@@ -119,7 +119,7 @@ def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
     """
     Check the delivery status of messages sent before and after the node restarts.
 
-    Each start begins a new feed, and a receipt covers only one feed.
+    Without its marker file the node begins a new feed, and a receipt covers only one.
     """
     anna = ui.node
     bert.say("hello")
@@ -131,6 +131,7 @@ def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
     # The page can only reconnect to the same port.
     anna.options = (*anna.options[:-1], f"tcp:{urlsplit(ui.url).port}")
     anna.kill()
+    (anna.data_dir / "gossipchat.db.marker").unlink()
     anna.restart()
     ui.say("after the restart")
     ui.wait_for(lambda: len(ui.texts(".delivery")) == 2, "two delivery statuses")

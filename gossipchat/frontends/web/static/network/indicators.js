@@ -93,10 +93,10 @@ export function BackfillBanner() {
  * @param {object} props
  * @param {Message} props.message
  * @param {boolean} props.isLatest Whether it is the user's newest message.
- * @param {boolean} props.isLastOfFeed Whether it is the newest one from its device since a restart.
+ * @param {boolean} props.isLastOfFeed Whether it is the newest one in its feed.
  */
 export function DeliveryStatus({ message, isLatest, isLastOfFeed }) {
-  // A receipt covers only earlier messages in the same feed, and every restart begins a new feed.
+  // A receipt covers only earlier messages in the same feed, and a restore begins a new feed.
   const isPolled = isLatest || (isLastOfFeed && receiptOf(message) !== undefined);
   useReceiptPolling(isPolled ? message : null);
   const isInspected = inspectedMessage.value?.id === message.id;
