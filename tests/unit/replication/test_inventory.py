@@ -315,3 +315,28 @@ def test_node_starts_a_new_epoch_when_another_process_writes_to_its_feed() -> No
     assert writer.feed != FEED
     assert writer.feed.author == FEED.author
     assert writer.next_seq == 1
+
+
+def test_node_keeps_its_feed_when_a_neighbor_repairs_one_of_its_own_batches() -> None:
+    writer = author(1)
+    batch = next_batch(writer)
+    feeds = {FEED: Feed(FEED, [Segment.of(batch)])}
+    core = Replication(FEED.author, ReplicationConfig(), Random(1), feeds, writer)
+    core.handle(events.LinkOpened(1, peer=key(2), dialed=True), now=0.0)
+    core.handle(events.CorruptionFound(FEED, Segment.of(batch)), now=0.0)
+    assert core.entries == 0
+
+    core.handle(events.FrameReceived(1, batches_frame(batch)), now=0.0)
+
+    assert core.entries == 1
+    assert (writer.feed, writer.next_seq) == (FEED, 2)
+
+
+def test_feed_counts_as_caught_up_only_while_no_neighbor_offers_more_of_it() -> None:
+    node = ReplicationHarness()
+    assert not node.core.is_caught_up(FEED, node.now + 60)
+
+    node = ReplicationHarness(1)
+    assert node.core.is_caught_up(FEED, node.now + 60)
+    node.receive(1, have(1, 1))
+    assert not node.core.is_caught_up(FEED, node.now + 60)
