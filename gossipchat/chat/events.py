@@ -591,9 +591,8 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
     stores which devices have been sent each key."""
     since: int = 0
     """The hybrid timestamp of the earliest key that the person may have."""
-    late_until: int
-    """The hybrid timestamp up to which a key is sent even if it arrives only after the
-    transfer has begun."""
+    invited_at: int | None = None
+    """The hybrid timestamp of the invitation, or None for the owner's own devices."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 
@@ -603,7 +602,12 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
             return room_key.envelope.sum in self.snapshots
         if kind != EntryKind.ROOM_KEY or room_key.hlc < self.since:
             return False
-        return not is_late or room_key.hlc <= self.late_until
+        return not is_late or self.needs_late_key(room_key.hlc)
+
+    def needs_late_key(self, hlc: int) -> bool:
+        """Return whether to send a key that arrives after the transfer has begun."""
+        # A newer key may follow a removal of the invitee that has yet to arrive.
+        return self.invited_at is None or hlc <= self.invited_at
 
 
 class FindRoomKeys(Struct, frozen=True, kw_only=True):

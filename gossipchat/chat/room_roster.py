@@ -311,7 +311,7 @@ class RoomRoster:
         admin_devices: The devices of the owner and of the admins, unless they left.
         local_grants: The latest grant of each local person who was ever invited.
         local_invitations_with_history: The invitations with history that this node has
-            signed, and whose invitees are still members.
+            signed, and whose invitees and inviters have been members ever since.
         audience: A hash that changes whenever the room needs new keys.
     """
 
@@ -380,6 +380,7 @@ class RoomRoster:
             if item.terms.shares_history
             and item.signed.signer == local_key
             and item.person in self.members
+            and self._is_current(self._authority_of(item))
         ]
         self.audience = self._hash_audience(with_lapsed or self)
 
@@ -528,6 +529,11 @@ class RoomRoster:
         statements = [sorted(self.statements), sorted(with_lapsed.statements)]
         encoded = msgpack.encode([statements, members, sorted(self.readers)])
         return sha256(encoded).digest()
+
+    def _is_current(self, grant: RoomStatement) -> bool:
+        """Return whether the membership that a grant belongs to has not ended."""
+        current = self.members.get(grant.person)
+        return current is not None and current.membership == grant.membership
 
     def _authority_of(self, statement: RoomStatement) -> RoomStatement:
         return self.statements.get(statement.grant.authority or b"", statement)

@@ -30,7 +30,6 @@ from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.shared_items import write_room_keys
 from gossipchat.chat.state import ChatState
-from gossipchat.log.entry import MAX_HLC
 from gossipchat.types import RoomName
 
 
@@ -116,7 +115,7 @@ class RoomSharing:
         room = self._rooms.get(room_id)
         if room is None:
             return []
-        room.served = {each for each in room.served if each.late_until < hlc}
+        room.served = {each for each in room.served if not each.needs_late_key(hlc)}
         return self._check_later(room)
 
     def _check_later(self, room: KnownRoom) -> list[Effect]:
@@ -203,7 +202,6 @@ class RoomSharing:
             devices=devices,
             readers=devices | {self._state.local_key},
             since=since,
-            late_until=MAX_HLC,
             snapshots=snapshots,
         )
 
@@ -211,14 +209,13 @@ class RoomSharing:
         roster = room.roster
         local_key = self._state.local_key
         for invitation in roster.local_invitations_with_history:
-            inviter = roster.inviter_of(invitation)
             # Otherwise, the node's keys include some that the inviter may not read.
-            may_share = inviter in roster.members and not roster.history_start(inviter)
+            may_share = not roster.history_start(roster.inviter_of(invitation))
             devices = frozenset(invitation.devices(self._state.people)) - {local_key}
             if may_share and devices:
                 yield KeyRecipient(
                     id=invitation.id,
                     devices=devices,
                     readers=devices,
-                    late_until=invitation.terms.hlc,
+                    invited_at=invitation.terms.hlc,
                 )

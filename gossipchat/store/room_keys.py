@@ -25,11 +25,13 @@ from gossipchat.chat.events import (
     KeyOwner,
     Reread,
     RoomKeysFound,
+    RoomRecord,
     RoomSender,
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_decryption import key_id_of
+from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import Anchor, ChainTrace, trace_chains
@@ -118,6 +120,8 @@ class RoomKeyTables:
         for stored, _ in batches:
             for record in stored.records:
                 if record.kind == EntryKind.ROOM_CHANGE:
+                    if is_local:
+                        self._notice_invitation(record)
                     continue
                 room_key = msgpack.decode(record.body, type=RoomKey)
                 if record.kind == EntryKind.ROOM_KEY:
@@ -341,7 +345,10 @@ class RoomKeyTables:
 
     def find_keys(self, request: FindRoomKeys) -> RoomKeysFound:
         """Collect the next few keys of a room that a recipient needs."""
-        position, backlog_end = self._resume_sharing(request)
+        progress = self._resume_sharing(request)
+        if progress is None:
+            return RoomKeysFound(is_finished=True)
+        position, backlog_end = progress
         rows = self._database.execute(
             "SELECT rowid, author, epoch, seq, kind, body FROM room_records"
             " WHERE room = ? AND rowid > ? ORDER BY rowid LIMIT ?",
@@ -377,16 +384,32 @@ class RoomKeyTables:
             is_finished=not keys and count < MAX_SCANNED_RECORDS,
         )
 
-    def _resume_sharing(self, request: FindRoomKeys) -> tuple[int, int]:
-        """Return where to continue, and the last record when the search first began."""
+    def _notice_invitation(self, record: RoomRecord) -> None:
+        """
+        Begin a transfer if a local record is an invitation with history.
+
+        No transfer begins for an invitation that this node only fetches, as it does
+        after a reinstall. It may not have fetched the invitee's removal yet.
+        """
+        change = msgpack.decode(record.body, type=RoomChange)
+        statement = None if change.is_copy else RoomStatement.parse(change)
+        if statement is not None and statement.terms.shares_history:
+            self._begin_sharing(change.room, statement.id)
+
+    def _begin_sharing(self, room: bytes, recipient: bytes) -> None:
         self._database.execute(
             "INSERT OR IGNORE INTO room_sharing VALUES (:room, :recipient, 0,"
             " (SELECT coalesce(max(rowid), 0) FROM room_records WHERE room = :room))",
-            {"room": request.room, "recipient": request.recipient.id},
+            {"room": room, "recipient": recipient},
         )
+
+    def _resume_sharing(self, request: FindRoomKeys) -> tuple[int, int] | None:
+        """Return a transfer's position and last initial record, if it has begun."""
+        if request.recipient.invited_at is None:
+            self._begin_sharing(request.room, request.recipient.id)
         if request.after is not None:
             self._save_position(request, request.after)
-        row: tuple[int, int] = self._database.execute(
+        row: tuple[int, int] | None = self._database.execute(
             "SELECT position, backlog_end FROM room_sharing"
             " WHERE room = ? AND recipient = ?",
             (request.room, request.recipient.id),

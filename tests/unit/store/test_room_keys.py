@@ -282,6 +282,34 @@ def test_keys_that_are_found_after_the_invitee_was_kicked_are_not_sent() -> None
     assert dan.texts() == []
 
 
+def test_inviter_that_lost_its_database_sends_no_new_keys_to_a_kicked_invitee() -> None:
+    """Ann fetches her old invitation and Bob's new key before Cat's kick."""
+    nodes = family("ann mode +o cat; bob say one; sync; ann invite dan history; sync")
+    ann, bob, _, dan, _ = nodes
+    play("cat kick dan; sync; bob say secret; sync", *nodes)
+    reinstalled = Node("ann")
+
+    for author in (bob, ann):
+        reinstalled.receive(b for b in bob.batches() if b.feed.author == author.key)
+    reinstalled.end_hold()
+
+    dan.receive(reinstalled.batches())
+    assert reinstalled.texts() == ["one", "secret"]
+    assert dan.texts() == ["one"]
+    assert len(written(reinstalled, EntryKind.ROOM_HISTORY)) == 1
+
+
+def test_invitee_does_not_get_the_history_of_the_inviters_later_invitation() -> None:
+    nodes = family("bob say early; sync; ann invite dan; ann mode +o dan; sync")
+    _, _, _, dan, eve = nodes
+    play("dan invite eve history; sync; dan leave; sync; sync", *nodes)
+
+    play("ann invite dan history; sync; sync", *nodes)
+
+    assert dan.texts() == ["early"]
+    assert eve.texts() == []
+
+
 def test_member_cannot_obtain_another_rooms_key_by_publishing_its_hash() -> None:
     """Eve copies the hash into her own room, and has Dan share that room's history."""
     nodes = family("bob say secret; sync; ann invite dan history; sync")
