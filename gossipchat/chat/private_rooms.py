@@ -74,6 +74,11 @@ MAX_INVITED_BYTES = 16 * MIB
 MAX_KEY_BOX_BYTES = 64
 """Maximum size of the encrypted payload in a key's envelope, which is only padding."""
 
+MAX_SENDERS_FOR_COPIES = 10_000
+"""Number of a room's senders above which copies of keys add no further ones. Anyone can
+publish copies, and could otherwise make the room exceed ``MAX_ROOM_BYTES``. A room of
+200 people has about 4,000 senders after ten years."""
+
 CHECKS_PER_TURN = 32
 """Number of signatures that are verified, or snapshots that are decrypted, for the
 records of one event. Any further records are read back from disk in pages."""
@@ -436,6 +441,9 @@ class PrivateRooms:
         room_key = try_decode(record.body, RoomKey)
         if room_key is None:
             return
+        is_copy = room_key.copy_of is not None
+        if is_copy and len(room.senders) >= MAX_SENDERS_FOR_COPIES:
+            return
         creator = room_key.creator(record.id.author)
         grant = room.statements.get(room_key.by)
         if grant is None or creator not in grant.all_devices(self._people):
@@ -445,7 +453,7 @@ class PrivateRooms:
         if sender not in room.senders:
             room.senders[sender] = None
             self._dirty_rooms.setdefault(room, False)
-        if room_key.copy_of is not None:
+        if is_copy:
             return  # A copy may be invented, so it says nothing about its creator.
         self.keys.add(record.id, room_key, secret)
         if creator == self._local_key:

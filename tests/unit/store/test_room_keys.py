@@ -10,16 +10,19 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.encryption import RoomKey
+from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
+from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.handovers import RETRY_DELAY
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.changes import sign_device_list
+from gossipchat.identity.roster.statements import MAX_DEVICES, TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.store import startup
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId, batched
+from tests.teams import TeamBuilder
 from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 from tests.unit.store.test_private_rooms import family
 from tests.unit.store.test_team_rooms import Office
@@ -267,6 +270,51 @@ def test_forged_copy_of_a_key_neither_hides_messages_nor_makes_a_member_join() -
     assert ann.texts() == ["hello"]
     joined = [member for member in ann.view().members if member.has_joined]
     assert ann.nicks(joined) == "ann bob"
+
+
+def invent_former_devices(team: TeamBuilder, name: str, count: int) -> None:
+    """Let a person link and unlink devices, as many at a time as they can have."""
+    primary = team.proofs[name]
+    for numbers in batched(range(count), MAX_DEVICES - 1):
+        view = team.roster
+        for number in numbers:
+            team.link(f"fake{number}", to=name, view=view)
+            team.statements.pop()  # One statement links them all.
+        fakes = [team.proofs[f"fake{number}"] for number in numbers]
+        for devices in ([primary, *fakes], [primary]):
+            statement = sign_device_list(
+                team.roster,
+                team.identities[name],
+                person=primary.person,
+                devices=devices,
+            )
+            team.statements.append(statement)
+
+
+def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
+    """Dan, who is not in the room, copies a key for each device and grant of Bob's."""
+    office = Office("bob say one; sync")
+    team = office.team
+    ann = office["ann"]
+    invent_former_devices(team, "bob", 180)
+    ann.follow(team)
+    for _ in range(125):
+        play("ann mode +o bob; ann mode -o bob", ann)
+    room = ann.access.known(ROOM)
+    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=b"")
+    entry = office["dan"].author.feed.entry(1)
+    copies = (
+        RoomKey(room=room.id, by=grant.id, envelope=envelope, copy_of=device)
+        for grant in room.statements.values()
+        for device in grant.all_devices(ann.chat.people)
+    )
+
+    ann.chat.private_rooms.add_records(
+        RoomRecord(entry, EntryKind.ROOM_KEY, msgpack.encode(copy)) for copy in copies
+    )
+
+    play("ann say two", ann)
+    assert ann.texts() == ["one", "two"]
 
 
 def test_keys_that_are_found_after_the_invitee_was_kicked_are_not_sent() -> None:

@@ -80,7 +80,7 @@ class Office:
 def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:
     """
     Forge a *room snapshot*, the encrypted entry that gives an invitee a room's name and
-    keys. The result does not refer to any valid invitation.
+    rules. The result does not refer to any valid invitation.
     """
     room = sender.access.known(ROOM).id
     cipher = sender.chat.private_rooms.cipher
