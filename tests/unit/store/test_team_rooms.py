@@ -158,6 +158,7 @@ def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> 
     office = Office("ann kick cat; bob join; sync")
     for node in office.nodes.values():
         node.trim()
+        node.end_hold()
 
     phone = office.link("phone", to="bob")
     office.play("sync; sync; phone say hello; sync")
