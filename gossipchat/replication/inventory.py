@@ -34,8 +34,8 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.digests import Buckets
 from gossipchat.replication.events import FloorRaised
 from gossipchat.replication.restricted import RestrictedLogs
-from gossipchat.types import AuthorKey, BoundedDict, FeedId
-from gossipchat.wire.frames import FeedRanges
+from gossipchat.types import AuthorKey, BoundedDict, FeedId, batched
+from gossipchat.wire.frames import MAX_RANGES, FeedRanges
 
 MAX_REFUSED_AUTHORS = 256
 """Maximum number of authors for which a refusal is remembered and reported."""
@@ -167,16 +167,17 @@ class Inventory:
             return self.restricted.offered(feed_id)
         return self[feed_id].ranges
 
-    def describe(self, feed_id: FeedId, ranges: Ranges) -> FeedRanges:
-        """Build the item of a ``Have`` frame that advertises some ranges of a feed."""
+    def describe(self, feed_id: FeedId, ranges: Ranges) -> Iterator[FeedRanges]:
+        """Build the items of a ``Have`` frame that advertise some ranges of a feed."""
         feed = self[feed_id]
-        if self.is_restricted(feed_id.author):
-            return FeedRanges.of(feed_id, ranges, hlc=feed.last_hlc)
-        tip = feed.tip_at(ranges.highest) or b""
         signed = feed.signed.epoch if feed.signed in self._forked else None
-        return FeedRanges.of(
-            feed_id, ranges, feed.floor, tip=tip[:8], signed=signed, hlc=feed.last_hlc
-        )
+        for part in map(Ranges, batched(ranges, MAX_RANGES) if ranges else [()]):
+            hlc = feed.last_hlc if part.highest == ranges.highest else 0
+            if self.is_restricted(feed_id.author):
+                yield FeedRanges.of(feed_id, part, hlc=hlc)
+            else:
+                tip = feed.tip_at(part.highest) or b""
+                yield FeedRanges.of(feed_id, part, feed.floor, tip[:8], signed, hlc)
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the whole inventory."""

@@ -30,7 +30,7 @@ from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.replication.config import FEEDS_PER_FRAME, MAX_RANGES_PER_FEED
 from gossipchat.replication.inventory import EncodedBatch
 from gossipchat.replication.state import Neighbor, RangeRequest, ReplicationState
-from gossipchat.types import FeedId
+from gossipchat.types import FeedId, batched
 from gossipchat.wire.frames import (
     MAX_FEEDS_PER_FRAME,
     MAX_RANGES,
@@ -70,6 +70,8 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
     inventory = state.inventory
     items_by_freshness: dict[bool, list[FeedRanges]] = {}
     for feed_id in list(islice(neighbor.haves, FEEDS_PER_FRAME)):
+        if sum(map(len, items_by_freshness.values())) >= FEEDS_PER_FRAME:
+            break
         fresh = neighbor.haves.pop(feed_id)
         ranges = inventory.sendable(feed_id).minus(neighbor.outbox.queued(feed_id))
         for waiting in (neighbor.unannounced, neighbor.deferred):
@@ -78,12 +80,14 @@ def next_haves(state: ReplicationState, neighbor: Neighbor) -> list[Have]:
             feed_id.author
         )
         if ranges or has_floor:
-            ranges = Ranges(ranges[-MAX_RANGES:])
-            item = inventory.describe(feed_id, ranges)
-            items_by_freshness.setdefault(fresh, []).append(item)
+            if fresh:
+                ranges = Ranges(ranges[-MAX_RANGES:])  # Live entries are the newest.
+            items = items_by_freshness.setdefault(fresh, [])
+            items += inventory.describe(feed_id, ranges)
     return [
-        Have(feeds=tuple(items), fresh=fresh)
+        Have(feeds=group, fresh=fresh)
         for fresh, items in items_by_freshness.items()
+        for group in batched(items, FEEDS_PER_FRAME)
     ]
 
 
@@ -108,6 +112,16 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
         sender.doubt(feed_id, span(ranges.highest, ranges.highest))
     else:
         _doubt_below_floor(sender, item, inventory[feed_id])
+    if len(sender.known_ranges(feed_id).union(ranges)) > MAX_RANGES:
+        # Only the newest ranges are remembered, so leave out those that we do not need.
+        # Once the others are fetched, a digest makes the neighbor advertise the rest.
+        for needless in (
+            inventory.sendable(feed_id),
+            span(1, inventory[feed_id].floor),
+            sender.examined.get(feed_id, NO_RANGES),
+        ):
+            sender.unlearn(feed_id, needless)
+            ranges = ranges.minus(needless)
     sender.learn(feed_id, ranges)
     sender.last_hlcs[feed_id] = item.hlc
     if item.floor:

@@ -340,3 +340,20 @@ def test_feed_counts_as_caught_up_only_while_no_neighbor_offers_more_of_it() -> 
     assert node.core.is_caught_up(FEED, node.now + 60)
     node.receive(1, have(1, 1))
     assert not node.core.is_caught_up(FEED, node.now + 60)
+
+
+def test_new_node_fetches_every_range_of_a_feed_that_has_hundreds_of_gaps() -> None:
+    stored = make_batches(1, 2 * 300)[::2]
+    sender = node_with(stored)
+    sender.open_link(2)
+    receiver = ReplicationHarness(1)
+
+    for _ in range(8):
+        sender.receive(2, Digest(digest(receiver)))
+        while frames := [frame for link, frame in sender.drain_all() if link == 2]:
+            for frame in frames:
+                receiver.receive(1, frame)
+            for _, frame in receiver.drain_all():
+                sender.receive(2, frame)
+
+    assert receiver.core.entries == len(stored)
