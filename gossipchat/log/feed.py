@@ -2,7 +2,7 @@
 Feeds: the signed, append-only logs that devices write.
 
 A device continues its feed after a restart. It begins a new one, with a new random
-*epoch*, only on evidence that it was restored from a backup or cloned.
+*epoch*, only if it may have been restored from a backup or cloned.
 
 ``Feed`` tracks which parts of a feed a node has. ``Author`` appends to the local feed.
 
@@ -50,7 +50,7 @@ comes first, and the entries of a page arrive in ascending order."""
 MAX_BRANCHES = 128
 """Number of branches of one feed at which a node accepts no new ones. An honest device
 adds a branch each time it writes offline after a snapshot is restored, and then leaves
-the feed, so only restoring the same snapshot that many times reaches the limit."""
+the feed. Only restoring one snapshot that often within a month reaches the limit."""
 
 MAX_CLOCK_STEP = 256
 """See ``Author.clock_step``."""
@@ -139,8 +139,7 @@ class Feed:
             from another branch cannot replace them.
         ranges: The sequence numbers that can be sent to other nodes: all segments,
             minus the corrupt batches.
-        last_hlc: The timestamp of the highest stored entry, or 0 if it is unknown. It
-            only decides the order in which nodes fetch feeds.
+        last_hlc: The timestamp of the highest stored entry, or 0 if it is unknown.
     """
 
     def __init__(

@@ -20,12 +20,17 @@ from msgspec import msgpack
 
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
+from gossipchat.log.clock import milliseconds
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.platforms import sync_directory
 from gossipchat.store.database import fetch_value, get_mark, set_mark, to_signed
 from gossipchat.types import FeedId
 
 MARKER_SUFFIX = ".marker"
+
+MAX_IDLE_MS = 30 * 86_400_000
+"""Age of its last entry beyond which a feed is not continued. A machine that is
+reverted to one snapshot every day could otherwise fork its feed without end."""
 
 
 def record_local_end(database: sqlite3.Connection, batch: Batch) -> None:
@@ -34,7 +39,7 @@ def record_local_end(database: sqlite3.Connection, batch: Batch) -> None:
 
 
 def read_local_end(
-    database: sqlite3.Connection, feeds: Mapping[FeedId, Feed]
+    database: sqlite3.Connection, feeds: Mapping[FeedId, Feed], wall_ms: int
 ) -> FeedEnd | None:
     """Return where to continue the local feed, or None if a new feed is needed."""
     encoded = get_mark(database, "written")
@@ -43,7 +48,9 @@ def read_local_end(
     end = msgpack.decode(encoded, type=FeedEnd)
     if not end.is_current(feeds) or _ends_with_corrupt_batch(database, end):
         return None
-    return end
+    feed = feeds[end.feed]
+    idle_ms = wall_ms - milliseconds(feed.last_hlc or feed.floor_hlc)
+    return end if idle_ms <= MAX_IDLE_MS else None
 
 
 def is_marker_intact(database: sqlite3.Connection, path: Path) -> bool:

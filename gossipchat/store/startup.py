@@ -114,7 +114,7 @@ def read_state(
     feeds = {feed.id: feed for feed in read_feeds(database)}
     return StoredState(
         feeds=feeds,
-        local_end=read_local_end(database, feeds),
+        local_end=read_local_end(database, feeds, wall_ms),
         conversations=_read_recent_order_keys(database),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},

@@ -45,6 +45,19 @@ def test_feed_is_continued_after_retention_has_deleted_all_of_it(
     assert (new.feed, new.first, new.prev) == (old.feed, 2, old.tip)
 
 
+@pytest.mark.parametrize("has_expired", [False, True])
+def test_feed_is_not_continued_after_a_month_so_that_an_old_snapshot_stops_forking_it(
+    store: BlockingStore, has_expired: bool
+) -> None:
+    day_ms = 86_400_000
+    store.write(make_entry(wall_ms=WALL - 10_000), is_local=True)
+    if has_expired:
+        assert store.trim(max_age=1)
+
+    assert store.restart(wall_ms=WALL + 29 * day_ms).local_end is not None
+    assert store.restart(wall_ms=WALL + 31 * day_ms).local_end is None
+
+
 def test_new_identity_does_not_continue_the_feed(store: BlockingStore) -> None:
     store.write("hello", is_local=True)
 
