@@ -12,7 +12,8 @@ transaction:
 
 Retention never deletes room keys and the other *kept* rows (see ``accounting``), so
 those can be limited only by refusing more of them. The node pauses the people who have
-too many, and as a last resort refuses every remote batch.
+too many. Outside a team, identities can be invented, so as a last resort it refuses
+every remote batch.
 
 Pages that have been freed are reused. They are returned to the file system only if the
 file is larger than the capacity, as it is after the limit has been lowered.
@@ -22,6 +23,7 @@ import os
 import sqlite3
 from contextlib import suppress
 from math import ceil, inf
+from operator import attrgetter
 from pathlib import Path
 
 from gossipchat.store import accounting, search
@@ -37,8 +39,8 @@ SHARED_KEPT_FRACTION = 1 / 4
 """The part of the size limit that people share for their kept rows."""
 
 MAX_KEPT_FRACTION = 1 / 2
-"""The part of the size limit at which kept rows make the node refuse all remote
-batches. Only invented identities, or a lowered limit, get this far."""
+"""The part of the size limit that kept rows can take from messages. Beyond it, a node
+outside a team refuses all remote batches."""
 
 MAX_STALE_FRACTION = 1 / 16
 """The part of the capacity that deleted words may take up in the search index. They
@@ -186,20 +188,21 @@ class SizeLimit:
 
         A person may have as much as is still free of the shared space (Choudhury and
         Hahne's dynamic threshold). One flooder therefore gets half of that space, while
-        many equal users can fill nearly all of it. Nobody with less than an equal share
-        is paused, because writes that were under way can overfill the space.
+        many equal users can fill nearly all of it. Nobody counts as having more than
+        the person in question, or a flood would get others paused even after it ended.
         """
         limit = self._retention.budget.directory
-        shared = limit * SHARED_KEPT_FRACTION
+        owners = self._retention.owners
+        free = limit * SHARED_KEPT_FRACTION
         self._kept_bytes = total
-        self.is_exhausted = total > limit * MAX_KEPT_FRACTION
+        self.is_exhausted = not owners and total > limit * MAX_KEPT_FRACTION
         paused: list[AuthorKey] = []
-        if total > shared / 2:
-            people = accounting.read_usage(self._database, self._retention.owners)
-            threshold = max(shared - total, shared / len(people))
-            for person in people:
-                if person.kept > threshold:
-                    paused += person.devices
+        if total > free / 2:
+            people = accounting.read_usage(self._database, owners)
+            people.sort(key=attrgetter("kept"), reverse=True)
+            while people and people[-1].kept <= free / (len(people) + 1):
+                free -= people.pop().kept
+            paused = [device for person in people for device in person.devices]
         self.paused = frozenset(paused)
 
     def _should_shrink(self) -> bool:

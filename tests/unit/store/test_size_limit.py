@@ -305,6 +305,42 @@ def test_identities_that_flood_at_the_same_rate_do_not_make_the_store_refuse_oth
     assert store.texts() == ["before", "after"]
 
 
+def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) -> None:
+    """
+    Rules are kept only once their batches are deleted, so they exceed the flooder's
+    share. Ann has more than an equal share.
+    """
+    reports: list[AuthorsPaused] = []
+    store.raw.on_paused = reports.append
+    for number in range(10, 40):
+        store.write("hello", by=make_author(identity(number)))
+    keys = [room_key(store.ann, Random(seed)) for seed in range(5)]
+    store.persist(request_for(store.ann.compose(keys)))
+    devices = devices_of_one_person(store, 1)
+    store.enforce(max_bytes=LIMIT)
+
+    flood_with(store, FLOODS["rules"], identities=1, writes=300)
+    for _ in range(100):
+        store.write(raw_entry("x-pad", bytes(31_000)))
+
+    assert store.fetch_value("SELECT max(kept) FROM usage") > LIMIT / 4
+    assert reports == [AuthorsPaused(frozenset(devices))]
+    assert not store.raw.refusal
+
+
+def test_team_is_not_paused_as_a_whole_by_one_persons_room_keys(
+    store: BlockingStore,
+) -> None:
+    flood_with(store, FLOODS["room keys"], identities=1, writes=110)
+    devices_of_one_person(store, 1)
+
+    store.enforce(max_bytes=LIMIT)
+    store.write("remote")
+
+    assert not store.raw.refusal
+    assert store.raw.excess_bytes
+
+
 def test_store_says_why_it_refuses_everyone_if_max_bytes_is_too_low_for_its_room_keys(
     store: BlockingStore,
 ) -> None:
