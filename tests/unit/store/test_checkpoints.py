@@ -1,5 +1,6 @@
 """Tests that no old copy of a row stays in the unused space of the database's pages."""
 
+import os
 import shutil
 import sqlite3
 from collections.abc import Iterator
@@ -74,6 +75,27 @@ def test_pages_are_scrubbed_even_if_sqlite_reuses_the_wal_between_checkpoints(
 
         assert extra_copies(path) == 0
         assert writer.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
+
+
+def test_failed_scrub_is_retried_even_if_the_writer_continues(tmp_path: Path) -> None:
+    """The WAL, which names the pages to scrub, must not be reused in the meantime."""
+    path = tmp_path / "db"
+    with (
+        open_database(path) as (writer, _),
+        path.open("rb") as failing,
+        path.open("r+b") as working,
+        closing(Checkpointer(path, failing.fileno())) as checkpointer,
+    ):
+        write_notes(writer, range(ROWS))
+        with pytest.raises(OSError, match="Bad file descriptor"):
+            checkpointer.run_in_background()
+        assert extra_copies(path) > 0
+
+        write_notes(writer, range(ROWS, ROWS + 1))
+        os.dup2(working.fileno(), failing.fileno())
+        assert checkpointer.truncate(writer)
+
+        assert extra_copies(path, rows=ROWS + 1) == 0
 
 
 def test_writer_does_not_bring_back_old_copies_from_its_cache(tmp_path: Path) -> None:

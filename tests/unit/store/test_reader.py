@@ -24,8 +24,8 @@ from gossipchat.store.reader import (
     ConversationSummary,
     Readable,
 )
-from gossipchat.store.search import INDEX_STEP, search
-from gossipchat.types import EntryId, Reference, RoomName, SortPosition
+from gossipchat.store.search import INDEX_STEP, MAX_CANDIDATES, search
+from gossipchat.types import EntryId, Reference, RoomName, SortPosition, batched
 from tests.unit.store.builders import (
     ANN,
     ANN_ID,
@@ -513,6 +513,25 @@ def test_search_looks_past_matches_that_have_been_edited(store: BlockingStore) -
         store.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
 
     assert store.search("old", limit=1) == ["old 2"]
+
+
+@pytest.mark.full
+def test_search_is_refused_instead_of_cut_short_after_too_many_edited_matches(
+    store: BlockingStore,
+) -> None:
+    editor = make_author(epoch=8)
+    store.write(make_entry("old and unedited", hlc=1))
+    for group in batched(range(2, MAX_CANDIDATES + 2), 250):
+        store.write(*(make_entry("old", hlc=seq) for seq in group))
+        targets = (FIRST_ID._replace(seq=seq) for seq in group)
+        store.write(
+            *(make_entry("new", kind="edit", target=target) for target in targets),
+            by=editor,
+        )
+
+    with pytest.raises(UsageError, match="add another word"):
+        store.search("old")
+    assert store.search("old unedited") == ["old and unedited"]
 
 
 def test_search_matches_the_current_text_of_edited_and_redacted_messages(
