@@ -38,6 +38,14 @@ groups:
           summary: "{{ $labels.instance }} cannot write to its disk"
           description: "The node is rejecting new messages. It recovers automatically once disk space is available."
 
+      - alert: GossipchatRefusingMessages
+        expr: gossipchat_refusing_messages == 1 and gossipchat_store_up == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is refusing some messages"
+          description: "Run `gossipchat status` to see whose messages are refused, and which limit to raise."
+
       - alert: GossipchatFlooded
         expr: rate(gossipchat_dropped_total{reason="undecodable"}[3m]) > 10
         for: 5m

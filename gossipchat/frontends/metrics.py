@@ -133,9 +133,6 @@ class MetricsFrontend(Service):
         if not status.store_ok:
             reason = "cannot write to disk; run `gossipchat status` for details\n"
             return HTTPStatus.SERVICE_UNAVAILABLE, reason
-        if status.refusals:
-            reason = "refusing some messages; run `gossipchat status` for details\n"
-            return HTTPStatus.SERVICE_UNAVAILABLE, reason
         return HTTPStatus.OK, "ok\n"
 
 

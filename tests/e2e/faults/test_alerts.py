@@ -284,6 +284,22 @@ def test_full_disk_fires_alerts_only_for_the_affected_node(
     recording.check()
 
 
+def test_refusal_fires_an_alert_but_does_not_fail_the_readiness_probe(lab: Lab) -> None:
+    settings = lab.config_option("replication.allowance_bytes = 1")
+    anna = lab.start("anna", *METRICS, *settings)
+    bert = lab.start("bert", *METRICS, "--seed", anna.address)
+    recording = Recording(lab, [anna, bert], minute=0)
+
+    bert.say("over the allowance")
+    bert.say("far over the allowance")
+    lab.wait_for(lambda: metric(anna, "refusing_messages"), "anna refuses messages")
+
+    recording.record(7)
+    recording.expect_alerts(RefusingMessages=[anna])
+    recording.check()
+    assert http_request(anna, "/readyz")[0] == 200
+
+
 LIBRARY_SCRIPT = """
 import asyncio, gossipchat
 async def main():

@@ -101,7 +101,7 @@ def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
     status = anna.status()
     assert not status["healthy"]
     assert status["refusals"][0].startswith("messages from evil are paused")
-    assert http_request(anna, "/readyz")[0] == 503
+    assert http_request(anna, "/readyz")[0] == 200
     assert "most of your allowance" in str(evil.status()["warnings"])
     bert.say("during the flood")
     lab.wait_for(lambda: "during the flood" in anna.texts())
@@ -112,7 +112,6 @@ def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
 
     lab.wait_for_each(honest, lambda node: "evil" not in nicks_on(node))
     lab.wait_for_each(honest, lambda node: node.status()["healthy"])
-    assert http_request(anna, "/readyz")[0] == 200
 
 
 def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budget(
