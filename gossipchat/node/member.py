@@ -84,6 +84,7 @@ from gossipchat.node.status import (
     memory_warnings,
     name_contributor,
     refusal_warnings,
+    removed_author_warnings,
     retention_warnings,
     team_warnings,
 )
@@ -91,7 +92,11 @@ from gossipchat.node.team_files import TeamFile
 from gossipchat.node.team_worker import TeamWorker
 from gossipchat.peer import Event
 from gossipchat.platforms import shell_command
-from gossipchat.replication.allowance import UPTIME_COUNTER, device_owners
+from gossipchat.replication.allowance import (
+    UPTIME_COUNTER,
+    RefusedAuthor,
+    device_owners,
+)
 from gossipchat.replication.events import FloorRaised, LinkOpened
 from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
@@ -923,7 +928,9 @@ class RunningMember:
         )
         if self.store.corruption and not self.store.failure:
             warnings.append(self.store.corruption)
-        return warnings
+        return warnings + removed_author_warnings(
+            self._refused_authors(is_admitted=False), self._name_author
+        )
 
     def _refusals(self) -> Iterator[str]:
         """Describe every reason for which the node is refusing messages."""
@@ -941,7 +948,16 @@ class RunningMember:
                 "a private room has had too many membership changes to fit in memory,"
                 " so its messages cannot be read or sent; recreate the room"
             )
-        yield from refusal_warnings(self.peer.replication.refusals(), self._name_author)
+        yield from refusal_warnings(
+            self._refused_authors(is_admitted=True), self._name_author
+        )
+
+    def _refused_authors(self, *, is_admitted: bool) -> list[RefusedAuthor]:
+        return [
+            refusal
+            for refusal in self.peer.replication.refusals()
+            if self.peer.chat.people.is_admitted(refusal.author) == is_admitted
+        ]
 
     def _name_author(self, author: AuthorKey) -> str:
         """Return the nick of a device's owner, or else the best name for the device."""

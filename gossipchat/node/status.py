@@ -67,8 +67,8 @@ LOCAL_NETWORK_WARNING = (
 REFUSAL_WARNINGS = {
     RefusalReason.ALLOWANCE: (
         "messages from {names} are paused, because they have sent more than the"
-        " allowance for one person; they resume slowly by themselves. If this is abuse,"
-        " remove the sender; if not, raise replication.allowance_bytes and restart"
+        " allowance for one person. If this is abuse, remove the sender; if not, raise"
+        " replication.allowance_bytes and restart"
     ),
     RefusalReason.MAX_BYTES: (
         "messages from {names} are paused, because their room keys and other data that"
@@ -291,13 +291,33 @@ def refusal_warnings(
     names_by_reason: dict[RefusalReason, set[str]] = {}
     for author, reason in refusals:
         names_by_reason.setdefault(reason, set()).add(name_of(author))
-    warnings = []
-    for reason, names in names_by_reason.items():
-        listed = ", ".join(map(escape_invisible, sorted(names)[:MAX_NAMED_AUTHORS]))
-        if len(names) > MAX_NAMED_AUTHORS:
-            listed += " and others"
-        warnings.append(REFUSAL_WARNINGS[reason].format(names=listed))
-    return warnings
+    return [
+        REFUSAL_WARNINGS[reason].format(names=_list_names(names))
+        for reason, names in names_by_reason.items()
+    ]
+
+
+def removed_author_warnings(
+    refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
+) -> list[str]:
+    """
+    Return a warning if the history of removed devices exceeds this node's limits.
+
+    The node stays healthy, or a flood would make it unhealthy for good.
+    """
+    names = {name_of(author) for author, _ in refusals}
+    if not names:
+        return []
+    return [
+        f"some old messages from removed devices of {_list_names(names)} are not"
+        " fetched, because they exceed this node's limits; if you need them, raise"
+        " store.max_bytes or replication.allowance_bytes and restart"
+    ]
+
+
+def _list_names(names: set[str]) -> str:
+    listed = ", ".join(map(escape_invisible, sorted(names)[:MAX_NAMED_AUTHORS]))
+    return f"{listed} and others" if len(names) > MAX_NAMED_AUTHORS else listed
 
 
 def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list[str]:

@@ -94,9 +94,13 @@ class Allowances:
 
     def fraction_used(self, author: AuthorKey) -> float:
         """Return the part of the allowance that an author's person has used."""
+        return self.fraction_of_initial(author) / (1 + self.uptime / TEN_YEARS)
+
+    def fraction_of_initial(self, author: AuthorKey) -> float:
+        """Return what ``fraction_used`` would be on a new node."""
         person = self._owners.get(author)
         used = self._by_author[author] if person is None else self._by_person[person]
-        return used / (self._initial * (1 + self.uptime / TEN_YEARS))
+        return used / self._initial
 
 
 def batch_cost(batch: Batch) -> int:

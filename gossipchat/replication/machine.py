@@ -173,8 +173,8 @@ class Replication:
 
     @property
     def own_allowance_used(self) -> float:
-        """The part of the allowance that this node's person has used."""
-        return self._inventory.allowances.fraction_used(self.local_key)
+        """The part of a new node's allowance that this node's person would use."""
+        return self._inventory.allowances.fraction_of_initial(self.local_key)
 
     def refusals(self) -> list[RefusedAuthor]:
         """Return the authors whose entries this node is refusing, with the reasons."""

@@ -87,6 +87,7 @@ class MockedNode(ChatNode):
         self.store = MagicMock(
             failure="",
             refusal="",
+            corruption="",
             is_nearly_full=False,
             counts={},
             excess_bytes=0,
@@ -249,18 +250,34 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     peer.replication.behind = lambda _: {}
     peer.chat.people.__contains__.return_value = True
     peer.chat.people.get.return_value.nick = "mallory"
+    peer.chat.people.is_admitted.return_value = True
     refusals = [RefusedAuthor(FEED.author, reason)]
     peer.replication.refusals = lambda: refusals
 
     (during,) = outcome(node.status())
+    peer.chat.people.is_admitted.return_value = False
+    (removed,) = outcome(node.status())
     refusals.clear()
     (after,) = outcome(node.status())
 
     assert not during.healthy
     assert "from mallory are" in during.refusals[0]
     assert during.warnings[0].text == during.refusals[0]
+    assert removed.healthy
+    assert "removed devices of mallory are not fetched" in removed.warnings[0].text
     assert after.healthy
     assert not after.refusals
+
+
+def test_status_warns_of_a_corrupt_database_that_can_still_be_written(
+    node: MockedNode,
+) -> None:
+    node.store.corruption = "the database is corrupt; restart the node"
+
+    (status,) = outcome(node.status())
+
+    assert node.store.corruption in [warning.text for warning in status.warnings]
+    assert not status.refusals
 
 
 def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(

@@ -1,5 +1,7 @@
 """Tests for the allowance that limits how much one person can make a node store."""
 
+from random import Random
+
 from gossipchat.effects import BatchesNotPersisted
 from gossipchat.log.feed import Feed
 from gossipchat.memory import MIB
@@ -14,6 +16,7 @@ from gossipchat.replication.allowance import (
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import AuthorsPaused, UptimeCounted
 from gossipchat.replication.inventory import Inventory
+from gossipchat.replication.machine import Replication
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Want
 from tests.inline_team import InlineTeam
@@ -55,6 +58,16 @@ def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
     node.receive_batches(1, *BATCHES[3:])
     assert node.core.contiguous_end(FEED) == 6
     assert node.core.refusals() == []
+
+
+def test_own_usage_is_measured_against_the_allowance_of_a_node_without_uptime() -> None:
+    """Otherwise, newcomers would pause a server before it has warned anyone."""
+    config = ReplicationConfig(allowance_bytes=1000)
+    core = Replication(LOCAL_KEY, config, Random(1), {}, received={LOCAL_KEY: 900})
+
+    core.handle(UptimeCounted(TEN_YEARS), now=0.0)
+
+    assert core.own_allowance_used == 0.9
 
 
 def test_batches_that_could_not_be_written_do_not_use_up_the_allowance() -> None:
