@@ -50,7 +50,6 @@ from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import Entry, lock_of
 from gossipchat.store.accounting import ROW_BYTES
 from gossipchat.store.database import (
-    fetch_value,
     pack_reference,
     set_mark,
     to_signed,
@@ -134,6 +133,8 @@ class Eraser:
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
+        # The batches that stay in the queue until they have been repaired.
+        self._skipped: set[int] = set()
         self.has_backlog = self._is_anything_queued()
         self.originals: list[bytes] = []
         self.corrupt: list[tuple[FeedId, int]] = []
@@ -207,8 +208,14 @@ class Eraser:
     def handle_repair(self, n: int) -> None:
         """Queue a repaired batch, which may have missed a deletion while corrupt."""
         self._database.execute(f"{_ENQUEUE} VALUES (?)", (n,))
+        self._skipped.discard(n)
         self.has_backlog = True
         self._record_traces()
+
+    def retry_corrupt(self) -> None:
+        """Make ``step`` try the corrupt batches again, and report those that remain."""
+        self._skipped.clear()
+        self.has_backlog = self._is_anything_queued()
 
     def _erase_arrival(self, stored: StoredBatch) -> StoredBatch:
         erased = erase_batch(stored, self._keys_for(stored.batch))
@@ -245,29 +252,34 @@ class Eraser:
 
     def step(self, *, newest_first: bool = False) -> int:
         """Erase a few queued batches, and return the estimated bytes written."""
-        order = "DESC" if newest_first else "ASC"
-        queued = self._database.execute(
-            f"SELECT n FROM erasure_queue ORDER BY position {order} LIMIT ?",
-            (MAX_BATCHES_PER_STEP,),
-        ).fetchall()
         read_bytes = 0
         written_bytes = 0
-        for (n,) in queued:
+        for n in self._next_queued(newest_first=newest_first):
             if read_bytes >= MAX_STEP_BYTES:
                 break
-            self._database.execute("DELETE FROM erasure_queue WHERE n = ?", (n,))
             try:
                 run = self._read_run(n)
                 read_bytes += len(run.batch.encoded)
                 written_bytes += self._erase_run(run)
             except DecodeError:
                 # The batch is erased when it has been fetched again.
+                self._skipped.add(n)
                 self.corrupt.append(self._position_of(n))
+            else:
+                self._database.execute("DELETE FROM erasure_queue WHERE n = ?", (n,))
         self.has_backlog = self._is_anything_queued()
         return written_bytes
 
     def _is_anything_queued(self) -> bool:
-        return bool(fetch_value(self._database, "SELECT 1 FROM erasure_queue LIMIT 1"))
+        return bool(self._next_queued(newest_first=False))
+
+    def _next_queued(self, *, newest_first: bool) -> list[int]:
+        rows = self._database.execute(
+            f"SELECT n FROM erasure_queue WHERE n NOT IN {_ITEMS}"
+            f" ORDER BY position {'DESC' if newest_first else 'ASC'} LIMIT ?",
+            (json.dumps(list(self._skipped)), MAX_BATCHES_PER_STEP),
+        )
+        return [n for (n,) in rows]
 
     def _position_of(self, n: int) -> tuple[FeedId, int]:
         author, epoch, first = self._database.execute(

@@ -530,13 +530,14 @@ class Store:
 
     def trim(self, wall_ms: int, done: Callback[bool]) -> None:
         """
-        Run one step of enforcing ``max_age``.
+        Run one step of enforcing ``max_age``, and retry erasing any corrupt batches.
 
         The result is whether anything was deleted, in which case there may be more.
         """
 
         def write() -> Step:
             trim_members(self._connection, self._budget.members)
+            self._tables.eraser.retry_corrupt()
             retention = self._tables.retention
             return self._delete(partial(retention.expire, self._config, wall_ms))
 

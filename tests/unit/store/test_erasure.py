@@ -394,3 +394,24 @@ def test_flood_of_deletions_counts_toward_its_authors_disk_usage(
     assert store.reader.bytes_on_disk() < 1.5 * 4_000_000
     assert 0 < store.fetch_value("SELECT count(*) FROM deletions") < 60 * 256
     assert store.texts() == ["kept"]
+
+
+def test_corrupt_batch_that_awaits_erasure_is_reported_again_after_a_restart(
+    store: BlockingStore,
+) -> None:
+    """Nothing else would read the batch, so its deleted message would stay."""
+    sender = Sender()
+    message = sender.send(SENSITIVE)
+    store.put(message)
+    store.restart("UPDATE runs SET encoded = x'00'")
+    store.put(sender.delete(message))
+
+    store.restart()
+    reports: list[CorruptionFound] = []
+    store.reader.on_corruption = reports.append
+    store.trim()
+    wait_until(lambda: reports)
+    store.put(message)
+
+    assert reports[0].segment.tip == message.tip
+    assert_is_erased_from_files(store)
