@@ -83,7 +83,7 @@ MAX_EVENT_BYTES = 512
 EPOCH = 7
 RTT_SECONDS = 0.0125
 
-NODES_PER_COLLECTION = 50
+NODES_PER_COLLECTION = 30
 """Discarded nodes keep their files open until they are garbage collected."""
 
 _node_numbers = count(1)

@@ -106,6 +106,8 @@ class _Row(NamedTuple):
 
 
 def _has_record_by_owner(database: sqlite3.Connection, request: LoadRoom) -> bool:
+    if not request.own_devices:
+        return False
     placeholders = ", ".join("?" * len(request.own_devices))
     query = f"SELECT 1 FROM {_CURRENT} AND author IN ({placeholders}) LIMIT 1"
     return bool(fetch_value(database, query, request.room, *request.own_devices))

@@ -309,8 +309,8 @@ class HelloTests(LinkTestCase):
     def test_version_mismatch_is_reported_even_if_the_mac_is_also_wrong(
         self,
     ) -> None:
-        hello = Hello(version=4, mac=bytes(32), name=NodeName("carol"))
-        self.assert_rejected(encode_frames(hello), "link protocol version 4")
+        hello = Hello(version=3, mac=bytes(32), name=NodeName("carol"))
+        self.assert_rejected(encode_frames(hello), "link protocol version 3")
 
     def test_first_frame_that_is_not_a_hello_is_rejected(self) -> None:
         self.assert_rejected(encode_frames(SMALL_FRAME), "a hello frame")
@@ -636,11 +636,15 @@ class FlowControlTests(LinkTestCase):
         bob = self.start_transport()
         frame = Routed(bob.key, bob.key, 1, parts=(bytes(1400),), address_hash=0)
         stalled_count = MAX_TOTAL_ROUTED_BACKLOG // MAX_ROUTED_BACKLOG + 1
-        accepted = []
+        links = []
         for number in range(1, stalled_count + 1):
             client = LinkClient(bob, b"")
-            link = bob.wait_for(LinkOpened, number)[-1].link
+            links.append(bob.wait_for(LinkOpened, number)[-1].link)
             client.transport.pauseProducing()
+
+        # The reactor must not run from here on, or the kernel would drain the buffers.
+        accepted = []
+        for link in links:
             while not bob.links.open[link].is_buffer_full:
                 bob.links.send(link, [LARGE_FRAME])
 

@@ -89,7 +89,7 @@ async def test_relative_data_dir_is_resolved_against_the_working_directory(
 
 async def test_version_works_without_a_node() -> None:
     first_line = (await run("version")).lines[0]
-    assert re.fullmatch(r"gossipchat \d+\.\d+\.\d+(rc\d+)?", first_line)
+    assert re.fullmatch(r"gossipchat \d+\.\d+\.\d+(rc\d+)?(\.dev\d+)?", first_line)
     assert list((await run("version", "--json")).rows[0]) == ["gossipchat"]
 
 

@@ -1,12 +1,12 @@
 """Tests for the blocking API client and its error messages."""
 
 import os
-import select
 import socket
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from selectors import EVENT_READ, DefaultSelector
 from typing import Any
 
 import pytest
@@ -145,14 +145,13 @@ async def test_responses_that_arrive_during_send_are_reported_as_buffered(
     """``select`` cannot report responses that were already read from the socket."""
 
     def count_missing_responses() -> int:
-        with connect(served.data_dir) as client:
+        with connect(served.data_dir) as client, DefaultSelector() as selector:
+            selector.register(client, EVENT_READ)
             pending = 0
             while not client.has_buffered_responses:
                 client.send(schema.VersionRequest())
                 pending += 1
-            while pending and (
-                client.has_buffered_responses or select.select([client], [], [], 20)[0]
-            ):
+            while pending and (client.has_buffered_responses or selector.select(20)):
                 pending -= len(client.receive())
             return pending
 

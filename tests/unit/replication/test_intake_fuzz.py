@@ -146,14 +146,7 @@ class Fuzzer:
         if draw < 0.04 and on_disk:
             victim = self._rng.choice(on_disk)
             if draw < 0.01:
-                self._stored = [
-                    stored
-                    for stored in self._stored
-                    if stored.feed != victim.feed or stored.last > victim.last
-                ]
-                return events.FloorRaised(
-                    victim.feed, victim.last, victim.tip, victim.entries()[-1].hlc
-                )
+                return self._delete_through(victim)
             if victim.tip not in self._corrupt:
                 self._corrupt.add(victim.tip)
                 return events.CorruptionFound(victim.feed, Segment.of(victim))
@@ -204,6 +197,17 @@ class Fuzzer:
             self._ever_accepted.add(batch.tip)
             self._stored.append(batch)
         self._pending.append(BatchesPersisted(batches))
+
+    def _delete_through(self, last: Batch) -> events.FloorRaised:
+        """Delete a batch and the earlier ones in its feed, as retention does."""
+        deleted = [
+            batch
+            for batch in self._stored
+            if batch.feed == last.feed and batch.last <= last.last
+        ]
+        self._stored = [batch for batch in self._stored if batch not in deleted]
+        highest_hlc = max(batch.entries()[-1].hlc for batch in deleted)
+        return events.FloorRaised(last.feed, last.last, last.tip, highest_hlc)
 
     def _rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
         moved = self._tips_in(part)

@@ -308,9 +308,9 @@ def test_idempotency_token_finds_the_first_local_message_that_used_it(
 
 
 def test_disk_usage_includes_the_wal(store: BlockingStore) -> None:
-    before = store.reader.bytes_on_disk()
     store.put(make_author().compose([make_entry("x" * 8000)] * 16))
-    assert store.reader.bytes_on_disk() > before + 16 * 8000
+
+    assert store.reader.bytes_on_disk() > store.path.stat().st_size + 16 * 8000
 
 
 # --- Edits, redactions and reactions
