@@ -278,20 +278,21 @@ class Network:
 
     def run(self, seconds: float) -> None:
         """Deliver frames and fire timers for some virtual time."""
-        self._run_until(lambda: False, seconds)
+        self.run_until(lambda: False, seconds)
 
     def wait(self, request: Deferred[T]) -> T:
         """Run until a request is complete, and return its result or raise its error."""
         results: list[T | Failure] = []
         request.addBoth(results.append)
-        self._run_until(lambda: bool(results), REQUEST_TIMEOUT)
+        self.run_until(lambda: bool(results), REQUEST_TIMEOUT)
         assert results, "the request was never completed"
         (result,) = results
         if isinstance(result, Failure):
             result.raiseException()
         return result
 
-    def _run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
+    def run_until(self, is_done: Callable[[], bool], seconds: float) -> None:
+        """Run until a condition holds, but for no more than some virtual time."""
         self._deliver_frames()
         while seconds > 0 and not is_done():
             step = min([seconds, *map(_time_to_next_timer, self._nodes)])

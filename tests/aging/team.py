@@ -31,7 +31,7 @@ from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.log.chains import TipsByDevice
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
-from gossipchat.types import EntryId, RoomName
+from gossipchat.types import AuthorKey, EntryId, RoomName
 from tests.aging.devices import Device, Network, RunningDevice
 from tests.aging.ledger import Ledger, PrivateRoomRecord
 from tests.attachments import send_file
@@ -87,6 +87,8 @@ class Person:
     is_checked: bool
     devices: list[Device] = field(default_factory=list)
     """The primary device, and then the linked one."""
+    keys: set[AuthorKey] = field(default_factory=set)
+    """The keys of the person's current and former devices."""
     linked_on: int = 0
     """The day on which the linked device was added."""
     tasks: deque[Callable[[RunningDevice], None]] = field(default_factory=deque)
@@ -133,6 +135,7 @@ class AgingTeam:
         self._network = Network(self._rng, self._first_day_ms)
         self._numbers = count(1)
         self._ids: dict[str, PersonId] = {}
+        self._checked_keys: set[AuthorKey] = set()
         self._last_message: dict[str, EntryId] = {}
         self._restores: dict[Device, int] = {}
         self._room_size = min(MAX_ROOM_SIZE, people * 3 // 4)
@@ -226,8 +229,7 @@ class AgingTeam:
         """Start a device, let it catch up, use it, and switch a device off again."""
         authors = None
         if not person.is_checked:
-            followed = [*self.checked_devices, *person.devices]
-            authors = frozenset(each.key for each in followed)
+            authors = frozenset(self._checked_keys | person.keys)
         node = self._network.start(device, authors)
         self.counts["starts"] += 1
         if writes_offline:
@@ -374,6 +376,7 @@ class AgingTeam:
     def _enter(self, node: RunningDevice, record: PrivateRoomRecord) -> PrivateRoom:
         """Return a room of the node's owner, who first accepts any invitation to it."""
         room = PrivateRoom(RoomName(record.name))
+        self._network.run_until(lambda: node.owner.can_read(room), SETTLE_SECONDS)
         view = node.owner.private_room(room)
         assert view is not None, f"{node.name} does not know {record.name}"
         if view.state is RoomState.INVITED:
@@ -441,6 +444,9 @@ class AgingTeam:
             roster=self._owners_machine.roster,
         )
         person.devices.append(device)
+        person.keys.add(device.key)
+        if person.is_checked:
+            self._checked_keys.add(device.key)
         self.counts["devices"] += 1
 
     def _replace_a_person(self) -> None:
