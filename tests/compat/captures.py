@@ -81,6 +81,8 @@ def describe(value: Any) -> Any:
         return {describe(key): describe(item) for key, item in value.items()}
     if isinstance(value, tuple | list):
         return [describe(item) for item in value]
+    if isinstance(value, frozenset):
+        return sorted(map(describe, value))
     return value.hex() if isinstance(value, bytes) else value
 
 

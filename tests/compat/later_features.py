@@ -27,15 +27,15 @@ Encoder = Callable[..., bytes]
 # --- The database ---------------------------------------------------------------------
 
 
-def rebuild_people(database: sqlite3.Connection) -> None:
+def rebuild_facts(database: sqlite3.Connection) -> None:
     """Replace a table, which SQLite requires for most changes to its columns."""
     database.execute(
-        "CREATE TABLE new_people"
-        " (id TEXT PRIMARY KEY, record BLOB NOT NULL CHECK (record != x'')) STRICT"
+        "CREATE TABLE new_facts"
+        " (kind TEXT, key ANY, fact TEXT CHECK (fact != ''), UNIQUE (kind, key)) STRICT"
     )
-    database.execute("INSERT INTO new_people SELECT id, record FROM people")
-    database.execute("DROP TABLE people")
-    database.execute("ALTER TABLE new_people RENAME TO people")
+    database.execute("INSERT INTO new_facts SELECT kind, key, fact FROM facts")
+    database.execute("DROP TABLE facts")
+    database.execute("ALTER TABLE new_facts RENAME TO facts")
 
 
 def add_previews(database: sqlite3.Connection) -> None:
@@ -44,7 +44,7 @@ def add_previews(database: sqlite3.Connection) -> None:
     database.execute("INSERT INTO previews SELECT n, zeroblob(20000) FROM entries")
 
 
-MIGRATIONS = (rebuild_people, add_previews)
+MIGRATIONS = (rebuild_facts, add_previews)
 
 
 # --- The wire formats -----------------------------------------------------------------

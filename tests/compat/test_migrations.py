@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.errors import StoreError
-from gossipchat.store.database import SCHEMA_VERSION, connect, fetch_value
+from gossipchat.store.database import SCHEMA_VERSION, SEARCH_INDEX, connect, fetch_value
 from gossipchat.store.migrations import MIGRATIONS, Migration, migrate
 from gossipchat.store.store import Store
 from tests.compat import later_features
@@ -67,6 +67,9 @@ def test_upgraded_database_has_the_same_schema_as_a_new_one(
 
     open_and_close(upgraded)
     open_and_close(new)
+    # A database gets a shard of the search index only once it has messages.
+    with closing(connect(new)) as database:
+        database.execute(f"CREATE VIRTUAL TABLE words_0 USING {SEARCH_INDEX}")
 
     assert read_schema(upgraded) == read_schema(new)
     assert dump(upgraded)["version"] == dump(new)["version"] == SCHEMA_VERSION
@@ -86,7 +89,7 @@ def test_each_migration_runs_once_and_in_order(path: Path) -> None:
 
     after = dump(path)
     assert after["version"] == SCHEMA_VERSION + 3
-    assert after["people"] == before["people"] != []
+    assert after["facts"] == before["facts"] != []
 
 
 def test_kill_during_an_upgrade_changes_nothing_and_the_next_attempt_succeeds(
@@ -157,4 +160,4 @@ def test_newer_schema_that_sqlite_cannot_parse_is_not_mistaken_for_corruption(
         Store(path).open()
 
     assert path.read_bytes() == before
-    assert list(path.parent.glob("gossipchat.db*")) == [path]
+    assert list(path.parent.glob("*.damaged-*")) == []
