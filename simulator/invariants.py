@@ -557,7 +557,9 @@ def _misordered_replies(
                 continue
             if _precedes(stored, reply, parent):
                 yield f"{node.name} sorts reply {request_id} before its parent"
-            if _precedes(delivered, reply, parent):
+            # A reply that arrives deleted has neither text nor a parent.
+            is_early = _precedes(delivered, reply, parent)
+            if is_early and not messages[delivered[reply]].redacted:
                 # This is allowed if users have been warned that a message is missing.
                 up_to_reply = messages[: delivered[reply] + 1]
                 if not any(message.gap for message in up_to_reply):

@@ -70,6 +70,7 @@ from gossipchat.node.seeds import AdvertisedAddress, Seeds, watch_bound_address
 from gossipchat.node.settings import NodeSettings, check_tags, is_loopback
 from gossipchat.node.starting_point import read_first_contacts
 from gossipchat.node.status import (
+    OLDER_VERSION_KIND,
     REMOVED_WARNING,
     ActiveWarnings,
     ClockWarnings,
@@ -1219,11 +1220,11 @@ class RunningMember:
         if link.is_older:
             self._handle_event(
                 WarningRaised(
-                    member=name, message=OLDER_VERSION_WARNING, kind="version"
+                    member=name, message=OLDER_VERSION_WARNING, kind=OLDER_VERSION_KIND
                 )
             )
         else:
-            self._handle_event(WarningCleared(member=name, kind="version"))
+            self._handle_event(WarningCleared(member=name, kind=OLDER_VERSION_KIND))
 
     def _handle_event(self, event: object) -> None:
         """Log a state machine's event, handle it, and pass it to ``on_event``."""

@@ -53,6 +53,9 @@ LIMIT_WARNING_FRACTION = 0.8
 MAX_NAMED_AUTHORS = 5
 """Maximum number of people who are named in one warning about refused messages."""
 
+OLDER_VERSION_KIND = "version"
+"""The kind of the warning about a member whose messages this version cannot read."""
+
 REMOVED_WARNING = (
     "this device has been removed from the team, so it no longer exchanges messages"
     " with the others; its history is still available. To rejoin, ask for a new invite"
@@ -208,7 +211,11 @@ class NodeStatus(Struct, frozen=True):
     @property
     def refusals(self) -> tuple[str, ...]:
         """The texts of the warnings that say why the node is refusing messages."""
-        return tuple(warning.text for warning in self.warnings if warning.is_refusal)
+        return tuple(
+            f"{warning.member} {warning.text}" if warning.member else warning.text
+            for warning in self.warnings
+            if warning.is_refusal
+        )
 
     @property
     def healthy(self) -> bool:
@@ -421,8 +428,11 @@ class ActiveWarnings:
             StatusWarning(member=None, text=text)
             for text in (*extra, *self.local.values())
         ]
-        for (name, _), text in self._by_member.items():
-            warnings.append(StatusWarning(member=name, text=text))
+        for (name, kind), text in self._by_member.items():
+            is_refusal = kind == OLDER_VERSION_KIND
+            warnings.append(
+                StatusWarning(member=name, text=text, is_refusal=is_refusal)
+            )
         for sender in self._undecodable.values():
             warnings.append(StatusWarning(member=None, text=sender.warning))
         return tuple(warnings)

@@ -179,6 +179,10 @@ def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(RestoreScenario(seed))
 
 
+def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
+    assert_no_violations(RestoreScenario(52000000))
+
+
 @seeds(10, in_main_suite=2)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.effects import LinkLost
+from gossipchat.effects import LinkLost, WarningCleared, WarningRaised
 from gossipchat.membership.events import PacketReceived, Status, StreamReceived
 from gossipchat.memory import MIB, LruCache, MemoryCap
 from gossipchat.net.connections import ClockOffsetMeasured
@@ -13,6 +13,8 @@ from gossipchat.node.status import (
     FIRST_CONTACT_TIMEOUT,
     MAX_SILENT_PERIODS,
     MAX_UNPROBED_PERIODS,
+    OLDER_VERSION_KIND,
+    ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
     NodeStatus,
@@ -222,3 +224,14 @@ def test_refused_room_rules_cause_a_refusal_that_names_their_author() -> None:
         "the memory limit for room rules (2 MiB) has been reached, so some data is"
         " dropped; the largest contributor is mallory"
     )
+
+
+def test_member_with_an_incompatible_version_is_a_refusal_until_upgraded() -> None:
+    warnings = ActiveWarnings(now=lambda: 0.0)
+    old = NodeName("old")
+
+    warnings.handle_event(WarningRaised(old, "is too old", kind=OLDER_VERSION_KIND))
+    assert [warning.is_refusal for warning in warnings.list()] == [True]
+
+    warnings.handle_event(WarningCleared(old, kind=OLDER_VERSION_KIND))
+    assert warnings.list() == ()
