@@ -26,7 +26,7 @@ from pathlib import Path
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
 from tests.aging.real_nodes import fast_directory
-from tests.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
+from tests.aging.team import DAYS_PER_YEAR, FOUNDERS, AgingTeam, Habits
 from tests.e2e.harness import Lab, NodeProcess
 
 CHECKED_PEOPLE = 3
@@ -37,6 +37,17 @@ RECONNECT_SECONDS = 5.0
 IDLE_POLL_INTERVAL = 2.0
 IDLE_READ_BYTES = 100_000
 """The bytes per poll below which a node has finished checking and indexing its copy."""
+
+
+@dataclass
+class Age:
+    """Copies of two devices on one day, and what the team has done until then."""
+
+    day: int
+    counts: dict[str, int]
+    directories: list[Path]
+    private_room: str
+    """A room that the second device can read."""
 
 
 @dataclass
@@ -53,8 +64,6 @@ class Costs:
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print the table and save the results."""
     args = _parse_args(argv)
-    rows = []
-    data = {}
     with fast_directory() as home:
         team = AgingTeam(
             home,
@@ -63,14 +72,11 @@ def main(argv: Sequence[str] | None = None) -> None:
             checked=CHECKED_PEOPLE,
             habits=Habits(messages_per_start=args.messages),
         )
-        for day in sorted(args.days):
-            team.live_until(day)
-            team.settle()
-            team.switch_off()
-            costs = measure(team, args.restarts)
-            team.switch_on()
-            data[f"day {day}"] = {**asdict(costs), **team.counts}
-            rows.append(_format_row(team, costs))
+        ages = [_copy_at(team, day, home / f"day{day}") for day in sorted(args.days)]
+        # Measuring all ages together keeps the machine's condition the same for each.
+        results = [(age, measure(age, args.restarts)) for age in ages]
+    rows = [_format_row(age, costs) for age, costs in results]
+    data = {f"day {age.day}": asdict(costs) | age.counts for age, costs in results}
     header = [
         f"Working days of {args.people} people",
         "Restarts",
@@ -86,21 +92,36 @@ def main(argv: Sequence[str] | None = None) -> None:
     print(report, end="")
 
 
-def measure(team: AgingTeam, restarts: int) -> Costs:
-    """Return the median costs of restarting a copy of one of the team's devices."""
+def measure(age: Age, restarts: int) -> Costs:
+    """Return the median costs of restarting one of the team's devices."""
     with closing(Lab(record_timing=lambda description, seconds: None)) as lab:
-        devices = [person.devices[0] for person in team.staff[:2]]
-        for device in devices:
-            shutil.copytree(device.directory, lab.home / device.name)
-            team.builder.install(device.name, lab.home / device.name)
-        nodes = lab.cluster(*(device.name for device in devices))
+        for directory in age.directories:
+            shutil.copytree(directory, lab.home / directory.name)
+        nodes = lab.cluster(*(directory.name for directory in age.directories))
         for node in nodes:
             _wait_until_idle(node)
-        room = next(
-            room for room in team.ledger.private if room.founder == devices[1].nick
-        )
-        samples = [astuple(_restart(nodes[1], room.name)) for _ in range(restarts)]
+        samples = [
+            astuple(_restart(nodes[-1], age.private_room)) for _ in range(restarts)
+        ]
     return Costs(*map(statistics.median, zip(*samples, strict=True)))
+
+
+def _copy_at(team: AgingTeam, day: int, parent: Path) -> Age:
+    """Let a team live until the given day, and copy a device of each founder."""
+    team.live_until(day)
+    team.settle()
+    team.switch_off()
+    devices = [person.devices[0] for person in team.staff[:FOUNDERS]]
+    for device in devices:
+        shutil.copytree(device.directory, parent / device.name)
+        team.builder.install(device.name, parent / device.name)
+    team.switch_on()
+    return Age(
+        day=day,
+        counts=dict(team.counts),
+        directories=[parent / device.name for device in devices],
+        private_room=team.ledger.rooms_of(devices[-1].nick)[0].name,
+    )
 
 
 def _restart(node: NodeProcess, private_room: str) -> Costs:
@@ -148,11 +169,11 @@ def _wait_until_idle(node: NodeProcess) -> None:
             return
 
 
-def _format_row(team: AgingTeam, costs: Costs) -> list[str]:
+def _format_row(age: Age, costs: Costs) -> list[str]:
     return [
-        str(team.day),
-        f"{team.counts['starts']:,}",
-        f"{team.counts['messages']:,}",
+        str(age.day),
+        f"{age.counts['starts']:,}",
+        f"{age.counts['messages']:,}",
         f"{costs.start_s:.2f}",
         f"{costs.memory_mb:.0f}",
         f"{costs.reconnect_kb:.1f}",
