@@ -4,7 +4,7 @@ Turn the payload of a log entry into a ``ChatMessage``.
 These functions use no state, so the store can call them from its own thread.
 """
 
-from collections.abc import Callable
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -28,7 +28,7 @@ from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Spans
 from gossipchat.chat.validation import clean_body, is_oversized
-from gossipchat.identity.person import OWNER, AccountId, PersonId
+from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId, Reference
@@ -40,10 +40,19 @@ MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
 """Maximum milliseconds by which an entry can be dated in the future and still advance
 our hybrid clock. The limit for showing a message is ``MAX_FUTURE_MS``."""
 
-SenderOf = Callable[[AuthorKey, AccountId, PersonId | None], PersonId | None]
-"""The type of ``People.sender_of``, which is thread-safe."""
-
 _AUTHOR_KEY_BYTES = 32
+
+
+class Senders(Protocol):
+    """The thread-safe methods of ``People`` that say who uses a device."""
+
+    def sender_of(
+        self, device: AuthorKey, account: AccountId, person: PersonId | None
+    ) -> PersonId | None:
+        """Return the person on whose behalf a device wrote an entry."""
+
+    def is_someone_elses(self, device: AuthorKey, person: PersonId) -> bool:
+        """Return whether a device is known not to be one of a person's devices."""
 
 
 def decode_payload(packed: bytes) -> MessagePayload | None:
@@ -70,12 +79,12 @@ def build_message(
     *,
     conversation: Conversation,
     sender: PersonId,
-    sender_of: SenderOf | None = None,
+    senders: Senders | None = None,
 ) -> ChatMessage:
     """
     Build a message from a remote entry, cleaning and parsing its text.
 
-    Without ``sender_of``, the entry can edit or delete only messages that were signed
+    Without ``senders``, the entry can edit or delete only messages that were signed
     by the same device.
     """
     body: Body = clean_body(payload.body)
@@ -84,7 +93,7 @@ def build_message(
             # Show this as an ordinary message, because a reply cannot predate its
             # parent.
             body = replace(body, reply_to=None)
-    elif not is_allowed_in(entry, body) or _is_forged(id, body, sender, sender_of):
+    elif not is_allowed_in(entry, body) or _is_forged(id, body, sender, senders):
         body = Void()
     return ChatMessage(
         id=id,
@@ -100,7 +109,7 @@ def build_message(
 
 
 def build_direct_message(
-    id: EntryId, entry: Entry, plaintext: bytes, sender_of: SenderOf
+    id: EntryId, entry: Entry, plaintext: bytes, senders: Senders
 ) -> ChatMessage | None:
     """Build a direct message from its decrypted body, or return None if invalid."""
     payload = decode_payload(plaintext)
@@ -108,12 +117,12 @@ def build_direct_message(
         return None
     # The sender is derived from the signature, so a node can write only to the
     # conversations of the people who use that node.
-    sender = sender_of(id.author, payload.account, payload.person)
+    sender = senders.sender_of(id.author, payload.account, payload.person)
     if sender is None:
         return None
     direct = DirectConversation.between(sender, payload.to)
     return build_message(
-        id, entry, payload, conversation=direct, sender=sender, sender_of=sender_of
+        id, entry, payload, conversation=direct, sender=sender, senders=senders
     )
 
 
@@ -130,7 +139,7 @@ def formatting_of(body: Body) -> Spans | None:
 
 
 def _is_forged(
-    id: EntryId, body: Body, sender: PersonId, sender_of: SenderOf | None
+    id: EntryId, body: Body, sender: PersonId, senders: Senders | None
 ) -> bool:
     """
     Return whether a body edits or deletes a message from someone else's device.
@@ -140,9 +149,7 @@ def _is_forged(
     """
     if not isinstance(body, Edit | Redaction) or body.target.id.author == id.author:
         return False
-    return (
-        sender_of is None or sender_of(body.target.id.author, OWNER, sender) != sender
-    )
+    return senders is None or senders.is_someone_elses(body.target.id.author, sender)
 
 
 def _can_precede(parent: Reference, reply: Entry) -> bool:

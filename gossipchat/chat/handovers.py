@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events
 from gossipchat.chat.conversation import DirectConversation
-from gossipchat.chat.decoding import SenderOf, build_direct_message, postponed
+from gossipchat.chat.decoding import Senders, build_direct_message, postponed
 from gossipchat.chat.encryption import (
     DIRECT_CONTEXT,
     Envelope,
@@ -519,7 +519,7 @@ class Handovers:
         self._needs_opening = False
         people = self._people
         reference_ms = self._state.reference_ms
-        read = partial(_read_message, people.owner, people.sender_of, reference_ms)
+        read = partial(_read_message, people.owner, people, reference_ms)
         return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
 
 
@@ -538,7 +538,7 @@ def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
 
 def _read_message(
     owner: PersonId,
-    sender_of: SenderOf,
+    senders: Senders,
     reference_ms: int,
     batch: Batch,
     seq: int,
@@ -550,7 +550,7 @@ def _read_message(
     if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:
         return None
     plaintext = open_with_key(DIRECT_CONTEXT, batch.feed.author, envelope, key)
-    message = build_direct_message(batch.feed.entry(seq), entry, plaintext, sender_of)
+    message = build_direct_message(batch.feed.entry(seq), entry, plaintext, senders)
     if message is None:
         return None
     conversation = message.conversation

@@ -270,18 +270,18 @@ class BatchDecoder:
             room = PublicRoom(room_name(payload.room))
         except UsageError:
             return None
-        sender_of = self._state.people.sender_of
-        sender = sender_of(id.author, payload.account, payload.person)
+        people = self._state.people
+        sender = people.sender_of(id.author, payload.account, payload.person)
         if sender is None:
             return None
         return build_message(
-            id, entry, payload, conversation=room, sender=sender, sender_of=sender_of
+            id, entry, payload, conversation=room, sender=sender, senders=people
         )
 
     def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
         self._microseconds_left -= ENVELOPE_MICROSECONDS
         plaintext = self._rooms.cipher.decrypt(id.author, entry.body)
-        return build_direct_message(id, entry, plaintext, self._state.people.sender_of)
+        return build_direct_message(id, entry, plaintext, self._state.people)
 
     def _decode_handover(self, id: EntryId, entry: Entry) -> list[HeldItem]:
         state = self._state

@@ -7,7 +7,7 @@ These functions change nothing, so the store can call them from its own thread.
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges
-from gossipchat.chat.decoding import SenderOf, build_message, decode_payload, postponed
+from gossipchat.chat.decoding import Senders, build_message, decode_payload, postponed
 from gossipchat.chat.encryption import KeyId, MessageCipher, key_id_in
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.events import KeyOwner
@@ -29,7 +29,7 @@ def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
 
 
 def decrypt_entry(
-    sender_of: SenderOf,
+    senders: Senders,
     owner: KeyOwner,
     cipher: MessageCipher,
     batch: Batch,
@@ -40,7 +40,7 @@ def decrypt_entry(
     Decrypt a room message, or return None if the message or its sender is invalid.
 
     Args:
-        sender_of: Identifies the sender.
+        senders: Identifies the sender.
         owner: The member whom the key belongs to.
         cipher: The message's key.
         batch: The batch that contains the message.
@@ -55,7 +55,7 @@ def decrypt_entry(
     payload = decode_payload(cipher.decrypt(entry.body))
     if payload is None:
         return None
-    sender = sender_of(batch.feed.author, payload.account, payload.person)
+    sender = senders.sender_of(batch.feed.author, payload.account, payload.person)
     if sender is None:
         return None
     is_void = is_valid is False or not _may_send(owner.standing, sender, payload)
@@ -67,13 +67,13 @@ def decrypt_entry(
         payload,
         conversation=owner.room,
         sender=sender,
-        sender_of=sender_of,
+        senders=senders,
     )
     return message.as_void() if is_void else message
 
 
 def decrypt_stored(
-    sender_of: SenderOf,
+    senders: Senders,
     reference_ms: int,
     owner: KeyOwner,
     cipher: MessageCipher,
@@ -82,7 +82,7 @@ def decrypt_stored(
     is_valid: bool | None,
 ) -> ChatMessage | None:
     """Call ``decrypt_entry``, and mark the message if it is forked or future-dated."""
-    message = decrypt_entry(sender_of, owner, cipher, batch, seq, is_valid)
+    message = decrypt_entry(senders, owner, cipher, batch, seq, is_valid)
     if message is None:
         return None
     message = replace(message, fork=batch.feed != batch.signed)

@@ -91,8 +91,8 @@ class RoomKeys:
         # Only the store can check a former member's message against the cutoff.
         if owner is None or owner.standing.cutoffs is not None:
             return None
-        sender_of = self._state.people.sender_of
-        return decrypt_entry(sender_of, owner, cipher, batch, seq, is_valid=True)
+        people = self._state.people
+        return decrypt_entry(people, owner, cipher, batch, seq, is_valid=True)
 
     def _cached_cipher(self, key_id: KeyId) -> MessageCipher | None:
         cached = self.cache.get(key_id)
@@ -159,7 +159,7 @@ class RoomKeys:
             standings=tuple(standings),
             owner_of=self._owner_of,
             unwrap=self._cipher.unwrap_room_key,
-            read=partial(decrypt_stored, state.people.sender_of, state.reference_ms),
+            read=partial(decrypt_stored, state.people, state.reference_ms),
             wall_ms=state.wall_ms,
         )
         return self._in_progress

@@ -279,6 +279,17 @@ class People:
             return None
         return user if account == OWNER else person_id(device, account)
 
+    def is_someone_elses(self, device: AuthorKey, person: PersonId) -> bool:
+        """
+        Return whether a device is known not to be one of a person's devices.
+
+        This is thread-safe. A device that is not on the roster yet may turn out to be
+        anyone's, because a new node receives log entries and the roster concurrently.
+        """
+        if self._team is not None and not self._team.knows(device):
+            return False
+        return self.sender_of(device, OWNER, person) != person
+
     def person_on(self, device: AuthorKey, account: AccountId = OWNER) -> PersonId:
         """
         Return the person who uses or last used an account on a device.

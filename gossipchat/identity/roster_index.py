@@ -74,6 +74,10 @@ class RosterIndex:
         person = self.roster.devices.get(device) or self._former_users.get(device)
         return person or person_id(device, OWNER)
 
+    def knows(self, device: AuthorKey) -> bool:
+        """Return whether a device is or was on the roster."""
+        return device in self.roster.devices or device in self._former_users
+
     def has_pair(self, person: PersonId, device: AuthorKey) -> bool:
         """Return whether a device is or was one of a person's devices."""
         is_current = self.roster.devices.get(device) == person

@@ -265,6 +265,46 @@ def test_linked_device_can_edit_unreact_and_delete_while_the_sender_is_offline(
         assert device.texts(LOBBY) == device.texts(direct) == [""]
 
 
+def test_edit_applies_if_it_arrives_before_its_targets_device_is_on_the_roster(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    phone = team.link("phone", unaware=[bert])
+    message = phone.say(LOBBY, "first")
+    laptop.pull(phone)
+    result_of(laptop.owner.edit(message, "second"))
+
+    bert.receive(batch for batch in laptop.batches() if batch.feed.author == laptop.key)
+    bert.settle()
+    bert.learn_roster()
+    bert.pull(phone)
+
+    assert bert.texts(LOBBY) == ["second"]
+
+
+def test_edit_of_someone_elses_message_is_ignored_even_if_its_device_was_unknown(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    phone = team.link("phone", unaware=[laptop])
+    message = phone.say(LOBBY, "first")
+    original = phone.entry(message)
+    edit = Edit(target=Reference(message, original.hlc), text="forged")
+    forged = Entry(
+        hlc=original.hlc + 1,
+        wall_ms=original.wall_ms,
+        after=(),
+        kind=EntryKind.MESSAGE,
+        body=msgpack.encode(MessagePayload(body=edit, room=LOBBY.name)),
+    )
+
+    laptop.receive([Author(team.team.identities[bert.name], 0).compose([forged])])
+    laptop.learn_roster()
+    laptop.pull(phone)
+
+    assert laptop.texts(LOBBY) == ["first"]
+
+
 def test_deletion_erases_an_edit_from_another_device_that_arrives_later(
     team: Devices,
 ) -> None:
