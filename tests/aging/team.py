@@ -376,10 +376,16 @@ class AgingTeam:
     def _enter(self, node: RunningDevice, record: PrivateRoomRecord) -> PrivateRoom:
         """Return a room of the node's owner, who first accepts any invitation to it."""
         room = PrivateRoom(RoomName(record.name))
-        self._network.run_until(lambda: node.owner.can_read(room), SETTLE_SECONDS)
-        view = node.owner.private_room(room)
-        assert view is not None, f"{node.name} does not know {record.name}"
-        if view.state is RoomState.INVITED:
+
+        def state() -> RoomState | None:
+            view = node.owner.private_room(room)
+            return None if view is None else view.state
+
+        # A former member already knows the room before a new invitation arrives.
+        expected = (RoomState.INVITED, RoomState.JOINED)
+        self._network.run_until(lambda: state() in expected, SETTLE_SECONDS)
+        assert state() in expected, f"{node.name} is {state()} in {record.name}"
+        if state() is RoomState.INVITED:
             self._network.wait(node.owner.join_private_room(room))
         return room
 

@@ -45,7 +45,7 @@ def home() -> Iterator[Path]:
 
 @pytest.mark.minute
 def test_team_works_after_a_few_hectic_weeks(home: Path, lab: Lab) -> None:
-    team = AgingTeam(home, people=6, days=20, checked=4, habits=HECTIC)
+    team = AgingTeam(home, people=5, days=25, checked=4, habits=HECTIC)
 
     check_aging(lab, team)
 
