@@ -8,10 +8,12 @@ before it could exhaust a node's memory. tests/e2e/hostile floods real processes
 """
 
 import gc
+import multiprocessing
 import os
 import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent.futures import ProcessPoolExecutor
 from functools import cache, partial
 from hashlib import sha256
 from random import Random
@@ -343,9 +345,18 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
 
 @pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
-def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(
-    kind: str,
-) -> None:
+def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(kind: str) -> None:
+    # tracemalloc sees the whole process. In this one, that includes pytest's threads,
+    # and caches whose size, and so whose next resize, depends on the earlier tests.
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as new_process:
+        real, counted = new_process.submit(measure_growth, kind).result()
+
+    assert counted > 0
+    assert real <= TOLERANCE * counted + UNCOUNTED_BYTES
+
+
+def measure_growth(kind: str) -> tuple[int, int]:
+    """Return the bytes that a flood really retains, and those that limits count."""
     target = Target()
 
     def run(steps: range) -> tuple[int, int]:
@@ -356,14 +367,7 @@ def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(
         return tracemalloc.get_traced_memory()[0], target.counted_bytes()
 
     tracemalloc.start()
-    try:
-        # The first part fills the caches, which are limited by count.
-        real_before, counted_before = run(range(140))
-        real_after, counted_after = run(range(140, 200))
-    finally:
-        tracemalloc.stop()
-
-    real = real_after - real_before
-    counted = counted_after - counted_before
-    assert counted > 0
-    assert real <= TOLERANCE * counted + UNCOUNTED_BYTES
+    # The first part fills the caches, which are limited by count.
+    real_before, counted_before = run(range(140))
+    real_after, counted_after = run(range(140, 200))
+    return real_after - real_before, counted_after - counted_before
