@@ -213,6 +213,13 @@ class CloseLink(Struct, frozen=True):
     reason: str
 
 
+class PauseFetching(Struct, frozen=True, kw_only=True):
+    """Stop or resume taking log entries from the current link to a peer."""
+
+    peer: AuthorKey
+    is_paused: bool
+
+
 # --- Messages from replication --------------------------------------------------------
 
 

@@ -121,6 +121,7 @@ ROUTES: dict[type, str] = {
     effects.RoundTrip: REPLICATION,
     # Effects of the team.
     effects.CloseLink: REPLICATION,
+    effects.PauseFetching: REPLICATION,
     # Effects of admission.
     team_events.OfferStatementsRequest: TEAM,
     # Effects of replication.

@@ -284,7 +284,7 @@ class People:
         Return whether a device is known not to be one of a person's devices.
 
         This is thread-safe. A device that is not on the roster yet may turn out to be
-        anyone's, because a new node receives log entries and the roster concurrently.
+        anyone's, because an entry can arrive while a roster change is being verified.
         """
         if self._team is not None and not self._team.knows(device):
             return False

@@ -166,7 +166,7 @@ class UptimeCounted(Struct, frozen=True):
 LinkEvent = LinkOpened | LinkSilent | LinkEnded | DialFailed | Drained
 NetworkInput = FrameReceived | FramesReceived | DatagramMessage
 StoreEvent = Loaded | CorruptionFound | Salvaged | FloorRaised | BatchesErased
-LimitEvent = AuthorsPaused | UptimeCounted
+LimitEvent = AuthorsPaused | UptimeCounted | shared.PauseFetching
 ChatEvent = (
     shared.Publish
     | shared.BatchesPersisted

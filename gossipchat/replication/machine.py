@@ -370,6 +370,10 @@ class Replication:
                 self._inventory.paused_by_store = authors
             case events.UptimeCounted(seconds):
                 self._inventory.allowances.uptime = seconds
+            case shared.PauseFetching():
+                for neighbor in self.state.neighbors:
+                    if neighbor.peer == event.peer:
+                        neighbor.is_paused = event.is_paused
         self._resume_fetching()
         return []
 
@@ -531,6 +535,9 @@ class Replication:
         try:
             for author, group in groupby(frame.batches, claimed_author):
                 batches = list(group)
+                if sender.is_paused:
+                    pull.request_later(sender, batches)
+                    continue
                 if removals and self._inventory.is_restricted(author):
                     for encoded in batches:
                         effects += removals.receive(sender, encoded, now)

@@ -262,6 +262,8 @@ def _has_conflicting_tip(
 
 def next_wants(state: ReplicationState, neighbor: Neighbor, now: float) -> list[Want]:
     """Make any new requests, and build the ``Want`` frames for the next flush."""
+    if neighbor.is_paused:
+        return []
     if neighbor.should_check_offers:
         neighbor.should_check_offers = False
         _request_registers(state, neighbor, now)
@@ -276,6 +278,19 @@ def next_wants(state: ReplicationState, neighbor: Neighbor, now: float) -> list[
         Want(feeds=tuple(items), urgent=urgent)
         for urgent, items in items_by_urgency.items()
     ]
+
+
+def request_later(sender: Neighbor, batches: Iterable[bytes]) -> None:
+    """
+    Drop the batches that a paused neighbor has pushed, and treat them as offers.
+
+    Raises:
+        DecodeError: A batch is malformed.
+    """
+    for encoded in batches:
+        offered = EncodedBatch.of(Batch.parse(encoded))
+        sender.learn(offered.feed, offered.span)
+        sender.offer(offered.feed, fresh=True)
 
 
 def receive_want(state: ReplicationState, sender: Neighbor, want: Want) -> None:

@@ -204,6 +204,8 @@ class Neighbor(Struct, eq=False):
     """The peer's last known address, saved when it stops being a live member."""
 
     # State for ``pull``.
+    is_paused: bool = False
+    """Whether we take no entries from the peer, because its roster may be newer."""
     known: dict[FeedId, Ranges] = {}
     """The entries that the peer has advertised, sent or been sent. We never push these
     to it, so an underestimate is safe but an overestimate is not."""

@@ -124,6 +124,7 @@ Effect = (
     | RosterChanged
     | shared.SendOverLinks
     | shared.CloseLink
+    | shared.PauseFetching
     | shared.StartTimer
     | shared.Notify
     | shared.Count

@@ -33,6 +33,11 @@ PAGE_BYTES = MAX_STATEMENT_FRAME_BYTES
 """Maximum size of the statements in a response. Pages are large, because a new device
 evaluates the whole roster again after each one."""
 
+MAX_FIRST_PASSES = 6
+"""Number of passes after which a new link counts as caught up, although the digests
+keep changing. Each pass reveals the signers of the next lower rank, so even a new
+device needs fewer. Only a flood of statements gets here, and it must not stop chat."""
+
 FIRST_ID = bytes(32)
 LAST_ID = b"\xff" * 32
 
@@ -57,7 +62,24 @@ class Exchange(Struct):
     _cursor: bytes = LAST_ID
     """The highest statement ID that the current comparison with the peer has
     covered."""
+    _passes: int = 0
     is_awaiting_response: bool = False
+    is_new: bool = True
+    """Whether we have yet to catch up with the peer for the first time on this link."""
+
+    def is_caught_up(self, snapshot: RosterSnapshot, *, is_verifying: bool) -> bool:
+        """
+        Return whether our roster includes the statements that the peer has announced.
+
+        Args:
+            snapshot: Our roster.
+            is_verifying: Whether statements from the peer have yet to be verified.
+        """
+        if self.digest == snapshot.digest or self._passes > MAX_FIRST_PASSES:
+            return True
+        is_in_pass = self.is_awaiting_response or self._cursor != LAST_ID
+        is_compared = self._compared == (snapshot.digest, self.digest)
+        return is_compared and not is_in_pass and not is_verifying
 
     def announcements(
         self, snapshot: RosterSnapshot, key: ClusterKey | None
@@ -84,6 +106,7 @@ class Exchange(Struct):
         digests = (snapshot.digest, self.digest or b"")
         if self._cursor == LAST_ID and digests != self._compared:
             self._compared = digests
+            self._passes += 1
             self._cursor = FIRST_ID
             self._skip_equal_buckets(snapshot)
         if self._cursor == LAST_ID:

@@ -20,6 +20,7 @@ from gossipchat.effects import (
     CloseLink,
     Count,
     Notify,
+    PauseFetching,
     RequestCompleted,
     RequestRejected,
     SendOverLinks,
@@ -148,6 +149,7 @@ class TeamMachine:
             *self._start_task(now),
             *self._start_write(),
             *self._send(),
+            *self._resume_fetching(),
         ]
 
     # --- Queries ----------------------------------------------------------------------
@@ -241,7 +243,10 @@ class TeamMachine:
         match event:
             case shared.LinkMade(peer):
                 self._exchanges[peer] = Exchange()
-                return self._close_links_off_roster()
+                # The roster decides what an entry means, and who is sent the keys in
+                # it, so the peer's statements have to come before its logs.
+                pause = PauseFetching(peer=peer, is_paused=True)
+                return [pause, *self._close_links_off_roster()]
             case shared.LinkLost(peer):
                 self._exchanges.pop(peer, None)
             case events.TeamFrameReceived() if event.peer in self._exchanges:
@@ -308,6 +313,17 @@ class TeamMachine:
             Count("dropped.statements_busy"),
             RequestRejected(offer.request_id, reason),
         ]
+
+    def _resume_fetching(self) -> list[Effect]:
+        """Let replication use the new links on which the roster has caught up."""
+        effects: list[Effect] = []
+        for peer, exchange in self._exchanges.items():
+            if exchange.is_new and exchange.is_caught_up(
+                self._snapshot, is_verifying=self._is_busy_with(peer)
+            ):
+                exchange.is_new = False
+                effects.append(PauseFetching(peer=peer, is_paused=False))
+        return effects
 
     def _may_be_useful(self, received: ReceivedStatements) -> bool:
         return any(map(self._snapshot.wants, received.statements))

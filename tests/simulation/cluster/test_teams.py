@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from gossipchat.chat.events import Persist
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.membership.events import MemberChanged
 from gossipchat.replication.events import SendFrames
@@ -170,6 +171,41 @@ def test_device_that_was_offline_through_three_removals_is_back_within_5_seconds
         lambda: stored_texts(cluster.nodes["n6"]) == ["welcome back"],
         timeout=restarted_at + 5 - cluster.scheduler.now,
     )
+
+
+@seeds(2)
+def test_returning_laptop_learns_of_its_phones_removal_before_it_takes_any_entry(
+    seed: int,
+) -> None:
+    """
+    The laptop would otherwise forward new room keys to the phone. Messages keep coming
+    while it reconnects, so that some are pushed to it instead of being requested.
+    """
+    team = start_team(seed, size=3)
+    cluster = team.cluster
+    team.link("phone", to="n2")
+    team.link("laptop", to="n2")
+    assert_settles(team, within=10)
+    cluster.crash("laptop")
+    team.unlink("phone", by="n2")
+    cluster.run(1)
+    cluster.crash("phone")
+    phone = team.builder.device("phone")
+    was_phone_on_roster = []
+
+    def watch_writes(node: SimulatedNode, effect: object) -> None:
+        is_remote_write = isinstance(effect, Persist) and not effect.is_local
+        if is_remote_write and node.hostname == "laptop":
+            was_phone_on_roster.append(phone in node.team.roster.devices)
+
+    cluster.on_effect = watch_writes
+    laptop = cluster.start("laptop")
+    for number in range(40):
+        cluster.say("n1", f"message {number}")
+        cluster.run(0.005)
+
+    assert cluster.run_until(lambda: len(stored_texts(laptop)) == 40, timeout=5)
+    assert set(was_phone_on_roster) == {False}
 
 
 @seeds(2)

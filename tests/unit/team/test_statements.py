@@ -7,8 +7,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.effects import CloseLink, Count, SendOverLinks
+from gossipchat.effects import CloseLink, Count, LinkMade, PauseFetching, SendOverLinks
 from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import (
     DeviceList,
     RosterGrant,
@@ -24,10 +25,15 @@ from gossipchat.team.budgets import (
     size_of,
 )
 from gossipchat.team.events import PersistTeam, VerifyStatements
-from gossipchat.team.exchange import FIRST_ID, LAST_ID, PAGE_BYTES
+from gossipchat.team.exchange import FIRST_ID, LAST_ID, MAX_FIRST_PASSES, PAGE_BYTES
 from gossipchat.team.inbox import MAX_LARGE_ITEMS, MAX_OFFERS, SMALL_BYTES
 from gossipchat.team.snapshot import RosterSnapshot
-from gossipchat.wire.frames import MAX_QUERY_IDS, RosterQuery, RosterStatements
+from gossipchat.wire.frames import (
+    MAX_QUERY_IDS,
+    RosterDigest,
+    RosterQuery,
+    RosterStatements,
+)
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.team.network import Device, TeamNetwork
@@ -523,3 +529,40 @@ def test_statement_flood_by_another_admin_is_evicted_to_store_a_local_removal() 
     network.settle()
 
     assert bert.outcomes[request] is None
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_logs_of_a_new_link_are_fetched_only_once_the_whole_roster_has_arrived(
+    seed: int,
+) -> None:
+    team = TeamBuilder.of("anna", "bert")
+    outdated = list(team.statements)
+    team.invite("carl", TeamRank.ADMIN)
+    team.invite("dora", by="carl")
+    team.link("phone", to="dora")
+    network = TeamNetwork(team, seed)
+    anna = network.start("anna")
+    bert = network.start("bert", outdated)
+
+    network.link(anna, bert)
+    network.settle()
+
+    steps = [e for e in bert.effects if isinstance(e, PauseFetching | RosterChanged)]
+    assert steps[0] == PauseFetching(peer=anna.machine.device, is_paused=True)
+    assert steps[-1] == PauseFetching(peer=anna.machine.device, is_paused=False)
+    assert PauseFetching(peer=bert.machine.device, is_paused=False) in anna.effects
+
+
+def test_roster_that_keeps_changing_does_not_pause_a_new_link_forever() -> None:
+    team = TeamBuilder.of("anna", "bert")
+    network = TeamNetwork(team)
+    anna = network.start("anna")
+    bert = network.start("bert")
+    anna.handle(LinkMade(bert.machine.device))
+
+    for number in range(MAX_FIRST_PASSES + 1):
+        anna.receive(bert, RosterDigest(digest=bytes([number]) * 32))
+        anna.receive(bert, RosterStatements(statements=(), through=LAST_ID))
+        network.run(1)
+
+    assert PauseFetching(peer=bert.machine.device, is_paused=False) in anna.effects
