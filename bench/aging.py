@@ -19,13 +19,13 @@ import subprocess
 import time
 from argparse import Namespace
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import asdict, astuple, dataclass
 from pathlib import Path
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
-from tests.aging.real_nodes import fast_directory
+from tests.aging.real_nodes import new_fast_directory
 from tests.aging.team import DAYS_PER_YEAR, FOUNDERS, AgingTeam, Habits
 from tests.e2e.harness import Lab, NodeProcess
 
@@ -64,13 +64,15 @@ class Costs:
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print the table and save the results."""
     args = _parse_args(argv)
-    with fast_directory() as home:
+    with ExitStack() as stack:
+        home = new_fast_directory()
+        stack.callback(shutil.rmtree, home)
         team = AgingTeam(
             home,
             people=args.people,
             days=max(args.days),
             checked=CHECKED_PEOPLE,
-            habits=Habits(messages_per_start=args.messages),
+            habits=Habits(messages_per_visit=args.messages),
         )
         ages = [_copy_at(team, day, home / f"day{day}") for day in sorted(args.days)]
         # Measuring all ages together keeps the machine's condition the same for each.

@@ -14,7 +14,7 @@ import shutil
 from collections import deque
 from collections.abc import Callable, Iterable
 from contextlib import closing
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -46,7 +46,7 @@ from gossipchat.replication.machine import Replication
 from gossipchat.store.database import connect
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
-from gossipchat.types import Address, AuthorKey, EntryId, NodeName
+from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from tests.inline_chat import (
     InlineExecutor,
@@ -61,13 +61,16 @@ T = TypeVar("T")
 REQUEST_TIMEOUT = 120.0
 """Virtual seconds after which a request is considered to hang."""
 
+LINGER_SECONDS = 6.0
+"""Virtual seconds for which a device runs after its person is done. This is longer than
+a node waits for a neighbor before it writes its automatic entries."""
+
 
 class Backup(NamedTuple):
     """A copy of a data directory, and what else the device had at the time."""
 
     directory: Path
     roster: TeamRoster
-    public_file_count: int
 
 
 @dataclass(eq=False)
@@ -77,14 +80,15 @@ class Device:
     name: str
     nick: str
     person: PersonId
-    identity: Ed25519PrivateKey
+    private_key: bytes
     directory: Path
     roster: TeamRoster
     """The latest roster that the device has seen."""
     backup: Backup | None = None
-    public_files: list[tuple[EntryId, bytes]] = field(default_factory=list)
-    """The message and content of each file that the device has sent to a public room
-    and still has, oldest first."""
+
+    @property
+    def identity(self) -> Ed25519PrivateKey:
+        return Ed25519PrivateKey.from_private_bytes(self.private_key)
 
     @property
     def key(self) -> AuthorKey:
@@ -97,9 +101,7 @@ class Device:
     def back_up(self) -> None:
         copy = self.directory.with_suffix(".backup")
         shutil.copytree(self.directory, copy)
-        self.backup = Backup(
-            directory=copy, roster=self.roster, public_file_count=len(self.public_files)
-        )
+        self.backup = Backup(directory=copy, roster=self.roster)
 
     def restore(self, *, is_snapshot: bool) -> None:
         """
@@ -115,7 +117,6 @@ class Device:
             with closing(connect(self.database)) as database:
                 renew_marker(database, self.database)
         self.roster = self.backup.roster
-        del self.public_files[self.backup.public_file_count :]
         self.backup = None
 
     def discard(self) -> None:
@@ -305,13 +306,27 @@ class Network:
     def _deliver_frames(self) -> None:
         while self._in_transit:
             receiver, link, sent = self._in_transit.popleft()
-            # Decoding applies the wire format's size limits.
-            frame = take_frame(bytearray(encode_frame(sent)))
-            assert frame is not None
-            if receiver.authors is not None:
-                frame = _limit_to(receiver.authors, frame)
-            if frame is not None and link in self._links:
+            authors = receiver.authors
+            passed = sent if authors is None else _limit_to(authors, sent)
+            if passed is not None and link in self._links:
+                # Decoding applies the wire format's size limits.
+                frame = take_frame(bytearray(encode_frame(passed)))
+                assert frame is not None
                 receiver.driver.feed(FrameReceived(link, frame))
+
+
+def restart_offline(devices: Iterable[Device], wall_ms: int, seed: int) -> None:
+    """
+    Start and stop each of some devices, without linking it to another.
+
+    This changes only their data directories, so it can run in another process.
+    """
+    rng = Random(seed)
+    for device in devices:
+        network = Network(rng, wall_ms)
+        node = network.start(device)
+        network.run(LINGER_SECONDS)
+        network.stop(node)
 
 
 class _PeerWithoutTransfers(LogPeer):

@@ -1,10 +1,9 @@
 """Start real nodes from the data directories of an aged team."""
 
 import os
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import mkdtemp
 
 from tests.aging.devices import Device
 from tests.aging.team import AgingTeam
@@ -13,12 +12,10 @@ from tests.e2e.harness import Lab, NodeProcess
 PAGE_SIZE = 1000
 
 
-@contextmanager
-def fast_directory() -> Iterator[Path]:
-    """Provide a temporary directory, in memory if possible, because syncs are slow."""
+def new_fast_directory() -> Path:
+    """Create a temporary directory, in memory if possible, because syncs are slow."""
     parent = "/dev/shm" if os.access("/dev/shm", os.W_OK) else "/tmp"
-    with TemporaryDirectory(prefix="gc-", dir=parent) as directory:
-        yield Path(directory)
+    return Path(mkdtemp(prefix="gc-", dir=parent))
 
 
 def start_nodes(

@@ -1,21 +1,24 @@
 """
 The working life of a team: messages, private rooms, turnover, new laptops and restores.
 
-Every device is started once a day. It links to the device that ran before it, catches
-up and writes, and then serves the next one. The history is therefore handed along like
-a baton, and no device is always on.
+Every device is restarted once a day. On the days on which its person writes, it also
+links to the device that was online before it, catches up, and then serves the next one.
+The history is therefore handed along like a baton, and no device is always on.
 
 In a large team, only a sample of the people are *checked*. Their devices store
 everything. The other devices write and restart in the same way, but receive only the
-logs of their own person and of the checked people.
+logs of their own person and of the checked people with whom they can share a room.
+
+What happens when depends only on the seed, and not on the nodes' own random numbers.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections import Counter, deque
-from collections.abc import Callable, Iterator
+from collections import Counter, defaultdict, deque
+from collections.abc import Callable, Iterable
+from concurrent.futures import Executor, Future
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -32,9 +35,16 @@ from gossipchat.log.chains import TipsByDevice
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, EntryId, RoomName
-from tests.aging.devices import Device, Network, RunningDevice
+from tests.aging.devices import (
+    LINGER_SECONDS,
+    Device,
+    Network,
+    RunningDevice,
+    restart_offline,
+)
 from tests.aging.ledger import Ledger, PrivateRoomRecord
 from tests.attachments import send_file
+from tests.inline_chat import InlineExecutor
 from tests.teams import TeamBuilder
 
 DAYS_PER_YEAR = 250
@@ -45,24 +55,17 @@ WORKING_DAY_MS = 365 * 24 * 3_600_000 // DAYS_PER_YEAR
 PUBLIC_ROOMS = ("#lobby", *(f"#room{number}" for number in range(1, 10)))
 
 FOUNDERS = 2
-"""Number of people who create the private rooms. They never leave the team."""
+"""Number of people who create the private rooms. They never leave the team, and do not
+join each other's rooms."""
 
 MAX_ROOM_SIZE = 10
 
 FILE_SHARE = 1 / 10
 REPLY_SHARE = 1 / 4
 OFFLINE_SHARE = 1 / 10
-"""The fraction of starts after which the person writes before the device is online."""
-
-BACKUP_AGE_DAYS = 10
-
-MIN_DAYS_BETWEEN_LAPTOPS = 3
-"""A person's new device gets their keys from the other one, which must still exist."""
+"""The fraction of visits that begin with a message from before the device is online."""
 
 CATCH_UP_SECONDS = 1.0
-LINGER_SECONDS = 6.0
-"""Seconds for which a device stays online after its person has written."""
-
 SETTLE_SECONDS = 60.0
 
 
@@ -70,11 +73,14 @@ SETTLE_SECONDS = 60.0
 class Habits:
     """How often things happen in a team. The rates are per person and year."""
 
-    messages_per_start: int = 1
+    days_between_visits: int = 1
+    """How often a device comes online, and its person writes."""
+    messages_per_visit: int = 1
     departures: float = 1 / 5
     new_laptops: float = 2 / 3
     """Each of a person's two devices lasts three years."""
     restores: float = 1 / 5
+    backup_age_days: int = 10
     room_changes: float = 4
 
 
@@ -85,12 +91,14 @@ class Person:
     nick: str
     id: PersonId
     is_checked: bool
+    founder: str
+    """The founder whose private rooms the person can be in, unless they are checked."""
     devices: list[Device] = field(default_factory=list)
     """The primary device, and then the linked one."""
     keys: set[AuthorKey] = field(default_factory=set)
     """The keys of the person's current and former devices."""
     linked_on: int = 0
-    """The day on which the linked device was added."""
+    """The day on which the linked device was added. Visits are counted from it."""
     tasks: deque[Callable[[RunningDevice], None]] = field(default_factory=deque)
     """What the person will do the next time that one of their devices is online."""
 
@@ -106,10 +114,13 @@ class AgingTeam:
         checked: The number of people whose devices store and check everything.
         habits: How often things happen.
         seed: Determines what happens on each day.
+        workers: Restarts the devices that stay offline, while the others are online.
 
     Attributes:
         ledger: The messages so far.
         counts: How often each kind of event has happened.
+        oldest_file: The message and content of a file that the owner's primary device
+            has sent to a public room.
     """
 
     def __init__(
@@ -121,6 +132,7 @@ class AgingTeam:
         checked: int,
         habits: Habits,
         seed: int = 0,
+        workers: Executor | None = None,
     ) -> None:
         self.ledger = Ledger()
         self.counts: Counter[str] = Counter()
@@ -130,9 +142,10 @@ class AgingTeam:
         self.days = days
         self._home = home
         self._habits = habits
+        self._workers = workers or InlineExecutor()
         self._rng = Random(seed)
         self._first_day_ms = int(time.time() * 1000) - (days + 1) * WORKING_DAY_MS
-        self._network = Network(self._rng, self._first_day_ms)
+        self._network = Network(Random(self._rng.random()), self._first_day_ms)
         self._numbers = count(1)
         self._ids: dict[str, PersonId] = {}
         self._checked_keys: set[AuthorKey] = set()
@@ -145,13 +158,17 @@ class AgingTeam:
             random_bytes=os.urandom,
         )
 
-        self._set_up("person0", is_checked=True)
+        self._set_up("person0", is_checked=True, founder="person0")
         for index in range(1, people):
-            self._hire(is_checked=index < checked)
+            founder = f"person{index % FOUNDERS}"
+            self._hire(is_checked=index < checked, founder=founder)
+        for index, person in enumerate(self.staff):
+            person.linked_on = -(index % habits.days_between_visits)
         for index in range(max(FOUNDERS, people // 2)):
-            founder = self.staff[index % FOUNDERS]
-            founder.tasks.append(partial(self._create_room, f"&private{index}"))
-        self._relay = self._network.start(self.staff[0].devices[-1])
+            task = partial(self._create_room, f"&private{index}")
+            self.staff[index % FOUNDERS].tasks.append(task)
+        self._relay = self._network.start(self.staff[0].devices[0])
+        self.oldest_file = self._send_first_file()
 
     @property
     def checked_devices(self) -> list[Device]:
@@ -168,12 +185,25 @@ class AgingTeam:
             self.day += 1
             morning_ms = self._first_day_ms + self.day * WORKING_DAY_MS
             self._network.wall_ms = max(self._network.wall_ms, morning_ms)
+            self.switch_off()
+            self.switch_on()
             self._change_things()
-            for person, device in self._round():
-                is_restored = self._back_up_or_restore(device)
-                is_offline = is_restored or self._rng.random() < OFFLINE_SHARE
-                work = partial(self._work, person)
-                self._visit(person, device, work, writes_offline=is_offline)
+            self.counts["starts"] += sum(len(person.devices) for person in self.staff)
+
+            everyone = self._round()
+            restarts = self._restart_offline(
+                device
+                for person, device in everyone
+                if not self._visits_today(person) and device is not self._relay.device
+            )
+            for person, device in everyone:
+                if self._visits_today(person):
+                    is_restored = self._back_up_or_restore(device)
+                    is_offline = is_restored or self._rng.random() < OFFLINE_SHARE
+                    work = partial(self._work, person)
+                    self._visit(person, device, work, writes_offline=is_offline)
+            for restart in restarts:
+                restart.result()
 
     def settle(self) -> None:
         """Start each checked device twice more, without writing, so all catch up."""
@@ -213,10 +243,28 @@ class AgingTeam:
     # --- Starting the devices ---------------------------------------------------------
 
     def _round(self) -> list[tuple[Person, Device]]:
-        """Return every device in random order, with the running one last."""
+        """Return every device in random order, with the running one first."""
         devices = [(person, each) for person in self.staff for each in person.devices]
         self._rng.shuffle(devices)
-        return sorted(devices, key=lambda pair: pair[1] is self._relay.device)
+        # The last device is still running the next day, and cannot be restored then.
+        devices.sort(key=lambda pair: pair[1] not in self._restores)
+        devices.sort(key=lambda pair: pair[1] is not self._relay.device)
+        return devices
+
+    def _visits_today(self, person: Person) -> bool:
+        return (self.day - person.linked_on) % self._habits.days_between_visits == 0
+
+    def _restart_offline(self, devices: Iterable[Device]) -> list[Future[None]]:
+        # Each task carries a copy of its devices' rosters, so it should have only one.
+        groups = defaultdict(list)
+        for device in devices:
+            groups[id(device.roster)].append(device)
+        wall_ms = self._network.wall_ms
+        seeds = self._network.rng
+        return [
+            self._workers.submit(restart_offline, group, wall_ms, seeds.getrandbits(64))
+            for group in groups.values()
+        ]
 
     def _visit(
         self,
@@ -227,17 +275,19 @@ class AgingTeam:
         writes_offline: bool = False,
     ) -> None:
         """Start a device, let it catch up, use it, and switch a device off again."""
-        authors = None
-        if not person.is_checked:
-            authors = frozenset(self._checked_keys | person.keys)
-        node = self._network.start(device, authors)
-        self.counts["starts"] += 1
+        self.counts["visits"] += 1
+        if device is self._relay.device:
+            use(self._relay)
+            return
+        node = self._network.start(device, self._authors_for(person))
         if writes_offline:
             self._write_in_public(node)
 
         node.learn(self._owners_machine.roster)
         self._network.link(node, self._relay)
         self._network.run(CATCH_UP_SECONDS)
+        behind = node.peer.replication.behind
+        self._network.run_until(lambda: not behind(), SETTLE_SECONDS)
         use(node)
         if person.is_checked:
             self._network.stop(self._relay)
@@ -245,12 +295,24 @@ class AgingTeam:
         else:
             self._network.stop(node)
 
+    def _authors_for(self, person: Person) -> frozenset[AuthorKey] | None:
+        """Return the authors whose logs a person's devices receive, or None for all."""
+        if person.is_checked:
+            return None
+        authors = self._checked_keys | person.keys
+        for founder in self.staff[:FOUNDERS]:
+            if founder.nick != person.founder:
+                authors -= founder.keys
+        return frozenset(authors)
+
     def _back_up_or_restore(self, device: Device) -> bool:
-        if device not in self._restores:
+        if device not in self._restores or device is self._relay.device:
             return False
-        if device.backup is None and device.directory.exists():
-            device.back_up()
-        if device.backup is None or self.day < self._restores[device]:
+        if device.backup is None:
+            if device.directory.exists():
+                device.back_up()
+            return False
+        if self.day < self._restores[device]:
             return False
         is_snapshot = (
             self.counts["backups restored"] > self.counts["snapshots restored"]
@@ -273,9 +335,16 @@ class AgingTeam:
             ways.append(self._write_in_private)
             while person.tasks:
                 person.tasks.popleft()(node)
-        for _ in range(self._habits.messages_per_start):
+        for _ in range(self._habits.messages_per_visit):
             self._rng.choice(ways)(node)
         self._network.run(LINGER_SECONDS)
+
+    def _send_first_file(self) -> tuple[EntryId, bytes]:
+        text = "the first file"
+        room = PublicRoom(RoomName(PUBLIC_ROOMS[0]))
+        sending = send_file(self._relay.owner, room, text.encode(), caption=text)
+        self.ledger.public[room.name].append(text)
+        return self._network.wait(sending), text.encode()
 
     def _write_in_public(self, node: RunningDevice) -> None:
         name = self._rng.choice(PUBLIC_ROOMS)
@@ -305,12 +374,11 @@ class AgingTeam:
         view = node.owner
         wait = self._network.wait
         parent = self._last_message.get(conversation.id)
-        if self._rng.random() < FILE_SHARE:
+        is_reply_due = self.counts["replies"] < self.counts["messages"] * REPLY_SHARE
+        if self.counts["files"] < self.counts["messages"] * FILE_SHARE:
             self.counts["files"] += 1
             sent = wait(send_file(view, conversation, text.encode(), caption=text))
-            if isinstance(conversation, PublicRoom):
-                node.device.public_files.append((sent, text.encode()))
-        elif parent and self._rng.random() < REPLY_SHARE and wait(view.message(parent)):
+        elif parent and is_reply_due and wait(view.message(parent)):
             self.counts["replies"] += 1
             sent = wait(view.reply(parent, Say(text=text)))
         else:
@@ -346,9 +414,14 @@ class AgingTeam:
     def _fill_room(self, record: PrivateRoomRecord, node: RunningDevice) -> None:
         """Invite people until a room has its usual size again."""
         room = self._enter(node, record)
-        candidates = [each for each in self.staff if each.nick not in record.members]
-        vacancies = max(0, self._room_size - len(record.members))
-        for person in self._rng.sample(candidates, vacancies):
+        candidates = [
+            person
+            for person in self.staff[FOUNDERS:]
+            if person.nick not in record.members
+            and (person.is_checked or person.founder == record.founder)
+        ]
+        self._rng.shuffle(candidates)
+        for person in candidates[: self._room_size - len(record.members)]:
             is_returning = person.nick in record.former_members
             shares_history = is_returning or self._rng.random() < 3 / 4
             invitation = Invitation(person=person.id, shares_history=shares_history)
@@ -389,46 +462,60 @@ class AgingTeam:
             self._network.wait(node.owner.join_private_room(room))
         return room
 
-    def _change_a_room(self) -> None:
-        if not self.ledger.private:
-            return
-        record = self._rng.choice(self.ledger.private)
-        members = [nick for nick in record.members if nick != record.founder]
-        if not members:
-            return
-        nick = self._rng.choice(members)
-        if self._rng.random() < 1 / 2:
+    def _change_a_room(self) -> bool:
+        memberships = [
+            (record, nick)
+            for record in self.ledger.private
+            for nick in record.members
+            if nick != record.founder
+        ]
+        if not memberships:
+            return False
+        record, nick = self._rng.choice(memberships)
+        if self.counts["room changes"] % 2:
             self._person(nick).tasks.append(partial(self._leave, record))
         else:
             self._person(record.founder).tasks.append(partial(self._kick, record, nick))
+        return True
 
     # --- People and their devices -----------------------------------------------------
 
     def _change_things(self) -> None:
         habits = self._habits
-        for _ in self._due(habits.departures):
-            self._replace_a_person()
-        for _ in self._due(habits.new_laptops):
-            self._replace_a_laptop()
-        for _ in self._due(habits.restores):
-            device = self._rng.choice(self._rng.choice(self.staff).devices)
-            self._restores.setdefault(device, self.day + BACKUP_AGE_DAYS)
-        for _ in self._due(habits.room_changes):
-            self._change_a_room()
+        self._keep_up("departures", habits.departures, self._replace_a_person)
+        self._keep_up("new laptops", habits.new_laptops, self._replace_a_laptop)
+        self._keep_up("backups", habits.restores, self._plan_a_restore)
+        self._keep_up("room changes", habits.room_changes, self._change_a_room)
 
-    def _due(self, rate: float) -> Iterator[int]:
-        """Yield once for each of today's events, which are spread evenly."""
-        per_day = rate * len(self.staff) / DAYS_PER_YEAR
-        yield from range(int(per_day * (self.day - 1)), int(per_day * self.day))
+    def _keep_up(self, event: str, rate: float, attempt: Callable[[], bool]) -> None:
+        """Make events happen at an even rate. One that is not possible yet waits."""
+        due = round(rate * len(self.staff) * self.day / DAYS_PER_YEAR)
+        while self.counts[event] < due and attempt():
+            self.counts[event] += 1
 
-    def _hire(self, *, is_checked: bool) -> None:
-        nick = f"person{next(self._numbers)}"
+    def _can_lose_a_device(self, person: Person) -> bool:
+        """Return False if a person's device has the baton, or is to be restored."""
+        return not any(
+            device is self._relay.device or device in self._restores
+            for device in person.devices
+        )
+
+    def _plan_a_restore(self) -> bool:
+        devices = [device for person in self.staff for device in person.devices]
+        candidates = [device for device in devices if device not in self._restores]
+        device = self._rng.choice(candidates)
+        self._restores[device] = self.day + self._habits.backup_age_days
+        return True
+
+    def _hire(self, *, is_checked: bool, founder: str) -> None:
+        nick = f"person{len(self._ids)}"
         self._publish(self.builder.invite(nick, view=self._owners_machine.roster))
-        self._set_up(nick, is_checked=is_checked)
+        self._set_up(nick, is_checked=is_checked, founder=founder)
 
-    def _set_up(self, nick: str, *, is_checked: bool) -> None:
-        person = Person(nick=nick, id=self.builder.person(nick), is_checked=is_checked)
-        self._ids[nick] = person.id
+    def _set_up(self, nick: str, *, is_checked: bool, founder: str) -> None:
+        id = self.builder.person(nick)
+        person = Person(nick=nick, id=id, is_checked=is_checked, founder=founder)
+        self._ids[nick] = id
         self.staff.append(person)
         self._add_device(person, nick)
         self._link_device(person)
@@ -445,7 +532,7 @@ class AgingTeam:
             name=name,
             nick=person.nick,
             person=person.id,
-            identity=self.builder.identities[name],
+            private_key=self.builder.identities[name].private_bytes_raw(),
             directory=self._home / name,
             roster=self._owners_machine.roster,
         )
@@ -455,11 +542,14 @@ class AgingTeam:
             self._checked_keys.add(device.key)
         self.counts["devices"] += 1
 
-    def _replace_a_person(self) -> None:
-        relay = self._relay.device
+    def _replace_a_person(self) -> bool:
         candidates = [
-            person for person in self.staff[FOUNDERS:] if relay not in person.devices
+            person
+            for person in self.staff[FOUNDERS:]
+            if self._can_lose_a_device(person) and not person.tasks
         ]
+        if not candidates:
+            return False
         person = self._rng.choice(candidates)
         self._publish(self.builder.remove(person.nick, tips=self._cutoffs(person)))
         self.staff.remove(person)
@@ -467,20 +557,21 @@ class AgingTeam:
             device.discard()
         for record in self.ledger.rooms_of(person.nick):
             self._record_departure(record, person.nick)
-        self._hire(is_checked=person.is_checked)
+        self._hire(is_checked=person.is_checked, founder=person.founder)
         self._relay.learn(self._owners_machine.roster)
-        self.counts["departures"] += 1
+        return True
 
-    def _replace_a_laptop(self) -> None:
+    def _replace_a_laptop(self) -> bool:
         """Remove a person's older device, which is wiped, and link a new one."""
+        # The newer device gets the person's keys from the older one, within two visits.
+        latest_link = self.day - 2 * self._habits.days_between_visits - 1
         candidates = [
             person
             for person in self.staff
-            if self._relay.device not in person.devices
-            and self.day - person.linked_on >= MIN_DAYS_BETWEEN_LAPTOPS
+            if self._can_lose_a_device(person) and person.linked_on <= latest_link
         ]
         if not candidates:
-            return
+            return False
         person = self._rng.choice(candidates)
         tips = self._cutoffs(person)
         owner = self.builder.owner
@@ -493,7 +584,7 @@ class AgingTeam:
         old.discard()
         self._link_device(person)
         self._relay.learn(self._owners_machine.roster)
-        self.counts["new laptops"] += 1
+        return True
 
     def _cutoffs(self, person: Person) -> TipsByDevice:
         replication = self._relay.peer.replication

@@ -1,13 +1,19 @@
 """A team that has been in use for years works as well as a new one."""
 
+import gc
+import os
+import shutil
+import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import suppress
+from multiprocessing import get_context
 from pathlib import Path
 
 import pytest
 
 from tests.aging.ledger import Ledger
-from tests.aging.real_nodes import fast_directory, read_everything, start_nodes
+from tests.aging.real_nodes import new_fast_directory, read_everything, start_nodes
 from tests.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
 from tests.compat.contents import download
 from tests.e2e.harness import Lab, NodeProcess
@@ -32,39 +38,109 @@ EVENTS = (
 """The things that must have happened in every run."""
 
 HECTIC = Habits(
-    messages_per_start=2, departures=5, new_laptops=8, restores=8, room_changes=20
+    days_between_visits=2,
+    messages_per_visit=2,
+    departures=7,
+    new_laptops=10,
+    restores=12,
+    backup_age_days=4,
+    room_changes=20,
 )
-"""With these habits, a few weeks contain every kind of event several times."""
+"""With these habits, three weeks contain every kind of event."""
+
+PROGRESS_REPORTS = 50
 
 
 @pytest.fixture
-def home() -> Iterator[Path]:
-    with fast_directory() as directory:
-        yield directory
+def home(request: pytest.FixtureRequest) -> Iterator[Path]:
+    """Provide a directory for the devices. A long run keeps it if it fails."""
+    directory = new_fast_directory()
+    failures_before = request.session.testsfailed
+    yield directory
+    has_failed = request.session.testsfailed > failures_before
+    if not (has_failed and request.node.get_closest_marker("soak")):
+        shutil.rmtree(directory)
 
 
 @pytest.mark.minute
 def test_team_works_after_a_few_hectic_weeks(home: Path, lab: Lab) -> None:
-    team = AgingTeam(home, people=5, days=25, checked=4, habits=HECTIC)
+    with new_workers(1) as workers:
+        team = AgingTeam(
+            home, people=5, days=15, checked=4, habits=HECTIC, workers=workers
+        )
+        team.live_until(team.days)
 
     check_aging(lab, team)
 
 
 @pytest.mark.soak
 @pytest.mark.parametrize(
-    ("people", "years", "checked"), [(10, 10, 10), (50, 3, 4), (200, 1, 4)]
+    ("people", "years", "checked", "days_between_visits"),
+    [
+        pytest.param(10, 10, 10, 10, id="10x10"),
+        pytest.param(50, 3, 4, 10, id="50x3"),
+        pytest.param(200, 1, 4, 15, id="200x1"),
+    ],
 )
 def test_team_works_after_years(
-    home: Path, lab: Lab, people: int, years: int, checked: int
+    home: Path,
+    lab: Lab,
+    capsys: pytest.CaptureFixture[str],
+    people: int,
+    years: int,
+    checked: int,
+    days_between_visits: int,
 ) -> None:
     days = years * DAYS_PER_YEAR
-    team = AgingTeam(home, people=people, days=days, checked=checked, habits=Habits())
+    habits = Habits(days_between_visits=days_between_visits)
+    with new_workers(os.cpu_count() or 1) as workers, capsys.disabled():
+        print(f"\nThe data directories are in {home}, and stay there after a failure.")
+        team = AgingTeam(
+            home,
+            people=people,
+            days=days,
+            checked=checked,
+            habits=habits,
+            workers=workers,
+        )
+        live_and_report(team)
 
     check_aging(lab, team)
 
 
+def new_workers(count: int) -> Executor:
+    return ProcessPoolExecutor(
+        count,
+        get_context("spawn"),
+        initializer=prepare_worker,
+        initargs=gc.get_threshold(),
+    )
+
+
+def prepare_worker(*gc_threshold: int) -> None:
+    # Every stopped node is garbage. Collecting it need not visit the imported modules.
+    gc.freeze()
+    gc.set_threshold(*gc_threshold)
+
+
+def live_and_report(team: AgingTeam) -> None:
+    """Live through all of a team's days, and print the progress."""
+    started_at = time.monotonic()
+    for report in range(1, PROGRESS_REPORTS + 1):
+        step_started_at = time.monotonic()
+        starts_before = team.counts["starts"]
+        team.live_until(team.days * report // PROGRESS_REPORTS)
+        now = time.monotonic()
+        starts = team.counts["starts"]
+        pace_ms = 1000 * (now - step_started_at) / (starts - starts_before)
+        print(
+            f"day {team.day} of {team.days} after {(now - started_at) / 60:.1f} min:"
+            f" {starts} restarts, now {pace_ms:.0f} ms each",
+            flush=True,
+        )
+
+
 def check_aging(lab: Lab, team: AgingTeam) -> None:
-    team.live_until(team.days)
     team.settle()
     counts = team.counts
     for event, count in counts.items():
@@ -89,9 +165,7 @@ def check_aging(lab: Lab, team: AgingTeam) -> None:
 
     for node in nicks:
         greet(node, list(nicks))
-    message, content = next(
-        device.public_files[0] for device in devices if device.public_files
-    )
+    message, content = team.oldest_file
     assert download(newcomer, str(message)) == content
     for node in nicks:
         status = node.status()
