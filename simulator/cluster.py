@@ -77,6 +77,7 @@ from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
 from simulator.disk import SimulatedDisk, WriteBackDisk
+from simulator.encryption import encryption_key_for, seal_with
 from simulator.files import SimulatedFiles
 from simulator.host import Host, Process, Reply, Traffic
 from simulator.links import SimulatedLinks
@@ -895,8 +896,10 @@ class SimulatedNode(Process):
             stored,
             rng.randbytes,
             log=log,
+            encryption_key=encryption_key_for(self.signing_key),
             roster=team.roster if team else None,
             person=team.person if team else None,
+            seal=partial(seal_with, rng.randbytes),
         )
         return cast(Chat, SilentChat(machine)) if silent else machine
 

@@ -27,6 +27,7 @@ from gossipchat.log.chains import TipsByDevice
 from gossipchat.team.keys import SECRET_BYTES, ClusterKey
 from gossipchat.team.stored import StoredTeam
 from gossipchat.types import AuthorKey
+from simulator.encryption import encryption_key_for
 
 
 class RosterBuilder:
@@ -120,7 +121,7 @@ class RosterBuilder:
         """
         view = view or self.roster
         key = key or self._new_key()
-        consent = sign_consent(self.team, key, self.person(to))
+        consent = sign_consent(self.team, key, encryption_key_for(key), self.person(to))
         self.identities[name] = key
         self.proofs[name] = endorse_device(
             self.team, self.identities[to], self.proofs[to], public_key_of(key), consent
@@ -212,8 +213,9 @@ class RosterBuilder:
         return Ed25519PrivateKey.from_private_bytes(self.rng.randbytes(32))
 
     def _new_person(self, name: str) -> DeviceProof:
-        self.identities[name] = self._new_key()
-        self.proofs[name] = prove_first_device(self.team, self.identities[name])
+        key = self._new_key()
+        self.identities[name] = key
+        self.proofs[name] = prove_first_device(self.team, key, encryption_key_for(key))
         return self.proofs[name]
 
     def _grant(

@@ -67,6 +67,7 @@ from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
+from simulator.encryption import encryption_key_for
 from tests.inline_chat import (
     ChatOnlyPeer,
     CompleteLog,
@@ -237,7 +238,15 @@ class FakeNode(ChatNode):
         author = Author(identity_of(self.name), EPOCH, resume=stored.local_end)
         introduction = AuthorIntroduction(self.name)
         self._log = CompleteLog()
-        chat = Chat(author, introduction, config, stored, os.urandom, log=self._log)
+        chat = Chat(
+            author,
+            introduction,
+            config,
+            stored,
+            os.urandom,
+            log=self._log,
+            encryption_key=encryption_key_for(author.signing_key),
+        )
         chat.people.name_owner(nick)
         return ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
 

@@ -34,6 +34,7 @@ from gossipchat.replication.machine import Replication
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
+from simulator.encryption import encryption_key_for
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.teams import TeamBuilder
 from tests.unit.api.builders import InMemoryClient
@@ -179,6 +180,7 @@ class TeamNode(FakeNode):
             stored,
             os.urandom,
             log=replication,
+            encryption_key=encryption_key_for(identity),
             roster=self.roster,
             person=team.builder.person(self.name),
         )

@@ -24,6 +24,7 @@ from gossipchat.identity.roster.statements import (
     public_key_of,
 )
 from gossipchat.types import AuthorKey
+from tests.ciphers import published_key_of
 
 
 def sign_statement(
@@ -43,7 +44,7 @@ def create_room(key: Ed25519PrivateKey, nonce: bytes) -> RoomStatement:
     return sign_statement(
         key,
         new_room(People(device), creator, nonce).id,
-        RoomTerms(host=AccountHost(device, OWNER), nonce=nonce),
+        RoomTerms(host=AccountHost(device, OWNER, published_key_of(key)), nonce=nonce),
         authority=None,
         rank=TeamRank.ROOT,
         person=creator,
@@ -82,7 +83,7 @@ def sign_under(
     return sign_statement(
         key,
         holder.signed.team_id,
-        RoomTerms(host=AccountHost(device, OWNER), **terms),
+        RoomTerms(**{"host": AccountHost(device, OWNER), **terms}),
         **fields | (grant_fields or {}),
     )
 

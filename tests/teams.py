@@ -2,10 +2,9 @@
 
 from pathlib import Path
 
-import msgspec
-
-from gossipchat.node.data_dir import replace_file
+from gossipchat.node.data_dir import write_identity
 from gossipchat.node.team_files import write_team
+from simulator.encryption import encryption_key_for
 from simulator.roster_builder import RosterBuilder
 
 
@@ -15,6 +14,6 @@ class TeamBuilder(RosterBuilder):
     def install(self, name: str, data: Path, *, has_key: bool = True) -> None:
         """Write a device's identity and team state to a data directory."""
         data.mkdir(mode=0o700, parents=True, exist_ok=True)
-        identity = {"ed25519": self.identities[name].private_bytes_raw()}
-        replace_file(data / "identity.json", msgspec.json.encode(identity))
+        identity = self.identities[name]
+        write_identity(data, identity, encryption_key_for(identity))
         write_team(data, self.stored(name, has_key=has_key))

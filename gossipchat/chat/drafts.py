@@ -170,7 +170,7 @@ class Drafter:
             self._require_available(recipient)
         body = self._cipher.encrypt(
             self._encode_payload(request, to=recipient.id),
-            readers=(*self._people.devices_of(request.sender), *recipient.devices),
+            readers=self._people.encryption_keys_of(request.sender, recipient.id),
         )
         return ready_entry(EntryDraft(EntryKind.DIRECT_MESSAGE, body), content=request)
 
@@ -179,7 +179,7 @@ class Drafter:
             if recipient.kind is PersonKind.OWNER:
                 raise RefusedError(f"{recipient.nick} has been removed from the team")
             raise RefusedError(f"the account of {recipient.nick} has been removed")
-        if not recipient.devices:
+        if not self._people.encryption_keys_of(recipient.id):
             raise RefusedError(
                 f"no key is known for {recipient.nick} yet; try again later"
             )

@@ -1,9 +1,9 @@
 """
 Encrypt direct messages and the messages of private rooms.
 
-An ``Envelope`` contains a new key, wrapped separately for each of several nodes, and a
-*note* that is encrypted with that key. A direct message is the note of an envelope that
-is addressed to the devices of the sender and of the recipient.
+An ``Envelope`` contains a new secret, sealed with HPKE for each of several devices, and
+a *note* that is encrypted with a key derived from that secret. A direct message is the
+note of an envelope that is addressed to the devices of the sender and of the recipient.
 
 In a private room, each member encrypts with its own key, like Signal's sender keys and
 Matrix's Megolm, so no key state has to be merged after a partition. The member
@@ -16,30 +16,37 @@ There is no forward secrecy. See docs/reference/wire-format.md for the encoding.
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
-from functools import lru_cache
+from collections.abc import Callable, Iterable
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.asymmetric import x25519
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import Meta, Struct, msgpack
 from msgspec.structs import replace
-from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
-from nacl.exceptions import CryptoError
 
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import RefusedError
-from gossipchat.log.feed import Author
+from gossipchat.identity.encryption_keys import (
+    SEAL_OVERHEAD_BYTES,
+    Readers,
+    Seal,
+    unseal,
+)
 from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.wire.frames import FINGERPRINT_BYTES
 
 DOMAIN = b"gossipchat room 1\0"
 KEY_DOMAIN = b"gossipchat private 1\0"
 KEY_BYTES = 32
+SECRET_BYTES = 16
+"""Length of the secret that an envelope's key is derived from. Like the file key of the
+age format, it matches the 128-bit strength of X25519. A longer one would not let a key
+for the largest room fit in one log entry."""
+
 NONCE_BYTES = 12
 TAG_BYTES = 8
 """Length of ``RoomKey.tag``."""
@@ -53,7 +60,7 @@ DIRECT_CONTEXT = b"direct"
 """The context of a direct message's envelope. No room ID has this length."""
 
 ENVELOPE_NONCE = bytes(NONCE_BYTES)
-"""The nonce for everything in an envelope. Each key uses it only once."""
+"""The nonce for an envelope's note, which is the only use of a constant nonce."""
 
 RoomId = Bytes32
 """The hash of the room's team, its creator and a nonce. See ``Team.room``."""
@@ -61,35 +68,43 @@ RoomId = Bytes32
 _SEQ_BYTES = 6
 _NONCE_START = _SEQ_BYTES + TAG_BYTES
 _ID = struct.Struct(">32sQQ")
-_x25519_of = lru_cache(maxsize=1024)(crypto_sign_ed25519_pk_to_curve25519)
+_SealedSecret = Annotated[bytes, Meta(max_length=SECRET_BYTES + SEAL_OVERHEAD_BYTES)]
 
 
 class Envelope(Struct, frozen=True):
     """
-    A payload that is encrypted with a new key, and that key wrapped for each reader.
+    A payload that is encrypted with a new key, which each reader can derive.
     """
 
-    pen: Bytes32
-    """The ephemeral X25519 public key of this envelope."""
-    keys: dict[bytes, Annotated[bytes, Meta(max_length=KEY_BYTES + 16)]]
-    """The wrapped key for each node that can open the envelope."""
+    sealed: dict[bytes, _SealedSecret]
+    """The key's secret, sealed for each reader, by the fingerprint of their device."""
     sum: Bytes32
     """The SHA-256 of the key, which ensures that all readers get the same key."""
     box: bytes
     """The envelope's payload (its *note*), encrypted with the envelope's key."""
 
+    def is_for(self, device: AuthorKey) -> bool:
+        """Return whether a device is listed as a reader."""
+        return _fingerprint(device) in self.sealed
+
+    def readers_among(self, devices: Iterable[AuthorKey]) -> frozenset[AuthorKey]:
+        """Return those of the given devices that are listed as readers."""
+        return frozenset(filter(self.is_for, devices))
+
     def for_reader(self, reader: AuthorKey, listed: Iterable[bytes]) -> Envelope:
         """
-        Return a copy without the wrapped keys that ``reader`` cannot use.
+        Return a copy without the sealed secrets that ``reader`` cannot use.
 
         Args:
             reader: This node's key.
-            listed: The other nodes that stay listed as readers, if they are readers.
+            listed: The keys or fingerprints of the other devices that stay listed as
+                readers, if they are readers.
         """
-        keys = {node: b"" for node in sorted(listed) if node in self.keys}
-        if reader in self.keys:
-            keys[reader] = self.keys[reader]
-        return replace(self, keys=keys)
+        others = sorted(map(_fingerprint, listed))
+        sealed = {other: b"" for other in others if other in self.sealed}
+        if self.is_for(reader):
+            sealed[_fingerprint(reader)] = self.sealed[_fingerprint(reader)]
+        return replace(self, sealed=sealed)
 
 
 class RoomKey(Struct, frozen=True, omit_defaults=True):
@@ -123,7 +138,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
         return RoomKey(
             room=self.room,
             by=self.by,
-            envelope=Envelope(pen=bytes(32), keys={}, sum=self.envelope.sum, box=b""),
+            envelope=Envelope(sealed={}, sum=self.envelope.sum, box=b""),
             hlc=self.hlc,
             copy_of=self.creator(publisher),
         )
@@ -140,54 +155,64 @@ class KeyId(NamedTuple):
 
 class NodeCipher:
     """
-    Create and open envelopes with this node's identity key.
+    Create envelopes, and open them with this device's encryption key.
 
-    Keys are wrapped for the X25519 form of a node's identity (RFC 7748, section 4.1),
-    never for a key that a third party supplies, so an inviter cannot substitute a key
-    of their own. Each envelope is bound to its author and to a *context*, which is a
-    room ID or ``DIRECT_CONTEXT``.
+    Each envelope is bound to its author and to a *context*, such as a room ID or
+    ``DIRECT_CONTEXT``.
 
     Args:
-        author: The local author.
+        local_key: The key that identifies this device.
+        encryption_key: This device's private encryption key.
         random_bytes: Returns the given number of cryptographically random bytes.
+        seal: Encrypts to a public key.
     """
 
-    def __init__(self, author: Author, random_bytes: Callable[[int], bytes]) -> None:
-        self.local_key = author.feed.author
+    def __init__(
+        self,
+        local_key: AuthorKey,
+        encryption_key: X25519PrivateKey,
+        random_bytes: Callable[[int], bytes],
+        seal: Seal,
+    ) -> None:
+        self.local_key = local_key
         self.random_bytes = random_bytes
-        self._key = author.exchange_key()
+        self.seal = seal
+        self._key = encryption_key
+        self.as_reader: Readers = {
+            local_key: encryption_key.public_key().public_bytes_raw()
+        }
+        """This device as the only reader of an envelope."""
+
+    def unseal(self, info: bytes, sealed: bytes) -> bytes | None:
+        """Decrypt what was sealed for this device, or return None if it is invalid."""
+        return unseal(self._key, info, sealed)
 
     def make_envelope(
-        self, context: bytes, to: Iterable[AuthorKey], note: bytes, pad: int = PADDING
+        self, context: bytes, to: Readers, note: bytes, pad: int = PADDING
     ) -> tuple[bytes, Envelope]:
         """
-        Create a key, and return it with an envelope that the nodes in ``to`` can open.
+        Create a key, and return it with an envelope that the devices ``to`` can open.
 
         The envelope also contains ``note``, which is padded to a multiple of ``pad``
         bytes and encrypted with the new key.
         """
-        key = self.random_bytes(KEY_BYTES)
+        secret = self.random_bytes(SECRET_BYTES)
         associated_data = DOMAIN + context + self.local_key
-        ephemeral_secret = self.random_bytes(KEY_BYTES)
-        ephemeral = x25519.X25519PrivateKey.from_private_bytes(ephemeral_secret)
-        public = ephemeral.public_key().public_bytes_raw()
+        sealed: dict[bytes, bytes] = {}
+        for reader, public_key in sorted(to.items()):
+            # A reader who has published an invalid key must not block the others.
+            ciphertext = self.seal(public_key, associated_data + reader, secret)
+            if ciphertext is not None:
+                sealed[_fingerprint(reader)] = ciphertext
 
-        keys: dict[bytes, bytes] = {}
-        for reader in sorted(set(to)):
-            # A member can invite 32 bytes that are not a valid public key.
-            with suppress(CryptoError, ValueError):
-                reader_key = _x25519_of(reader)
-                salt = public + reader_key
-                wrapper = _key_wrapping_cipher(ephemeral, reader_key, salt)
-                keys[reader] = wrapper.encrypt(ENVELOPE_NONCE, key, associated_data)
-
+        key = _derive_key(secret, associated_data)
         padded = _padded(note, pad)
         box = ChaCha20Poly1305(key).encrypt(ENVELOPE_NONCE, padded, associated_data)
-        return key, Envelope(pen=public, keys=keys, sum=sha256(key).digest(), box=box)
+        return key, Envelope(sealed=sealed, sum=sha256(key).digest(), box=box)
 
     def can_open(self, envelope: Envelope) -> bool:
         """Return whether an envelope is addressed to this node."""
-        return self.local_key in envelope.keys
+        return envelope.is_for(self.local_key)
 
     def open_envelope(
         self, context: bytes, by: bytes, envelope: Envelope
@@ -207,31 +232,28 @@ class NodeCipher:
         return key
 
     def _unwrap(self, context: bytes, by: bytes, envelope: Envelope) -> bytes:
-        wrapped = envelope.keys.get(self.local_key)
-        if not wrapped:
+        sealed = envelope.sealed.get(_fingerprint(self.local_key))
+        if not sealed:
             return b""
-        try:
-            salt = envelope.pen + _x25519_of(self.local_key)
-            wrapper = _key_wrapping_cipher(self._key, envelope.pen, salt)
-            return wrapper.decrypt(ENVELOPE_NONCE, wrapped, DOMAIN + context + by)
-        except (InvalidTag, ValueError):
-            return b""
+        associated_data = DOMAIN + context + by
+        secret = self.unseal(associated_data + self.local_key, sealed)
+        return b"" if secret is None else _derive_key(secret, associated_data)
 
-    def encrypt(self, plaintext: bytes, readers: Collection[AuthorKey]) -> bytes:
+    def encrypt(self, plaintext: bytes, readers: Readers) -> bytes:
         """
         Build the body of a direct message that this node and ``readers`` can decrypt.
 
         Raises:
-            RefusedError: One of the readers is not a valid public key.
+            RefusedError: One of the readers has an invalid encryption key.
         """
         power_of_two = max(2 * PADDING, 1 << len(plaintext).bit_length())
         _, envelope = self.make_envelope(
             DIRECT_CONTEXT,
-            to=(self.local_key, *readers),
+            to={**readers, **self.as_reader},
             note=plaintext,
             pad=min(power_of_two, MAX_PADDING_STEP),
         )
-        if any(reader not in envelope.keys for reader in readers):
+        if not all(map(envelope.is_for, readers)):
             raise RefusedError(
                 "cannot encrypt the message: the recipient's key is invalid"
             )
@@ -304,16 +326,13 @@ def _open_box(
     return _unpadded(note)
 
 
-def _key_wrapping_cipher(
-    private_key: x25519.X25519PrivateKey, other: bytes, salt: bytes
-) -> ChaCha20Poly1305:
-    """
-    Derive the cipher that wraps an envelope's key for one recipient.
+def _derive_key(secret: bytes, associated_data: bytes) -> bytes:
+    info = KEY_DOMAIN + associated_data
+    return HKDF(SHA256(), length=KEY_BYTES, salt=None, info=info).derive(secret)
 
-    Raises ValueError if the public key ``other`` is invalid.
-    """
-    shared = private_key.exchange(x25519.X25519PublicKey.from_public_bytes(other))
-    return ChaCha20Poly1305(HKDF(SHA256(), KEY_BYTES, salt, KEY_DOMAIN).derive(shared))
+
+def _fingerprint(device: bytes) -> bytes:
+    return device[:FINGERPRINT_BYTES]
 
 
 def _padded(plaintext: bytes, pad: int = PADDING) -> bytes:

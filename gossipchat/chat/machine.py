@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from math import inf
 from typing import Any, get_args
 
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat import effects
@@ -46,6 +47,7 @@ from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.typing_hints import TypingHints
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, UsageError
+from gossipchat.identity.encryption_keys import Seal, SignedEncryptionKey, seal
 from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
@@ -101,7 +103,9 @@ class Chat:
     The sans-I/O state machine for rooms, direct messages, presence and receipts.
 
     ``random_bytes`` returns the given number of cryptographically random bytes, for
-    keys and nonces. The other arguments are described in ``ChatState``.
+    keys and nonces. ``encryption_key`` is this device's private encryption key, and
+    ``seal`` encrypts to other devices' keys. The other arguments are described in
+    ``ChatState``.
     """
 
     def __init__(
@@ -113,11 +117,20 @@ class Chat:
         random_bytes: Callable[[int], bytes],
         *,
         log: LogView,
+        encryption_key: X25519PrivateKey,
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
+        seal: Seal = seal,
     ) -> None:
         state = ChatState(
-            author, introduction, config, stored, log, roster=roster, person=person
+            author,
+            introduction,
+            config,
+            stored,
+            log,
+            roster=roster,
+            person=person,
+            encryption_key=SignedEncryptionKey.sign(author.signing_key, encryption_key),
         )
         self._state = state
         self._log = log
@@ -125,7 +138,7 @@ class Chat:
         self.rules = state.rules
         self.hidden = state.hidden
         self.presence = PresenceTable(state)
-        cipher = NodeCipher(author, random_bytes)
+        cipher = NodeCipher(state.local_key, encryption_key, random_bytes, seal)
         self.handovers = Handovers(
             state, cipher, stored.shared, self._append_entries, self._has_sent_room_keys
         )
@@ -144,7 +157,6 @@ class Chat:
             moderation=self.moderation,
             rooms=self.private_rooms,
             access=self.room_actions.access,
-            random_bytes=random_bytes,
         )
         self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)

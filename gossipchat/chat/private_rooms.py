@@ -283,7 +283,7 @@ class PrivateRooms:
             envelope = envelope.for_reader(self._local_key, listed)
         elif people.roster is not None:
             # Another of the owner's devices may send us the key of any snapshot.
-            envelope = envelope.for_reader(self._local_key, listed=envelope.keys)
+            envelope = envelope.for_reader(self._local_key, listed=envelope.sealed)
         elif self.cipher.can_open(envelope):
             envelope = envelope.for_reader(self._local_key, listed=())
         else:

@@ -56,7 +56,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
 from gossipchat.memory import MIB
-from gossipchat.types import AuthorKey, EntryId, FeedId, batched, new_private_room_name
+from gossipchat.types import EntryId, FeedId, batched, new_private_room_name
 
 MAX_LOCAL_CHANGE_BYTES = 8 * MIB
 """Total size of the room statements that this node has signed, above which only its
@@ -147,12 +147,12 @@ class RoomActions:
     def new_key(self, room: PrivateRoom, sender: PersonId, id: EntryId) -> EntryDraft:
         """Create a member's next key, which is to be published as entry ``id``."""
         known, grant = self.access.require_member(room, sender)
-        readers = known.roster.readers
-        if len(readers) > MAX_READERS:
+        if len(known.roster.readers) > MAX_READERS:
             raise RefusedError(
                 f"the members of {room.name} have more than {MAX_READERS} devices; no"
                 " messages can be sent until an operator removes some members"
             )
+        readers = known.roster.encryption_keys()
         secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
         room_key = RoomKey(
             room=known.id,
@@ -304,8 +304,7 @@ class RoomActions:
             keep=(),
             terms=msgpack.encode(terms),
         )
-        devices = self._people.devices_of(creator)
-        envelopes = self._encrypt_snapshots(room.id, devices, [snapshot])
+        envelopes = self._encrypt_snapshots(room.id, creator, [snapshot])
         return [_change_entry(grant), *_snapshot_entries(room.id, grant.id, envelopes)]
 
     def _invite(
@@ -328,8 +327,7 @@ class RoomActions:
 
         copied = self._trimmed_statements(known)
         snapshots = self._snapshots(room, topic, copied)
-        devices = self._people.devices_of(invitee)
-        envelopes = self._encrypt_snapshots(known.id, devices, snapshots)
+        envelopes = self._encrypt_snapshots(known.id, invitee, snapshots)
         terms = RoomTerms(
             host=self._host_of(invitee),
             history_start=start,
@@ -353,7 +351,7 @@ class RoomActions:
             raise RefusedError(f"{person.nick} is already a member of {room.name}")
         if person.is_removed:
             raise RefusedError(f"cannot invite {person.nick}: the account was removed")
-        if not person.devices:
+        if not self._people.encryption_keys_of(invitee):
             raise RefusedError(
                 f"cannot invite {person.nick}: none of their devices is known yet; try"
                 " again later"
@@ -387,7 +385,11 @@ class RoomActions:
             if account is not None and (
                 self._people.roster is None or account != OWNER
             ):
-                return AccountHost(device=device, account=account)
+                return AccountHost(
+                    device=device,
+                    account=account,
+                    encryption_key=self._people.published_key_of(person),
+                )
         return None
 
     def _snapshots(
@@ -417,13 +419,11 @@ class RoomActions:
             yield RoomSnapshot(rules=changes)
 
     def _encrypt_snapshots(
-        self,
-        room_id: bytes,
-        devices: Sequence[AuthorKey],
-        snapshots: Iterable[RoomSnapshot],
+        self, room_id: bytes, person: PersonId, snapshots: Iterable[RoomSnapshot]
     ) -> list[Envelope]:
+        readers = self._people.encryption_keys_of(person)
         return [
-            self.cipher.make_envelope(room_id, devices, msgpack.encode(snapshot))[1]
+            self.cipher.make_envelope(room_id, readers, msgpack.encode(snapshot))[1]
             for snapshot in snapshots
         ]
 
@@ -594,9 +594,8 @@ class RoomActions:
             for record, room_key in known.snapshots.items()
             if known.statements[room_key.by].person == grant.person
         }
-        new = set(devices).difference(
-            [self._local_key], *(envelope.keys for envelope in snapshots.values())
-        )
+        informed = (envelope.readers_among(devices) for envelope in snapshots.values())
+        new = set(devices).difference([self._local_key], *informed)
         if not new:
             return
         copied = self._trimmed_statements(known)
@@ -604,7 +603,7 @@ class RoomActions:
         if is_incomplete and self._queue_once((known.id, frozenset(new))):
             _, topic = self.access.snapshot_topic(room)
             parts = self._snapshots(room, topic, copied)
-            envelopes = self._encrypt_snapshots(known.id, devices, parts)
+            envelopes = self._encrypt_snapshots(known.id, grant.person, parts)
             yield from self._copies(known, copied)
             yield from _snapshot_entries(known.id, grant.id, envelopes)
 

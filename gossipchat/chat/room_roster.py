@@ -31,6 +31,7 @@ from msgspec import Meta, Struct, field, msgpack
 from gossipchat.chat.encryption import RoomId
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
 from gossipchat.errors import DecodeError
+from gossipchat.identity.encryption_keys import Readers, SignedEncryptionKey
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate_in_steps
@@ -47,7 +48,7 @@ from gossipchat.types import AuthorKey, FeedId
 MAX_MEMBERS = 250
 
 MAX_READERS = 570
-"""Maximum number of devices in a room. A key that is wrapped for all of them must fit
+"""Maximum number of devices in a room. A key that is sealed for all of them must fit
 in one entry."""
 
 MAX_CHANGE_BYTES = 47_000
@@ -92,6 +93,8 @@ class AccountHost(Struct, frozen=True, array_like=True):
 
     device: Bytes32
     account: CheckedAccountId
+    encryption_key: SignedEncryptionKey | None = None
+    """Outside a team, a copy of the key that the device has published."""
 
 
 class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -210,6 +213,17 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
             former = people.former_devices_of(self.person)
             return (*people.devices_of(self.person), *former)
         return self._host()
+
+    def encryption_keys(self, people: People) -> Readers:
+        """Return the public encryption keys of the person's current devices."""
+        host = self.terms.host
+        copied = None if host is None else host.encryption_key
+        published = people.published_key_of(self.person) or copied
+        return {
+            device: key
+            for device in self.devices(people)
+            if (key := people.encryption_key_of(device, published))
+        }
 
     def creates(self, room_id: bytes, people: People) -> bool:
         """
@@ -392,6 +406,13 @@ class RoomRoster:
         """
         on_roster = self.roster.people.get(person)
         return None if on_roster is None else on_roster.role
+
+    def encryption_keys(self) -> Readers:
+        """Return the public encryption keys of the members' devices."""
+        keys: dict[AuthorKey, bytes] = {}
+        for grant in self.members.values():
+            keys.update(grant.encryption_keys(self._people))
+        return keys
 
     def outranks(self, person: PersonId, other: PersonId) -> bool:
         """Return whether a person may invite, remove or change the role of another."""

@@ -30,6 +30,7 @@ from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.shared_items import write_room_keys
 from gossipchat.chat.state import ChatState
+from gossipchat.identity.encryption_keys import Readers
 from gossipchat.types import RoomName
 
 
@@ -102,9 +103,8 @@ class RoomSharing:
         if not found.keys:
             return self._continue(after=None)
         self._resume_after = found.resume_after
-        entry = write_room_keys(
-            self._rooms.cipher, request.room, found.keys, request.recipient.readers
-        )
+        readers = self._encryption_keys(request)
+        entry = write_room_keys(self._rooms.cipher, request.room, found.keys, readers)
         copies = [
             EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(copy))
             for copy in found.copies
@@ -171,6 +171,17 @@ class RoomSharing:
             return True
         room.served.discard(request.recipient)
         return False
+
+    def _encryption_keys(self, request: FindRoomKeys) -> Readers:
+        people = self._state.people
+        room = self._rooms.get(request.room)
+        # The owner may still read a room after leaving it.
+        known = people.encryption_keys_of(people.owner)
+        if room is not None:
+            known.update(room.roster.encryption_keys())
+        return {
+            device: known[device] for device in request.recipient.readers & known.keys()
+        }
 
     def _unserved(self, room: KnownRoom) -> Iterator[KeyRecipient]:
         return (each for each in self._recipients(room) if each not in room.served)

@@ -13,7 +13,7 @@ other people. The ``room_sharing`` module decides when to send those.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from enum import StrEnum
 from hashlib import sha256
 from typing import Annotated, NamedTuple
@@ -28,6 +28,7 @@ from gossipchat.chat.entries import (
     Unsigned,
     try_decode,
 )
+from gossipchat.identity.encryption_keys import Readers
 from gossipchat.identity.people import People
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId
@@ -179,7 +180,7 @@ def write_handover(
     note = _Note(items=[Raw(msgpack.encode(item)) for item in items])
     _, envelope = cipher.make_envelope(
         _context(people),
-        to=people.devices_of(people.owner),
+        to=people.encryption_keys_of(people.owner),
         note=msgpack.encode(note),
         pad=_PADDING,
     )
@@ -209,7 +210,7 @@ def read_handover(
         # A replaced laptop's keys are still needed, and a wrong key decrypts nothing.
         # Its preferences, however, may be a thief's.
         items = [item for item in items if item.kind is not ItemKind.PREFERENCE]
-    holders = frozenset(device for device in current if device in envelope.keys)
+    holders = envelope.readers_among(current)
     return [HeldItem(item, holders) for item in items if _is_valid(item, now_ms)]
 
 
@@ -225,7 +226,7 @@ def decode_items(plaintext: bytes) -> list[SharedItem]:
 
 
 def write_room_keys(
-    cipher: NodeCipher, room: bytes, keys: Sequence[bytes], to: Iterable[AuthorKey]
+    cipher: NodeCipher, room: bytes, keys: Sequence[bytes], to: Readers
 ) -> EntryDraft:
     """Build a log entry that sends earlier keys of a private room to some devices."""
     note = msgpack.encode(SharedRoomKeys(room=room, keys=tuple(keys)))
@@ -249,8 +250,7 @@ def read_room_keys(
     shared = try_decode(plaintext, SharedRoomKeys)
     if shared is None:
         return []
-    devices = people.devices_of(people.owner)
-    holders = frozenset(device for device in devices if device in envelope.keys)
+    holders = envelope.readers_among(people.devices_of(people.owner))
     return [SharedRoomKeys(room=shared.room, keys=shared.keys, holders=holders)]
 
 

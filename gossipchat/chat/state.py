@@ -10,6 +10,7 @@ from gossipchat.chat.events import Effect, StoredChat
 from gossipchat.chat.heads import Heads
 from gossipchat.chat.hidden import HiddenEntries
 from gossipchat.effects import StartTimer
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -88,6 +89,7 @@ class ChatState:
         log: The view of the replicated log.
         roster: The team's roster, or None outside a team.
         person: In a team, the person whom this device belongs to.
+        encryption_key: This device's public encryption key.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class ChatState:
         *,
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
+        encryption_key: SignedEncryptionKey | None = None,
     ) -> None:
         self.author = author
         self.introduction = introduction
@@ -122,7 +125,11 @@ class ChatState:
         self.hidden = HiddenEntries(roster, self.local_key)
         self.rules = stored.rules
         self.people = People(
-            self.local_key, stored.people, roster=roster, person=person
+            self.local_key,
+            stored.people,
+            roster=roster,
+            person=person,
+            encryption_key=encryption_key,
         )
 
     def call_later(

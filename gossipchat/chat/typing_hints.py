@@ -6,23 +6,13 @@ the conversation. It is never stored, retried or forwarded, and there is no mess
 ends it: a client shows the indicator for a few seconds after each hint.
 
 Every member can read and forge ordinary datagrams, and relays carry them. A hint is
-therefore encrypted with a key that only its sender and its recipient can derive, and is
-padded to a fixed size.
+therefore padded to a fixed size, signed, and sealed for its recipient.
 """
 
-from collections.abc import Callable, Collection
-from functools import lru_cache
 from math import inf
 
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PublicKey
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
-from cryptography.hazmat.primitives.hashes import SHA256
-from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
-from nacl.bindings import crypto_sign_ed25519_pk_to_curve25519
-from nacl.exceptions import CryptoError
 
 from gossipchat.chat.bodies import Say
 from gossipchat.chat.conversation import (
@@ -31,7 +21,6 @@ from gossipchat.chat.conversation import (
     PrivateRoom,
     PublicRoom,
 )
-from gossipchat.chat.encryption import KEY_BYTES, NONCE_BYTES
 from gossipchat.chat.entries import try_decode
 from gossipchat.chat.events import Effect, LocalTyping, PersonTyping, SendRequest
 from gossipchat.chat.moderation import Moderation
@@ -41,11 +30,13 @@ from gossipchat.chat.room_access import RoomAccess
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Notify
 from gossipchat.errors import UsageError
+from gossipchat.identity.encryption_keys import Readers
 from gossipchat.identity.person import PersonId
+from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.types import AuthorKey, BoundedDict
 from gossipchat.wire.datagrams import SendDatagram, TypingDatagram
 
-KEY_DOMAIN = b"gossipchat typing 1\0"
+DOMAIN = b"gossipchat typing 1\0"
 
 MAX_RECIPIENTS = 32
 """Maximum number of devices that are sent a typing hint. A conversation with more
@@ -60,7 +51,7 @@ MAX_AGE_MS = 30_000
 allowing for clocks that disagree."""
 
 MAX_TRACKED = 256
-"""Maximum number of people whose last hint is remembered, and of cached keys."""
+"""Maximum number of people whose last hint is remembered."""
 
 PLAINTEXT_BYTES = 256
 
@@ -89,7 +80,6 @@ class TypingHints:
         moderation: Moderation,
         rooms: PrivateRooms,
         access: RoomAccess,
-        random_bytes: Callable[[int], bytes],
     ) -> None:
         self._state = state
         self._people = state.people
@@ -97,9 +87,8 @@ class TypingHints:
         self._moderation = moderation
         self._rooms = rooms
         self._access = access
-        self._random_bytes = random_bytes
+        self._cipher = rooms.cipher
         self._last_hint_at = BoundedDict[PersonId, float](MAX_TRACKED)
-        self._cipher = lru_cache(maxsize=MAX_TRACKED)(self._derive_cipher)
 
     def handle_local(self, typing: LocalTyping) -> list[Effect]:
         """Send a typing hint, unless the person may not write in the conversation."""
@@ -108,17 +97,18 @@ class TypingHints:
         if not self._is_due(person) or not self._may_send(person, conversation):
             return []
         effects: list[Effect] = [Notify(PersonTyping(person, conversation))]
-        recipients = set(self._devices_in(conversation)) - {self._state.local_key}
+        recipients = dict(self._readers_of(conversation))
+        recipients.pop(self._state.local_key, None)
         if len(recipients) > MAX_RECIPIENTS:
             return effects
 
         encoded = msgpack.encode(self._hint_for(person, conversation))
         plaintext = (encoded + b"\x80").ljust(PLAINTEXT_BYTES, b"\0")
-        for recipient in sorted(recipients):
-            cipher = self._cipher(self._state.local_key, recipient)
-            if cipher is not None:
-                nonce = self._random_bytes(NONCE_BYTES)
-                box = nonce + cipher.encrypt(nonce, plaintext, None)
+        for recipient, public_key in sorted(recipients.items()):
+            context = self._context(self._state.local_key, recipient)
+            signature = self._state.author.signing_key.sign(context + plaintext)
+            box = self._cipher.seal(public_key, context, signature + plaintext)
+            if box is not None:
                 effects.append(SendDatagram(recipient, TypingDatagram(box=box)))
         return effects
 
@@ -168,15 +158,15 @@ class TypingHints:
             return False
         return True
 
-    def _devices_in(self, conversation: Conversation) -> Collection[AuthorKey]:
+    def _readers_of(self, conversation: Conversation) -> Readers:
         if isinstance(conversation, PrivateRoom):
-            return self._access.member_nodes(conversation)
+            return self._access.known(conversation).roster.encryption_keys()
         if isinstance(conversation, PublicRoom):
             present = self._presence.in_room(conversation.name)
             people = [presence.person for presence in present if presence.reachable]
         else:
             people = list(conversation.people)
-        return [device for id in people for device in self._people.devices_of(id)]
+        return self._people.encryption_keys_of(*people)
 
     def _hint_for(self, person: PersonId, conversation: Conversation) -> _Hint:
         hint = _Hint(person=person, sent_ms=self._state.reference_ms)
@@ -211,31 +201,16 @@ class TypingHints:
         return None
 
     def _decrypt(self, sender: AuthorKey, box: bytes) -> _Hint | None:
-        cipher = self._cipher(sender, self._state.local_key)
-        if cipher is None:
+        context = self._context(sender, self._state.local_key)
+        signed = self._cipher.unseal(context, box)
+        if signed is None:
             return None
-        try:
-            padded = cipher.decrypt(box[:NONCE_BYTES], box[NONCE_BYTES:], None)
-        except (InvalidTag, ValueError):
+        padded = signed[SIGNATURE_BYTES:]
+        if not is_valid_signature(sender, signed[:SIGNATURE_BYTES], context + padded):
             return None
         return try_decode(padded.rstrip(b"\0")[:-1], _Hint)
 
-    def _derive_cipher(
-        self, sender: AuthorKey, recipient: AuthorKey
-    ) -> ChaCha20Poly1305 | None:
-        """
-        Derive the cipher for typing hints from one device to another.
-
-        Returns None if the other device's public key is invalid.
-        """
-        other = recipient if sender == self._state.local_key else sender
-        try:
-            converted = crypto_sign_ed25519_pk_to_curve25519(other)
-            public_key = X25519PublicKey.from_public_bytes(converted)
-            shared = self._state.author.exchange_key().exchange(public_key)
-        except (CryptoError, ValueError):
-            return None
+    def _context(self, sender: AuthorKey, recipient: AuthorKey) -> bytes:
         roster = self._people.roster
-        team = roster.team.id if roster else b""
-        purpose = KEY_DOMAIN + sender + recipient + team
-        return ChaCha20Poly1305(HKDF(SHA256(), KEY_BYTES, None, purpose).derive(shared))
+        team = roster.team.id if roster else bytes(32)
+        return DOMAIN + sender + recipient + team

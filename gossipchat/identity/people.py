@@ -26,6 +26,7 @@ from gossipchat.errors import (
     short_repr,
 )
 from gossipchat.identity.claims import MIN_SUFFIX_DIGITS, Claim, ClaimIndex, ClaimRank
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.handles import (
     ID_PATTERN,
     SUFFIX_SEPARATOR,
@@ -123,6 +124,8 @@ class People:
         stored: The persisted records.
         roster: The team's roster, or None outside a team.
         person: In a team, the person whom this device belongs to.
+        encryption_key: This device's public encryption key. Outside a team, it is
+            published with the names of local people.
 
     Attributes:
         owner: The ID of this node's own person, which all of their devices share.
@@ -137,11 +140,13 @@ class People:
         *,
         roster: TeamRoster | None = None,
         person: PersonId | None = None,
+        encryption_key: SignedEncryptionKey | None = None,
     ) -> None:
         derived = person_id(local_key, OWNER)
         self.owner = person or derived
         self.linked_to = None if self.owner == derived else self.owner
         self._local_key = local_key
+        self._encryption_key = encryption_key if roster is None else None
         self._team = None if roster is None else RosterIndex(roster)
         self._records: dict[PersonId, PersonRecord] = {}
         self._people: dict[PersonId, Person] = {}
@@ -303,6 +308,41 @@ class People:
     def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's current devices. An unknown person has none."""
         return self.get(id).devices
+
+    def encryption_keys_of(self, *ids: PersonId) -> dict[AuthorKey, bytes]:
+        """
+        Return the public encryption keys of some people's current devices.
+
+        A device that has not signed an encryption key is left out.
+        """
+        return {
+            device: key
+            for id in ids
+            for device in self.devices_of(id)
+            if (key := self.encryption_key_of(device, self.published_key_of(id)))
+        }
+
+    def encryption_key_of(
+        self, device: AuthorKey, published: SignedEncryptionKey | None
+    ) -> bytes | None:
+        """
+        Return a device's public encryption key, or None if it is unknown.
+
+        In a team, the key comes from the roster. Otherwise it is ``published``, if the
+        device has signed that.
+        """
+        if self._team is not None:
+            return self._team.encryption_keys.get(device)
+        if published is not None and published.is_signed_by(device):
+            return published.key
+        return None
+
+    def published_key_of(self, id: PersonId) -> SignedEncryptionKey | None:
+        """Return the unverified encryption key that came with a person's name."""
+        if id == self.owner:
+            return self._encryption_key
+        record = self._records.get(id)
+        return None if record is None else record.statement.encryption_key
 
     def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
         """Return a person's devices that are no longer on the team's roster."""
@@ -917,7 +957,9 @@ class People:
 
     def _issue(self, statement: NameStatement) -> None:
         id = self.person_on(self._local_key, statement.account)
-        statement = replace(statement, person=self.linked_to)
+        statement = replace(
+            statement, person=self.linked_to, encryption_key=self._encryption_key
+        )
         known = self._records.get(id)
         self._put(self._updated_record(known, self._local_key, statement))
         self._unpublished[id] = None

@@ -30,6 +30,7 @@ class RosterIndex:
         roster: The roster.
         first_devices: For each person who has or had a device, the key that their ID is
             derived from.
+        encryption_keys: The public encryption key of each current device.
     """
 
     def __init__(self, roster: TeamRoster) -> None:
@@ -44,7 +45,10 @@ class RosterIndex:
             self.first_devices[person] = former.proof.first
             self._former_devices.setdefault(person, []).append(device)
             self._former_users.setdefault(device, person)
+        self.encryption_keys: dict[AuthorKey, bytes] = {}
         for person, listed in roster.people.items():
+            for proof in listed.devices:
+                self.encryption_keys[proof.device] = proof.consent.key
             if listed.devices:
                 self.first_devices[person] = listed.devices[0].first
 

@@ -8,6 +8,7 @@ from typing import Annotated
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.errors import UsageError
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.handles import validate_display_name, validate_handle
 from gossipchat.identity.person import (
     OWNER,
@@ -44,6 +45,8 @@ class NameStatement(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_renamed: bool = False
     """Whether the handle differs from the one that the person started with."""
     is_removed: bool = False
+    encryption_key: SignedEncryptionKey | None = None
+    """Outside a team, the encryption key of the signing device."""
 
     def encode(self) -> bytes:
         """Return the statement as the body of an entry."""

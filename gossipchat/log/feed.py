@@ -24,12 +24,11 @@ import hmac
 import struct
 from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
-from hashlib import sha256, sha512
+from hashlib import sha256
 from operator import attrgetter
 from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Struct
 from msgspec.structs import replace
 
@@ -464,11 +463,6 @@ class Author:
     def signing_key(self) -> Ed25519PrivateKey:
         """This node's private identity key, for signing data other than log batches."""
         return self._key
-
-    def exchange_key(self) -> X25519PrivateKey:
-        """Convert the identity key to an X25519 key (RFC 8032, section 5.1.5)."""
-        scalar = sha512(self._key.private_bytes_raw()).digest()[:32]
-        return X25519PrivateKey.from_private_bytes(scalar)
 
     def start_new_epoch(self, other_tip: bytes) -> None:
         """

@@ -20,6 +20,7 @@ from gossipchat.membership.members import LocalNode
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.transport import Transport
 from gossipchat.node import team_files
+from gossipchat.node.data_dir import read_encryption_key
 from gossipchat.node.default_handle import default_handle, personal_login
 from gossipchat.node.settings import NodeSettings
 from gossipchat.peer import Peer
@@ -127,6 +128,7 @@ def make_peer(
         stored,
         random_bytes=os.urandom,
         log=replication,
+        encryption_key=read_encryption_key(settings.data_dir),
         roster=roster,
         person=team.person if team else None,
     )

@@ -10,11 +10,12 @@ import os
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-from msgspec import Struct, convert
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
+from msgspec import Meta, Struct, convert
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
@@ -40,6 +41,8 @@ log = Logger()
 
 WRITE_DELAY = 1.0
 """Seconds for which changes to the member list are collected before being written."""
+
+_PrivateKey = Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 def lock_data_dir(path: Path) -> int:
@@ -72,32 +75,33 @@ def lock_data_dir(path: Path) -> int:
 
 def read_identity(data_dir: Path | None) -> Ed25519PrivateKey:
     """
-    Load the node's identity key, generating and saving one on first use.
+    Load the node's identity key, generating and saving both of its keys on first use.
 
     A member without a data directory gets a new key every time.
     """
     if data_dir is None:
         return Ed25519PrivateKey.generate()
-    path = data_dir / "identity.json"
-    try:
-        if not path.exists():
-            write_identity(data_dir, Ed25519PrivateKey.generate())
-        restrict_to_owner(path)
-        saved = json.loads(path.read_bytes())
-        return Ed25519PrivateKey.from_private_bytes(convert(saved["ed25519"], bytes))
-    except OSError as exc:
-        raise _unusable_directory_error(data_dir, exc) from None
-    except (ValueError, KeyError, TypeError):
-        raise StoreError(
-            f"{path} is not a valid identity file; restore it from a backup, or move"
-            " it aside to start this node with a new identity"
-        ) from None
+    return Ed25519PrivateKey.from_private_bytes(_read_private_key(data_dir, "ed25519"))
 
 
-def write_identity(data_dir: Path, key: Ed25519PrivateKey) -> None:
-    """Durably save a node's identity key, or raise ``OSError``."""
-    content = msgspec.json.encode({"ed25519": key.private_bytes_raw()})
-    replace_file(data_dir / "identity.json", content + b"\n", sync=True)
+def read_encryption_key(data_dir: Path | None) -> X25519PrivateKey:
+    """Load the node's private encryption key, like ``read_identity``."""
+    if data_dir is None:
+        return X25519PrivateKey.generate()
+    return X25519PrivateKey.from_private_bytes(_read_private_key(data_dir, "x25519"))
+
+
+def write_identity(
+    data_dir: Path, key: Ed25519PrivateKey, encryption_key: X25519PrivateKey
+) -> None:
+    """Durably save a node's private keys, or raise ``OSError``."""
+    keys = {
+        "ed25519": key.private_bytes_raw(),
+        "x25519": encryption_key.private_bytes_raw(),
+    }
+    replace_file(
+        data_dir / "identity.json", msgspec.json.encode(keys) + b"\n", sync=True
+    )
 
 
 def read_keyring(path: Path, is_ours: bool) -> keyring.KeyRing:
@@ -393,6 +397,27 @@ def replace_file(path: Path, content: bytes, sync: bool = False) -> None:
         raise
     if sync:
         sync_directory(path.parent)
+
+
+def _read_private_key(data_dir: Path, algorithm: str) -> bytes:
+    path = data_dir / "identity.json"
+    try:
+        if not path.exists():
+            write_identity(
+                data_dir, Ed25519PrivateKey.generate(), X25519PrivateKey.generate()
+            )
+        restrict_to_owner(path)
+        saved = json.loads(path.read_bytes())
+        key: bytes = convert(saved[algorithm], _PrivateKey)
+    except OSError as exc:
+        raise _unusable_directory_error(data_dir, exc) from None
+    except (ValueError, KeyError, TypeError):
+        raise StoreError(
+            f"{path} is not a valid identity file, or is from an earlier version;"
+            " restore it from a backup, or move it aside to start this node with a"
+            " new identity"
+        ) from None
+    return key
 
 
 def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> None:

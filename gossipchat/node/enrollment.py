@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.errors import (
@@ -38,7 +39,12 @@ from gossipchat.net.addresses import canonical_ip
 from gossipchat.node.accounts import Accounts
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.auto_listen import write_listen_address
-from gossipchat.node.data_dir import replace_file, write_identity, write_json
+from gossipchat.node.data_dir import (
+    read_encryption_key,
+    replace_file,
+    write_identity,
+    write_json,
+)
 from gossipchat.node.data_switch import next_former_directory, stage_switch
 from gossipchat.node.join_client import JoinClient
 from gossipchat.node.member import RunningMember
@@ -65,6 +71,7 @@ from gossipchat.team.join_messages import (
     JoinInquiry,
     JoinOffer,
     derive_device_key,
+    derive_encryption_key,
 )
 from gossipchat.team.joiner import apply_to_join, found_team, verify_approval
 from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
@@ -166,7 +173,10 @@ class Enrollment:
 
         recovery_key = Ed25519PrivateKey.generate()
         identity = node.transport.identity
-        stored = found_team(recovery_key, identity, name=name, handle=handle)
+        encryption_key = read_encryption_key(self._data_dir)
+        stored = found_team(
+            recovery_key, identity, encryption_key, name=name, handle=handle
+        )
         with self._exclusively():
             with stage_switch(self._data_dir, replaces_identity=False) as staging:
                 content = format_recovery_key(recovery_key).encode()
@@ -207,6 +217,9 @@ class Enrollment:
         self._require_free_to_join(code, may_leave=may_leave)
         transport = self._node.transport
         key = derive_device_key(transport.identity, code)
+        encryption_key = derive_encryption_key(
+            read_encryption_key(self._data_dir), code
+        )
         client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
 
         with self._exclusively():
@@ -214,7 +227,7 @@ class Enrollment:
             offer = await client.request(lambda _: inquiry, JoinOffer)
             # Someone may have joined this node's own team during the wait.
             self._require_free_to_join(code, may_leave=may_leave)
-            application = partial(apply_to_join, offer, key, handle)
+            application = partial(apply_to_join, offer, key, encryption_key, handle)
             approval = await client.request(application, JoinApproval)
             try:
                 stored = await transport.in_thread(
@@ -230,7 +243,8 @@ class Enrollment:
             # A linked device gets its person's name from the other devices.
             name = None if offer.person else replace(self._owner_name(), handle=handle)
             with stage_switch(self._data_dir, replaces_identity=True) as staging:
-                self._write_owner(staging, key, stored.person, name)
+                write_identity(staging, key, encryption_key)
+                self._write_owner(staging, stored.person, name)
                 write_team(staging, stored)
                 write_first_contacts(staging, contacts)
                 self._write_network_settings(
@@ -262,7 +276,8 @@ class Enrollment:
             key = Ed25519PrivateKey.generate()
             with stage_switch(self._data_dir, replaces_identity=True) as staging:
                 owner = person_id(public_key_of(key), OWNER)
-                self._write_owner(staging, key, owner, self._owner_name())
+                write_identity(staging, key, X25519PrivateKey.generate())
+                self._write_owner(staging, owner, self._owner_name())
             self._restart(is_alone=True)
         return Departure(needs_removal=needs_removal, former_data=former_data)
 
@@ -345,13 +360,8 @@ class Enrollment:
         return OwnerName(handle=owner.handle, display_name=owner.name)
 
     def _write_owner(
-        self,
-        staging: Path,
-        key: Ed25519PrivateKey,
-        person: PersonId,
-        name: OwnerName | None,
+        self, staging: Path, person: PersonId, name: OwnerName | None
     ) -> None:
-        write_identity(staging, key)
         if name is not None:
             write_owner_name(staging, name)
         if self._chat is not None:

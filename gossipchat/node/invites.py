@@ -193,7 +193,7 @@ class InviteManager:
         if isinstance(message, JoinDenial):
             self._member.transport.counters["joins.denied"] += 1
         key = self._member.transport.identity
-        response = request.respond(message, key, os.urandom)
+        response = request.respond(message, key)
         if len(response) > MAX_INVITE_REPLY_BYTES:
             raise DecodeError(
                 "join response",

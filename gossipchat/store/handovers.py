@@ -234,11 +234,14 @@ class SharedItemTables:
         self, request: FindUnsharedKeys, batch: Batch, seq: int
     ) -> Iterator[SharedItem]:
         envelope = try_decode(batch.entries()[seq - batch.first].body, Envelope)
-        if envelope is None or request.devices <= envelope.keys.keys():
+        if envelope is None:
+            return
+        lacking = request.devices - envelope.readers_among(request.devices)
+        if not lacking:
             return
         signed_id = batch.signed.entry(seq)
         key, holders = self._message_key(message_key_name(signed_id, envelope.sum))
-        if request.devices.difference(envelope.keys, holders):
+        if lacking.difference(holders):
             key = key or request.key_of(signed_id.author, envelope)
             if key:
                 yield message_key_item(signed_id, key)

@@ -426,7 +426,8 @@ class RoomKeyTables:
         self, request: FindRoomKeys, author: AuthorKey, room_key: RoomKey
     ) -> bytes:
         """Return a key that we have and the recipient lacks, or else empty bytes."""
-        lacking = request.recipient.devices.difference(room_key.envelope.keys)
+        devices = request.recipient.devices
+        lacking = devices - room_key.envelope.readers_among(devices)
         secret, holders = self._secret(request.room, room_key.envelope.sum)
         if lacking <= holders:
             return b""

@@ -6,14 +6,13 @@ A join takes two round trips. Each is independent, and can be repeated:
 1. ``JoinInquiry`` and ``JoinOffer``. The joiner learns whether the code is valid, and
    which team and person its device has to consent to. Nothing changes.
 2. ``JoinApplication`` and ``JoinApproval``. The inviter uses up the invite and signs
-the
-   device's key.
+   the device's key.
 
 A request is encrypted under the code's secret, which proves to the inviter that the
-joiner has the code. A response is encrypted to a one-time key from the request, and is
-signed by the device that the code names. Members that forward these messages therefore
-cannot read or alter them, and even someone who has seen the code cannot pose as the
-inviter.
+joiner has the code. A response is sealed with HPKE for a one-time key from the request,
+and is signed by the device that the code names. Members that forward these messages
+therefore cannot read or alter them, and even someone who has seen the code cannot pose
+as the inviter.
 """
 
 from collections.abc import Callable
@@ -26,7 +25,6 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import (
     X25519PrivateKey,
-    X25519PublicKey,
 )
 from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -34,6 +32,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from msgspec import Meta, Struct, msgpack
 
 from gossipchat.errors import DecodeError
+from gossipchat.identity.encryption_keys import SignedEncryptionKey, seal, unseal
 from gossipchat.identity.person import CheckedPersonId
 from gossipchat.identity.roster.statements import (
     MAX_NAME_CHARACTERS,
@@ -100,7 +99,7 @@ class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):
     """A joining device's request to redeem an invite and be added to the roster."""
 
     device: Key
-    consent: _Signature
+    consent: SignedEncryptionKey
     handle: _Name
     signature: _Signature
     """The device's signature on ``application_claim``. The ``consent`` signature is
@@ -159,10 +158,16 @@ def derive_device_key(identity: Ed25519PrivateKey, code: JoinCode) -> Ed25519Pri
     inviter could trick a newcomer into consenting to be one of the inviter's own
     devices, and later get the newcomer's key barred by removing that device.
     """
-    material = identity.private_bytes_raw() + code.secret
-    purpose = _DEVICE_DOMAIN + code.inviter + bytes([code.is_for_device])
-    seed = _derive(material, purpose)
+    seed = _derive_for_team(identity.private_bytes_raw(), code)
     return Ed25519PrivateKey.from_private_bytes(seed)
+
+
+def derive_encryption_key(
+    current: X25519PrivateKey, code: JoinCode
+) -> X25519PrivateKey:
+    """Derive a node's new encryption key, in the same way as its new identity key."""
+    seed = _derive_for_team(current.private_bytes_raw(), code)
+    return X25519PrivateKey.from_private_bytes(seed)
 
 
 def application_claim(team: Team, header: bytes, handle: str) -> bytes:
@@ -205,8 +210,9 @@ class JoinExchange:
         Raises:
             DecodeError: This is not the inviter's response to this request.
         """
-        cipher = _response_cipher(self._reply_key, response[:KEY_BYTES], self._request)
-        plaintext = _decrypt(cipher, response[KEY_BYTES:])
+        plaintext = unseal(self._reply_key, _response_context(self._request), response)
+        if plaintext is None:
+            raise DecodeError("join response", len(response), "a valid tag")
         inviter = AuthorKey(plaintext[:KEY_BYTES])
         signature = plaintext[KEY_BYTES : KEY_BYTES + SIGNATURE_BYTES]
         body = plaintext[KEY_BYTES + SIGNATURE_BYTES :]
@@ -255,26 +261,30 @@ class EncryptedJoinRequest(Struct, frozen=True):
         message: JoinerMessage = _decode(_REQUEST_DECODER, plaintext)
         return message
 
-    def respond(
-        self, message: InviterMessage, key: Ed25519PrivateKey, random_bytes: RandomBytes
-    ) -> bytes:
+    def respond(self, message: InviterMessage, key: Ed25519PrivateKey) -> bytes:
         """
         Sign and encrypt a response.
 
         Raises:
             DecodeError: The request's one-time key is invalid.
         """
-        one_time_key = X25519PrivateKey.from_private_bytes(random_bytes(KEY_BYTES))
         reply_key = self.header[INVITE_ID_BYTES:]
-        cipher = _response_cipher(one_time_key, reply_key, self.encoded)
         body = msgpack.encode(message)
         signature = key.sign(_response_claim(self.encoded, body))
-        ciphertext = cipher.encrypt(_NONCE, public_key_of(key) + signature + body, None)
-        return one_time_key.public_key().public_bytes_raw() + ciphertext
+        plaintext = public_key_of(key) + signature + body
+        response = seal(reply_key, _response_context(self.encoded), plaintext)
+        if response is None:
+            raise DecodeError("join request", reply_key, "an X25519 key")
+        return response
 
 
 def _derive(material: bytes, purpose: bytes) -> bytes:
     return HKDF(SHA256(), length=KEY_BYTES, salt=None, info=purpose).derive(material)
+
+
+def _derive_for_team(private_key: bytes, code: JoinCode) -> bytes:
+    purpose = _DEVICE_DOMAIN + code.inviter + bytes([code.is_for_device])
+    return _derive(private_key + code.secret, purpose)
 
 
 def _request_cipher(secret: bytes, inviter: bytes, header: bytes) -> ChaCha20Poly1305:
@@ -283,15 +293,8 @@ def _request_cipher(secret: bytes, inviter: bytes, header: bytes) -> ChaCha20Pol
     return ChaCha20Poly1305(_derive(secret, _REQUEST_DOMAIN + inviter + header))
 
 
-def _response_cipher(
-    private_key: X25519PrivateKey, public_key: bytes, request: bytes
-) -> ChaCha20Poly1305:
-    try:
-        shared = private_key.exchange(X25519PublicKey.from_public_bytes(public_key))
-    except ValueError:
-        raise DecodeError("join message", public_key, "an X25519 key") from None
-    purpose = _RESPONSE_DOMAIN + sha256(request).digest()
-    return ChaCha20Poly1305(_derive(shared, purpose))
+def _response_context(request: bytes) -> bytes:
+    return _RESPONSE_DOMAIN + sha256(request).digest()
 
 
 def _response_claim(request: bytes, body: bytes) -> bytes:

@@ -1,6 +1,7 @@
 """Build the statements with which a device starts or joins a team."""
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER, PersonId, person_id
@@ -24,12 +25,17 @@ from gossipchat.team.stored import StoredTeam
 
 
 def found_team(
-    recovery_key: Ed25519PrivateKey, key: Ed25519PrivateKey, *, name: str, handle: str
+    recovery_key: Ed25519PrivateKey,
+    key: Ed25519PrivateKey,
+    encryption_key: X25519PrivateKey,
+    *,
+    name: str,
+    handle: str,
 ) -> StoredTeam:
-    """Create a team whose owner uses the device with the given key."""
+    """Create a team whose owner uses the device with the given keys."""
     recovery_public_key = public_key_of(recovery_key)
     team = Team.from_recovery_key(recovery_public_key)
-    proof = prove_first_device(team, key)
+    proof = prove_first_device(team, key, encryption_key)
     grant = sign_grant(
         evaluate(team, []),
         recovery_key,
@@ -49,7 +55,11 @@ def found_team(
 
 
 def apply_to_join(
-    offer: JoinOffer, key: Ed25519PrivateKey, handle: str, header: bytes
+    offer: JoinOffer,
+    key: Ed25519PrivateKey,
+    encryption_key: X25519PrivateKey,
+    handle: str,
+    header: bytes,
 ) -> JoinApplication:
     """
     Build a device's signed request to join the team that an inviter has described.
@@ -59,7 +69,7 @@ def apply_to_join(
     team = Team.from_recovery_key(offer.recovery_public_key)
     return JoinApplication(
         device=public_key_of(key),
-        consent=sign_consent(team, key, _person_for(offer, key)),
+        consent=sign_consent(team, key, encryption_key, _person_for(offer, key)),
         handle=handle,
         signature=key.sign(application_claim(team, header, handle)),
     )

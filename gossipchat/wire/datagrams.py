@@ -101,7 +101,7 @@ class TypingDatagram(ArrayMessage, frozen=True, tag=5):
     """An encrypted typing indicator. See ``chat.typing_hints``."""
 
     box: Annotated[bytes, Meta(max_length=512)]
-    """A nonce, followed by the hint, encrypted for the recipient."""
+    """The signed hint, sealed for the recipient."""
 
 
 class TransferCall(ArrayMessage, frozen=True, tag=6):

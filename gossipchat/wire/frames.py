@@ -84,7 +84,7 @@ one statement."""
 SIGNED_KEY_BYTES = 160
 
 FINGERPRINT_BYTES = 16
-"""Length of the key prefix by which an invite code names the inviter's device."""
+"""Length of the key prefix by which invite codes and envelopes name a device."""
 
 MAX_INVITE_QUERY_BYTES = 1024
 MAX_INVITE_REPLY_BYTES = 1_000_000

@@ -48,6 +48,7 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
+from simulator.encryption import encryption_key_for
 from tests.inline_chat import (
     InlineExecutor,
     InlineReactor,
@@ -219,6 +220,7 @@ class RunningDevice(ChatNode):
             stored,
             random_bytes=os.urandom,
             log=replication,
+            encryption_key=encryption_key_for(device.identity),
             roster=device.roster,
             person=device.person,
         )

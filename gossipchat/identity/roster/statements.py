@@ -10,9 +10,11 @@ from typing import Annotated, NewType
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec import Meta, Struct, msgpack
 
 from gossipchat.errors import DecodeError, UsageError
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.person import OWNER, CheckedPersonId, PersonId, person_id
 from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
 from gossipchat.log.chains import CutoffTip
@@ -127,14 +129,14 @@ class DeviceProof(Struct, frozen=True, array_like=True):
     The endorsements form a chain from the person's first device to this one, so an
     admin cannot pass off a key as someone else's device. The consent is the device's
     own signature. It prevents a member from listing a colleague's device as their own
-    and then removing it.
+    and then removing it, and it also covers the device's encryption key.
     """
 
     first: _Key
     endorsements: Annotated[
         tuple[DeviceEndorsement, ...], Meta(max_length=MAX_ENDORSEMENTS)
     ]
-    consent: _Signature
+    consent: SignedEncryptionKey
 
     @property
     def person(self) -> PersonId:
@@ -313,15 +315,23 @@ def public_key_of(key: Ed25519PrivateKey) -> AuthorKey:
     return AuthorKey(key.public_key().public_bytes_raw())
 
 
-def sign_consent(team: Team, key: Ed25519PrivateKey, person: PersonId) -> bytes:
-    """Agree, as a device, to belong to a person in a team."""
-    return key.sign(_claim(_CONSENT_DOMAIN, team.id, person, public_key_of(key)))
+def sign_consent(
+    team: Team,
+    key: Ed25519PrivateKey,
+    encryption_key: X25519PrivateKey,
+    person: PersonId,
+) -> SignedEncryptionKey:
+    """Agree, as a device with an encryption key, to belong to a person in a team."""
+    claim = _claim(_CONSENT_DOMAIN, team.id, person, public_key_of(key))
+    return SignedEncryptionKey.sign(key, encryption_key, context=claim)
 
 
-def prove_first_device(team: Team, key: Ed25519PrivateKey) -> DeviceProof:
+def prove_first_device(
+    team: Team, key: Ed25519PrivateKey, encryption_key: X25519PrivateKey
+) -> DeviceProof:
     """Return the proof with which a device joins a team as a new person."""
     device = public_key_of(key)
-    consent = sign_consent(team, key, person_id(device, OWNER))
+    consent = sign_consent(team, key, encryption_key, person_id(device, OWNER))
     return DeviceProof(first=device, endorsements=(), consent=consent)
 
 
@@ -330,7 +340,7 @@ def endorse_device(
     key: Ed25519PrivateKey,
     own_proof: DeviceProof,
     device: AuthorKey,
-    consent: bytes,
+    consent: SignedEncryptionKey,
 ) -> DeviceProof:
     """
     Return a proof that a new device belongs to the same person as the signing device.
@@ -424,4 +434,4 @@ def _is_valid_proof(team_id: bytes, proof: DeviceProof) -> bool:
             return False
         endorser = endorsement.device
     claim = _claim(_CONSENT_DOMAIN, team_id, proof.person, proof.device)
-    return is_valid_signature(proof.device, proof.consent, claim)
+    return proof.consent.is_signed_by(proof.device, context=claim)

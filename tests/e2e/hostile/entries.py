@@ -31,7 +31,7 @@ from gossipchat.chat.bodies import (
     MessageKind,
     SendableBody,
 )
-from gossipchat.chat.encryption import Envelope, MessageCipher, NodeCipher, RoomKey
+from gossipchat.chat.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.entries import (
     MAX_TEXT_BYTES,
     AuthorIntroduction,
@@ -44,6 +44,7 @@ from gossipchat.chat.presence_types import Profile, SessionState
 from gossipchat.chat.room_roster import RoomStatement
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
 from gossipchat.files.reference import MAX_FILE_BYTES
+from gossipchat.identity.encryption_keys import Readers
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
@@ -59,6 +60,7 @@ from gossipchat.log.entry import (
 )
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 from gossipchat.types import AuthorKey, EntryId, NodeName, Reference, RoomName
+from tests.ciphers import cipher_of, published_key_of
 from tests.e2e.hostile.values import costly_text
 from tests.room_statements import create_room, entry_of, sign_under
 
@@ -111,6 +113,8 @@ class Target(NamedTuple):
     """The node under attack."""
 
     key: AuthorKey
+    readers: Readers
+    """The node's public encryption key."""
     messages: Sequence[Reference]
     """Honest messages, which the attackers try to edit and delete."""
 
@@ -134,7 +138,8 @@ class Attacker:
         self.rng = rng
         self._author = self._new_author()
         self.key = self._author.feed.author
-        self._cipher = NodeCipher(self._author, rng.randbytes)
+        self._cipher = cipher_of(self.signing_key)
+        self._published_key = published_key_of(self.signing_key)
         self._register_seqs = count(2, REGISTER_ENTRIES)
         self._accounts = [OWNER]
         self._deletion_key = rng.randbytes(DELETION_KEY_BYTES)
@@ -291,6 +296,7 @@ class Attacker:
             handle=self.rng.choice(["mallory", f"m{self._word()}"]),
             name=self._word(min(size, 24)),
             kind=PersonKind.OWNER if account == OWNER else self.rng.choice(other_kinds),
+            encryption_key=self._published_key,
         )
         return statement.encode()
 
@@ -352,13 +358,13 @@ class Attacker:
         """Return a direct message that opens a new conversation with the target."""
         recipient = person_id(self.target.key, OWNER)
         payload = replace(self._payload(MessageKind.SAY, size), to=recipient)
-        return self._cipher.encrypt(msgpack.encode(payload), [self.target.key])
+        return self._cipher.encrypt(msgpack.encode(payload), self.target.readers)
 
     def handover(self, size: int) -> bytes:
         """
         Return a key-sharing entry that treats the target as the attacker's own device.
         """
-        return self._cipher.encrypt(self.rng.randbytes(size), [self.target.key])
+        return self._cipher.encrypt(self.rng.randbytes(size), self.target.readers)
 
     def room_message(self, size: int) -> bytes:
         """Return a message in the private room that the target is invited to."""
@@ -380,7 +386,7 @@ class Attacker:
         room = self.rng.choice([self._room.id, self.rng.randbytes(32)])
         count = min(size // 34, MAX_ROOM_KEYS_PER_ENTRY)
         keys = [self.rng.randbytes(32) for _ in range(count)]
-        return write_room_keys(self._cipher, room, keys, [self.target.key]).body
+        return write_room_keys(self._cipher, room, keys, self.target.readers).body
 
     def room_snapshot(self, size: int) -> bytes:
         """
@@ -495,7 +501,7 @@ class Attacker:
         for _ in range(topics):
             parts.append(RoomSnapshot(topic=costly_text(self.rng, 10_000)))
         snapshots = [
-            self._cipher.make_envelope(room_id, [self.target.key], plaintext)[1]
+            self._cipher.make_envelope(room_id, self.target.readers, plaintext)[1]
             for plaintext in map(msgpack.encode, parts)
         ]
         invitation = sign_under(
@@ -512,7 +518,7 @@ class Attacker:
     def _new_room_key(self, pad: int = 1) -> tuple[bytes, RoomKey]:
         room = self._room
         secret, envelope = self._cipher.make_envelope(
-            room.id, [self.target.key], b"", pad
+            room.id, self.target.readers, b"", pad
         )
         return secret, RoomKey(room=room.id, by=room.creation.id, envelope=envelope)
 

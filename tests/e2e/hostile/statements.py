@@ -16,6 +16,7 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.net.connections import team_key
 from gossipchat.types import NodeName
 from gossipchat.wire import frames
+from simulator.encryption import encryption_key_for
 from tests.e2e.harness import NodeProcess
 from tests.e2e.hostile.link import RawLink
 from tests.teams import TeamBuilder
@@ -40,7 +41,7 @@ class HostileSigner:
         """
         team = self._team.team
         key = Ed25519PrivateKey.generate()
-        consent = sign_consent(team, key, self._proof.person)
+        consent = sign_consent(team, key, encryption_key_for(key), self._proof.person)
         return FormerDevice(
             proof=endorse_device(
                 team, self._key, self._proof, public_key_of(key), consent

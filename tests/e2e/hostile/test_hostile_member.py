@@ -19,6 +19,7 @@ import pytest
 
 from gossipchat.chat.entries import EntryKind
 from gossipchat.log.batch import Batch
+from gossipchat.node.data_dir import read_encryption_key
 from gossipchat.types import EntryId, Reference
 from gossipchat.wire.keyring import format_key
 from tests.e2e.faults.attackers import in_background
@@ -242,7 +243,13 @@ class HonestTeam:
     def target(self) -> Target:
         """Return what an attacker can learn about Anna's node."""
         ids = [EntryId.parse(id) for id in self._sent[SHARED_ROOM]]
-        return Target(key=ids[0].author, messages=list(map(Reference, ids)))
+        key = ids[0].author
+        public_key = read_encryption_key(self.anna.data_dir).public_key()
+        return Target(
+            key=key,
+            readers={key: public_key.public_bytes_raw()},
+            messages=list(map(Reference, ids)),
+        )
 
     def chat(self, text: str) -> None:
         """Have both users send a public, a private and a direct message."""

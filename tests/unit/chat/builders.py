@@ -31,6 +31,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
+from simulator.encryption import encryption_key_for
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)
@@ -190,6 +191,7 @@ class FakeChatNode:
             stored=events.StoredChat(**(stored or {})),
             random_bytes=os.urandom,
             log=log,
+            encryption_key=encryption_key_for(key),
         )
 
     def start(self) -> "FakeChatNode":

@@ -1,8 +1,11 @@
 """Tests for addressing and encrypting direct messages."""
 
 import os
+from hashlib import sha512
+from random import Random
 
 import pytest
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
@@ -21,24 +24,28 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.chat.encryption import DIRECT_CONTEXT, NodeCipher
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
+from gossipchat.effects import RequestRejected
 from gossipchat.errors import RefusedError
+from gossipchat.identity.encryption_keys import seal
 from gossipchat.identity.person import AccountId, PersonKind
+from gossipchat.identity.statements import NameStatement
 from gossipchat.log.feed import Author
-from gossipchat.types import AuthorKey, EntryId, Reference
+from gossipchat.types import EntryId, Reference
+from simulator.encryption import seal_with
+from tests.ciphers import cipher_of, published_key_of, readers
 from tests.unit.chat.builders import (
     ANN,
     BOB,
     CARL,
     FakeChatNode,
     key_of,
+    of_type,
     owner_of,
     raw_entry,
     say,
 )
 
-ANN_CIPHER, BOB_CIPHER, CARL_CIPHER = (
-    NodeCipher(Author(key, 1), os.urandom) for key in (ANN, BOB, CARL)
-)
+ANN_CIPHER, BOB_CIPHER, CARL_CIPHER = map(cipher_of, (ANN, BOB, CARL))
 ANN_KEY, BOB_KEY, CARL_KEY = map(key_of, (ANN, BOB, CARL))
 ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
 TARGET = Reference(EntryId(ANN_KEY, 7, 3), hlc=1)
@@ -116,7 +123,7 @@ def test_room_only_message_type_is_neither_sent_nor_shown_as_a_direct_message(
     assert "direct message" in ann.rejection(body, ANN_AND_BOB)
 
     plaintext = encode(MessagePayload(body=body, to=bob.owner))
-    encrypted = ANN_CIPHER.encrypt(plaintext, [BOB_KEY])
+    encrypted = ANN_CIPHER.encrypt(plaintext, readers(BOB))
     entry = raw_entry(EntryKind.DIRECT_MESSAGE, encrypted)
     bob.receive(Author(ANN, 1).compose([entry]))
     assert bob.messages == []
@@ -176,38 +183,71 @@ def test_ciphertext_reveals_only_the_approximate_length(
     shortest: int, longest: int
 ) -> None:
     def encrypted_size(length: int) -> int:
-        return len(ANN_CIPHER.encrypt(bytes(length), [BOB_KEY]))
+        return len(ANN_CIPHER.encrypt(bytes(length), readers(BOB)))
 
     assert encrypted_size(shortest) == encrypted_size(longest)
     assert encrypted_size(longest) < encrypted_size(longest + 1)
 
 
 def test_every_device_of_sender_and_recipient_can_decrypt_a_direct_message() -> None:
-    body = ANN_CIPHER.encrypt(b"psst", [BOB_KEY, CARL_KEY])
+    body = ANN_CIPHER.encrypt(b"psst", readers(BOB, CARL))
     for cipher in (ANN_CIPHER, BOB_CIPHER, CARL_CIPHER):
         assert cipher.decrypt(ANN_KEY, body) == b"psst"
 
 
 def test_decryption_fails_if_the_reader_author_or_ciphertext_is_wrong() -> None:
-    body = ANN_CIPHER.encrypt(b"psst", [BOB_KEY])
+    body = ANN_CIPHER.encrypt(b"psst", readers(BOB))
     assert CARL_CIPHER.decrypt(ANN_KEY, body) == b""
     assert BOB_CIPHER.decrypt(CARL_KEY, body) == b""
     for at, byte in enumerate(body):
         modified = body[:at] + bytes([byte ^ 1]) + body[at + 1 :]
-        readers = (ANN_CIPHER, BOB_CIPHER)
-        assert not all(cipher.decrypt(ANN_KEY, modified) for cipher in readers), at
+        ciphers = (ANN_CIPHER, BOB_CIPHER)
+        assert not all(cipher.decrypt(ANN_KEY, modified) for cipher in ciphers), at
 
 
 def test_node_can_encrypt_to_itself_but_not_to_a_small_order_key() -> None:
-    assert ANN_CIPHER.decrypt(ANN_KEY, ANN_CIPHER.encrypt(b"psst", [])) == b"psst"
-    _, envelope = ANN_CIPHER.make_envelope(DIRECT_CONTEXT, [BOB_KEY], b"psst")
+    assert ANN_CIPHER.decrypt(ANN_KEY, ANN_CIPHER.encrypt(b"psst", {})) == b"psst"
+    _, envelope = ANN_CIPHER.make_envelope(DIRECT_CONTEXT, readers(BOB), b"psst")
     for number in (0, 1, 2**255 - 20):
-        small = AuthorKey(number.to_bytes(32, "little"))
-        assert not BOB_CIPHER.decrypt(ANN_KEY, encode(replace(envelope, pen=small)))
+        small = number.to_bytes(32, "little")
+        sealed = {id: small + secret[32:] for id, secret in envelope.sealed.items()}
+        assert not BOB_CIPHER.decrypt(ANN_KEY, encode(replace(envelope, sealed=sealed)))
         with pytest.raises(RefusedError):
-            ANN_CIPHER.encrypt(b"psst", [small])
+            ANN_CIPHER.encrypt(b"psst", {BOB_KEY: small})
+
+
+def test_identity_key_does_not_decrypt_without_the_encryption_key() -> None:
+    body = ANN_CIPHER.encrypt(b"psst", readers(BOB))
+    converted = sha512(BOB.private_bytes_raw()).digest()[:32]
+
+    for secret in (BOB.private_bytes_raw(), converted):
+        key = X25519PrivateKey.from_private_bytes(secret)
+        assert not NodeCipher(BOB_KEY, key, os.urandom, seal).decrypt(ANN_KEY, body)
+
+
+def test_simulated_hpke_is_repeatable_and_the_library_decrypts_it() -> None:
+    public_key = published_key_of(BOB).key
+    first, second = (
+        seal_with(Random(1).randbytes, public_key, b"info", b"psst") for _ in range(2)
+    )
+
+    assert first is not None
+    assert first == second
+    assert BOB_CIPHER.unseal(b"info", first) == b"psst"
+
+
+def test_encryption_key_that_the_recipient_has_not_signed_is_not_used() -> None:
+    ann, bob = acquainted_nodes()
+    forged = NameStatement(
+        number=9, handle="bob", encryption_key=published_key_of(CARL)
+    )
+    ann.chat.people.apply(forged, EntryId(bob.key, 7, 9))
+
+    (rejected,) = of_type(RequestRejected, ann.feed(say("psst", ANN_AND_BOB)))
+
+    assert "no key is known for bob" in str(rejected)
 
 
 def test_private_room_ciphertext_cannot_be_decrypted_as_a_direct_message() -> None:
-    _, envelope = ANN_CIPHER.make_envelope(ANN_KEY + bytes(16), [BOB_KEY], b"psst")
+    _, envelope = ANN_CIPHER.make_envelope(ANN_KEY + bytes(16), readers(BOB), b"psst")
     assert not BOB_CIPHER.decrypt(ANN_KEY, encode(envelope))

@@ -1,6 +1,5 @@
 """Tests for sharing encryption keys and preferences between one person's devices."""
 
-import os
 from functools import reduce
 from itertools import permutations
 
@@ -22,8 +21,8 @@ from gossipchat.chat.shared_items import (
 )
 from gossipchat.identity.people import People
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
 from gossipchat.types import AuthorKey, EntryId
+from tests.ciphers import cipher_of
 from tests.teams import TeamBuilder
 
 NOW_MS = 1_700_000_000_000
@@ -45,7 +44,7 @@ def team() -> TeamBuilder:
 
 def device(team: TeamBuilder, name: str) -> tuple[People, NodeCipher]:
     people = People(team.device(name), roster=team.roster, person=team.person(name))
-    return people, NodeCipher(Author(team.identities[name], epoch=1), os.urandom)
+    return people, cipher_of(team.identities[name])
 
 
 def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[SharedItem]:

@@ -4,10 +4,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.chat.events import LocalTyping, PersonTyping
-from gossipchat.chat.typing_hints import MAX_AGE_MS, MIN_HINT_INTERVAL
+from gossipchat.chat.typing_hints import DOMAIN, MAX_AGE_MS, MIN_HINT_INTERVAL
 from gossipchat.effects import Notify
+from gossipchat.identity.encryption_keys import seal
+from gossipchat.log.batch import SIGNATURE_BYTES
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram, TypingDatagram
+from tests.ciphers import cipher_of, published_key_of
 from tests.unit.chat.builders import ANN, BOB, CARL, FakeChatNode, of_type, owner_of
 
 ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
@@ -54,6 +57,23 @@ def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> No
     assert bob.feed(DatagramMessage(AuthorKey(bytes(32)), hint)) == []
     for box in (b"", hint.box[:-1], hint.box[::-1]):
         assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == []
+
+
+def test_typing_indicator_that_its_sender_has_not_signed_is_dropped() -> None:
+    """Anyone can seal a hint for Bob, so only the signature shows that it is Ann's."""
+    ann, bob = acquainted_nodes(ANN, BOB)
+    hint = hint_to_bob(ann).datagram
+    assert isinstance(hint, TypingDatagram)
+    context = DOMAIN + ann.key + bob.key + bytes(32)
+    signed = cipher_of(BOB).unseal(context, hint.box)
+    assert signed is not None
+    plaintext = signed[SIGNATURE_BYTES:]
+
+    for signer, expected in ((CARL, []), (ANN, ANN_IS_TYPING)):
+        signature = signer.sign(context + plaintext)
+        box = seal(published_key_of(BOB).key, context, signature + plaintext)
+        assert box is not None
+        assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == expected
 
 
 def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None:

@@ -28,6 +28,7 @@ from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.node.conversations import ConversationState, RefreshScheduler
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
+from simulator.encryption import encryption_key_for
 from tests.fakes import FakeDriver, FakeNode
 from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
 from tests.teams import TeamBuilder
@@ -66,6 +67,7 @@ class Device(FakeNode):
             stored,
             os.urandom,
             log=self._log,
+            encryption_key=encryption_key_for(identity),
             roster=self._roster,
             person=self._builder.person(self.name),
         )

@@ -97,7 +97,9 @@ def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> 
 
     for sender, id in ((team.bert, received), (phone, sent)):
         envelope = msgpack.decode(sender.entry(id).body, type=Envelope)
-        assert set(envelope.keys) == {team.laptop.key, phone.key, team.bert.key}
+        expected = {team.laptop.key, phone.key, team.bert.key}
+        assert envelope.readers_among(expected) == expected
+        assert len(envelope.sealed) == len(expected)
     team.laptop.pull(team.bert, phone)
     assert team.laptop.texts(phone.direct(team.bert)) == ["hello", "hi"]
 

@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from gossipchat.chat import bodies
 from gossipchat.chat import events as chat
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.encryption import NodeCipher, RoomKey
+from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.machine import Chat
@@ -67,6 +67,8 @@ from gossipchat.types import (
 from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Batches, FeedRanges, Have, decode_frame, encode_frame
 from gossipchat.wire.serf import encode_tags
+from simulator.encryption import encryption_key_for
+from tests.ciphers import cipher_of, readers
 from tests.room_statements import create_room, entry_of, sign_under
 from tests.unit.membership.builders import ME, alive, local_node, private_key_of
 
@@ -105,6 +107,7 @@ class Target:
                 chat.StoredChat(),
                 os.urandom,
                 log=replication,
+                encryption_key=encryption_key_for(author.signing_key),
             ),
         )
         self.writers = [Author(flooder_key(n), epoch=1) for n in range(FLOODERS)]
@@ -244,10 +247,10 @@ def missing_dependencies(target: Target, step: int) -> Iterator[object]:
 
 def direct_messages(target: Target, step: int) -> Iterator[object]:
     writer = target.writers[step % FLOODERS]
-    cipher = NodeCipher(writer, os.urandom)
+    cipher = cipher_of(writer.signing_key)
     for _ in range(4):
         payload = MessagePayload(body=bodies.Say(text="hi"), to=some_person())
-        encrypted = cipher.encrypt(msgpack.encode(payload), [target.key])
+        encrypted = cipher.encrypt(msgpack.encode(payload), readers(private_key_of(ME)))
         yield signed(writer, (EntryKind.DIRECT_MESSAGE, encrypted))
 
 
@@ -260,9 +263,10 @@ def private_rooms(*, invites_us: bool) -> Flood:
         created = create_room(writer.signing_key, step.to_bytes(16))
         room = created.signed.team_id
         invitee = target.key if invites_us else key
+        invitee_identity = private_key_of(ME) if invites_us else writer.signing_key
         snapshot = msgpack.encode(RoomSnapshot(name=f"&{step}"))
-        _, envelope = NodeCipher(writer, os.urandom).make_envelope(
-            room, [invitee], snapshot
+        _, envelope = cipher_of(writer.signing_key).make_envelope(
+            room, readers(invitee_identity), snapshot
         )
         sign = partial(sign_under, writer.signing_key, created)
         listed = (sha256(envelope.box).digest(),)

@@ -53,6 +53,7 @@ from gossipchat.store.reader import Reader
 from gossipchat.store.room_records import load_room
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, RoomName
+from simulator.encryption import encryption_key_for
 from tests.room_statements import entry_of, sign_under
 from tests.teams import TeamBuilder
 
@@ -145,6 +146,7 @@ class Node:
             state,
             os.urandom,
             log=self.log,
+            encryption_key=encryption_key_for(self.signing_key),
             roster=self.roster,
             person=self._person,
         )

@@ -40,7 +40,7 @@ from gossipchat.chat.room_view import RoomState
 from gossipchat.chat.search_query import Term
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.statements import TeamRank, public_key_of
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import MAX_FUTURE_MS
@@ -52,6 +52,7 @@ from gossipchat.store.rules import read_rules
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables
 from gossipchat.types import AuthorKey, RoomName, batched
+from tests.ciphers import cipher_of, readers
 from tests.room_statements import create_room, entry_of, sign_statement, sign_under
 from tests.unit.store.builders import corrupt_batches
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
@@ -526,7 +527,7 @@ def test_inviter_cannot_forge_new_room_rules_for_an_existing_invitation() -> Non
     room, grant = bob.access.require_member(ROOM, bob.owner)
     snapshot = RoomSnapshot(rules=(ModeChange(mode="m", is_set=True),))
     _, envelope = ann.chat.private_rooms.cipher.make_envelope(
-        room.id, [bob.key], msgpack.encode(snapshot)
+        room.id, readers(bob.signing_key), msgpack.encode(snapshot)
     )
     body = msgpack.encode(RoomKey(room=room.id, by=grant.id, envelope=envelope))
     bob.receive([ann.forge(EntryDraft(EntryKind.ROOM_SNAPSHOT, body))])
@@ -588,13 +589,15 @@ def test_room_has_space_for_250_members_and_then_refuses_invitations() -> None:
 
 def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> None:
     ann, *_ = family()
-    keys = (Ed25519PrivateKey.generate() for _ in range(MAX_READERS))
-    ann.access.known(ROOM).roster.readers = set(map(public_key_of, keys))
-
     draft = ann.chat.room_actions.new_key(ROOM, ann.owner, ann.author.feed.entry(99))
+    room_key = msgpack.decode(draft.body, type=RoomKey)
+    devices = readers(*(Ed25519PrivateKey.generate() for _ in range(MAX_READERS)))
 
-    assert len(msgpack.decode(draft.body, type=RoomKey).envelope.keys) == MAX_READERS
-    assert verify_batch(ann.forge(draft))
+    _, envelope = cipher_of(ann.signing_key).make_envelope(room_key.room, devices, b"")
+
+    assert len(envelope.sealed) == MAX_READERS
+    body = msgpack.encode(replace(room_key, envelope=envelope))
+    assert verify_batch(ann.forge(draft._replace(body=body)))
 
 
 @pytest.mark.full
@@ -772,7 +775,9 @@ def invitation_with_ban(inviter: Node, invitee: Node, hlc: int) -> list[EntryDra
     ban = ModeChange(mode="b", is_set=True, value="*!*@*")
     snapshot = RoomSnapshot(name=ROOM.name, topic="lie", rules=(ban,))
     cipher = inviter.chat.private_rooms.cipher
-    _, envelope = cipher.make_envelope(room, [invitee.key], msgpack.encode(snapshot))
+    _, envelope = cipher.make_envelope(
+        room, readers(invitee.signing_key), msgpack.encode(snapshot)
+    )
     hashes = (sha256(envelope.box).digest(),)
     invitation = inviter.statement(invitee, MEMBER, hlc=hlc, snapshots=hashes)
     body = msgpack.encode(RoomKey(room=room, by=invitation.id, envelope=envelope))
@@ -1064,8 +1069,9 @@ def test_large_room_roster_is_updated_incrementally_but_completed_before_sending
     assert bob.members() == "ann bob cat"
 
     key, _ = bob.encrypted("not for cat")
-    readers = msgpack.decode(key.body, type=RoomKey).envelope.keys
-    assert readers.keys() == {ann.key, bob.key}
+    envelope = msgpack.decode(key.body, type=RoomKey).envelope
+    assert envelope.readers_among([ann.key, bob.key, cat.key]) == {ann.key, bob.key}
+    assert len(envelope.sealed) == 2
 
 
 def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:

@@ -301,7 +301,7 @@ def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
     for _ in range(125):
         play("ann mode +o bob; ann mode -o bob", ann)
     room = ann.access.known(ROOM)
-    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=b"")
+    envelope = Envelope(sealed={}, sum=bytes(32), box=b"")
     entry = office["dan"].author.feed.entry(1)
     copies = (
         RoomKey(room=room.id, by=grant.id, envelope=envelope, copy_of=device)

@@ -93,7 +93,7 @@ def flood_of(build: Callable[[Author, Random], Entry], entries: int) -> Flood:
 
 
 def room_key(_: Author, rng: Random) -> Entry:
-    envelope = Envelope(pen=bytes(32), keys={}, sum=bytes(32), box=bytes(20_000))
+    envelope = Envelope(sealed={}, sum=bytes(32), box=bytes(20_000))
     key = RoomKey(room=rng.randbytes(32), by=bytes(32), envelope=envelope)
     return raw_entry(EntryKind.ROOM_KEY, msgpack.encode(key))
 

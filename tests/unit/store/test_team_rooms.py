@@ -12,6 +12,7 @@ from gossipchat.chat.room_view import RoomState
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.chains import TipsByDevice
+from tests.ciphers import readers
 from tests.room_statements import entry_of
 from tests.teams import TeamBuilder
 from tests.unit.store.room_nodes import ROOM, Node, play, sync
@@ -84,7 +85,9 @@ def snapshot_for(reader: Node, sender: Node, snapshot: RoomSnapshot) -> RoomKey:
     """
     room = sender.access.known(ROOM).id
     cipher = sender.chat.private_rooms.cipher
-    _, envelope = cipher.make_envelope(room, [reader.key], msgpack.encode(snapshot))
+    _, envelope = cipher.make_envelope(
+        room, readers(reader.signing_key), msgpack.encode(snapshot)
+    )
     return RoomKey(room=room, by=bytes(32), envelope=envelope)
 
 

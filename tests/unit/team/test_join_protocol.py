@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError, RefusedError, UsageError
@@ -37,6 +38,7 @@ def new_key() -> Ed25519PrivateKey:
 
 
 INVITER_KEY = new_key()
+ENCRYPTION_KEY = X25519PrivateKey.from_private_bytes(random_bytes(32))
 CODE = JoinCode(
     inviter=fingerprint_of(public_key_of(INVITER_KEY)),
     secret=random_bytes(16),
@@ -122,7 +124,7 @@ def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -
     identity = new_key()
 
     with pytest.raises(DecodeError, match="the kind of invite"):
-        exchange.decrypt(request.respond(as_device, INVITER_KEY, random_bytes))
+        exchange.decrypt(request.respond(as_device, INVITER_KEY))
     keys = [derive_device_key(identity, code) for code in (CODE, device_code)]
     assert public_key_of(keys[0]) != public_key_of(keys[1])
 
@@ -134,7 +136,7 @@ def test_member_that_forwards_a_join_can_neither_read_nor_alter_it() -> None:
     exchange = JoinExchange(CODE, random_bytes)
     encoded = exchange.encrypt(INQUIRY)
     request = EncryptedJoinRequest.parse(encoded)
-    response = request.respond(DENIAL, INVITER_KEY, random_bytes)
+    response = request.respond(DENIAL, INVITER_KEY)
     inviter = public_key_of(INVITER_KEY)
 
     assert request.decrypt(CODE.secret, inviter) == INQUIRY
@@ -154,7 +156,7 @@ def test_someone_who_has_seen_an_invite_code_cannot_pose_as_the_inviter() -> Non
     request = EncryptedJoinRequest.parse(exchange.encrypt(INQUIRY))
 
     with pytest.raises(DecodeError, match="inviter's signature"):
-        exchange.decrypt(request.respond(DENIAL, new_key(), random_bytes))
+        exchange.decrypt(request.respond(DENIAL, new_key()))
 
 
 def test_denial_of_a_corrupted_join_request_does_not_abort_the_real_one() -> None:
@@ -167,7 +169,7 @@ def test_denial_of_a_corrupted_join_request_does_not_abort_the_real_one() -> Non
     corrupted = EncryptedJoinRequest(flipped(encoded, len(encoded) - 1))
 
     with pytest.raises(DecodeError):
-        exchange.decrypt(corrupted.respond(DENIAL, INVITER_KEY, random_bytes))
+        exchange.decrypt(corrupted.respond(DENIAL, INVITER_KEY))
 
 
 # --- The inviter's rules --------------------------------------------------------------
@@ -187,7 +189,9 @@ def offer_of(team: TeamBuilder) -> JoinOffer:
 def admit(
     team: TeamBuilder, handle: str, key: Ed25519PrivateKey | None = None
 ) -> RosterStatement | DenialReason:
-    application = apply_to_join(offer_of(team), key or new_key(), handle, b"header")
+    application = apply_to_join(
+        offer_of(team), key or new_key(), ENCRYPTION_KEY, handle, b"header"
+    )
     return inviter_in(team, "anna").admit(INVITE, application, handles_in_use=["bot"])
 
 
@@ -255,11 +259,25 @@ def test_invite_cannot_readmit_or_replace_a_device_key_that_the_roster_knows() -
 def test_join_application_cannot_be_altered_or_reused_in_another_request() -> None:
     team = TeamBuilder()
     inviter = inviter_in(team, "anna")
-    application = apply_to_join(offer_of(team), new_key(), "bert", b"header")
+    application = apply_to_join(
+        offer_of(team), new_key(), ENCRYPTION_KEY, "bert", b"header"
+    )
 
     assert inviter.is_authentic(application, b"header")
     assert not inviter.is_authentic(application, b"other")
     assert not inviter.is_authentic(replace(application, handle="eve"), b"header")
+
+
+def test_inviter_cannot_substitute_the_joiners_encryption_key() -> None:
+    team = TeamBuilder()
+    application = apply_to_join(offer_of(team), new_key(), ENCRYPTION_KEY, "bert", b"")
+    consent = replace(application.consent, key=team.proofs["anna"].consent.key)
+
+    result = inviter_in(team, "anna").admit(
+        INVITE, replace(application, consent=consent), []
+    )
+
+    assert result is DenialReason.INVALID
 
 
 def test_joiner_accepts_only_statements_that_admit_its_device() -> None:

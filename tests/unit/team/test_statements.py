@@ -34,6 +34,7 @@ from gossipchat.wire.frames import (
     RosterQuery,
     RosterStatements,
 )
+from simulator.encryption import encryption_key_for
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.team.network import Device, TeamNetwork
@@ -66,7 +67,7 @@ def flood_invitations(
     statements = []
     for _ in range(count):
         key = Ed25519PrivateKey.from_private_bytes(team.rng.randbytes(32))
-        proof = prove_first_device(team.team, key)
+        proof = prove_first_device(team.team, key, encryption_key_for(key))
         body = RosterGrant(
             authority=signer.grant,
             rank=signer.role,

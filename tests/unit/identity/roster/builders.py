@@ -27,6 +27,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
+from simulator.encryption import encryption_key_for
 
 
 class FakeTeam:
@@ -64,7 +65,7 @@ class FakeTeam:
         """
         key = self.new_key()
         if endorser is None:
-            proof = prove_first_device(self.team, key)
+            proof = prove_first_device(self.team, key, encryption_key_for(key))
         else:
             proof = self.endorse(endorser, public_key_of(key))
         self.proofs.append(proof)
@@ -73,7 +74,10 @@ class FakeTeam:
 
     def endorse(self, endorser: DeviceProof, device: AuthorKey) -> DeviceProof:
         """Return a proof that a device belongs to the same person as ``endorser``."""
-        consent = sign_consent(self.team, self.keys[device], endorser.person)
+        own_key = self.keys[device]
+        consent = sign_consent(
+            self.team, own_key, encryption_key_for(own_key), endorser.person
+        )
         key = self.keys[endorser.device]
         return endorse_device(self.team, key, endorser, device, consent)
 

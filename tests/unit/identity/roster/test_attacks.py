@@ -29,6 +29,7 @@ from gossipchat.identity.roster.statements import (
     sign_consent,
 )
 from gossipchat.log.chains import CutoffTip
+from simulator.encryption import encryption_key_for
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.identity.roster.histories import PADDING
@@ -363,7 +364,12 @@ def test_claiming_a_removed_device_to_hide_its_messages_works_only_for_an_admin(
         team.identities["mallory"],
         team.proofs["mallory"],
         device,
-        sign_consent(team.team, team.identities["bert"], team.person("mallory")),
+        sign_consent(
+            team.team,
+            team.identities["bert"],
+            encryption_key_for(team.identities["bert"]),
+            team.person("mallory"),
+        ),
     )
     listed = team.roster.people[team.person("mallory")]
     body = DeviceList(

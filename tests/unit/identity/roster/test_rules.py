@@ -5,6 +5,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.errors import DecodeError, RefusedError, UsageError
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster import statements as limits
 from gossipchat.identity.roster.changes import CutoffsTooLargeError, sign_grant
@@ -25,6 +26,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
+from simulator.encryption import encryption_key_for
 from tests.unit.identity.roster.builders import FakeTeam
 
 MEMBER = TeamRank.MEMBER
@@ -186,7 +188,10 @@ def test_admin_cannot_pass_off_an_arbitrary_key_as_the_device_of_a_member(
     admin = team.invite(team.owner, ADMIN)
     member = team.invite(admin, MEMBER)
     impostor = replace(admin, first=member.first)
-    consent = limits.sign_consent(team.team, team.keys[admin.device], member.person)
+    key = team.keys[admin.device]
+    consent = limits.sign_consent(
+        team.team, key, encryption_key_for(key), member.person
+    )
     endorsed = limits.endorse_device(
         team.team, team.keys[admin.device], impostor, admin.device, consent
     )
@@ -339,7 +344,7 @@ def test_largest_removal_has_room_for_a_device_with_the_longest_proof() -> None:
     proof = DeviceProof(
         first=key,
         endorsements=(endorsement,) * limits.MAX_ENDORSEMENTS,
-        consent=bytes(64),
+        consent=SignedEncryptionKey(key=bytes(32), signature=bytes(64)),
     )
     former = FormerDevice(proof=proof, is_removed=True, tips=tuple(tips_of_feeds(500)))
     grant = RosterGrant(
