@@ -176,6 +176,7 @@ class SimulatedDisk:
             already_stored=tuple(already_stored),
             erased=erased_arrivals(batches, first_arrival_number),
             held=frozenset(held),
+            late=frozenset(message.n for message in shown if message.late),
             has_due_replies=self._wake_replies(shown),
         )
 
@@ -212,6 +213,7 @@ class SimulatedDisk:
                     self.held_replies[entry_id] = message
                     continue
                 message = replace(message, gap=True)
+            message = self._mark_if_late(message)
             arrived = message.with_arrival(self._next_arrival_number, request.wall_ms)
             self._next_arrival_number += 1
             self._show(arrived)
@@ -381,12 +383,18 @@ class SimulatedDisk:
             parent = message.reply_to
             is_exempt = parent is not None and parent.id in request.hidden_parents
             if request.is_local or is_exempt or not self._lacks_parent(message):
-                self._show(message)
-                shown.append(message)
+                marked = message if request.is_local else self._mark_if_late(message)
+                self._show(marked)
+                shown.append(marked)
             else:
                 self.held_replies[message.id] = message
                 held.add(message.n)
         return shown, held
+
+    def _mark_if_late(self, message: ChatMessage) -> ChatMessage:
+        newest = self.newest.get(message.conversation.id)
+        is_late = bool(newest and (message.hlc, *message.id) < newest[0])
+        return replace(message, late=is_late)
 
     def _show(self, message: ChatMessage) -> None:
         self.messages.append(message)

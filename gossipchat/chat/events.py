@@ -32,7 +32,7 @@ from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 
 LATE_MS = 10_000
-"""Age on arrival above which a message that sorts before others is marked as late."""
+"""Age on arrival above which a batch counts as history."""
 RECENT_MESSAGES_PER_ROOM = 16
 """Number of recent messages per room from which the heads are rebuilt at startup."""
 
@@ -356,6 +356,8 @@ class Persisted(Struct, frozen=True):
     parents are not visible. ``Reveal`` later gives them new numbers."""
     has_due_replies: bool = False
     """Whether the write stored the parent of a held reply, which is now due."""
+    late: frozenset[int] = frozenset()
+    """The arrival numbers of the messages that sort before one that was shown."""
 
 
 class PersistFailed(Struct, frozen=True):

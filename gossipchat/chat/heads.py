@@ -38,11 +38,6 @@ class Heads:
             for position in positions:
                 self.add(conversation, position, after=())
 
-    def has_newer(self, message: ChatMessage) -> bool:
-        """Return whether the message's conversation already has a later message."""
-        heads = self._heads.get(message.conversation.id, ())
-        return len(heads) > 0 and (message.hlc, *message.id) < heads[-1]
-
     def dependencies_for(
         self, feed: FeedId, conversation: ConversationId
     ) -> tuple[EntryId, ...]:

@@ -3,7 +3,7 @@ Decode the batches that arrive from other nodes.
 
 A batch first waits in the ``CausalBuffer`` for the entries that it depends on. The
 ``BatchDecoder`` then turns its entries into values for the store, and marks the
-messages that are late or are dated too far ahead to be shown yet.
+messages that are dated too far ahead to be shown yet.
 """
 
 from collections import deque
@@ -295,12 +295,9 @@ class BatchDecoder:
         return items
 
     def _mark(self, message: ChatMessage, ahead_ms: int) -> ChatMessage:
-        """Mark a message if it is future-dated, late, or missing a dependency."""
-        state = self._state
+        """Mark a message if it is future-dated or missing a dependency."""
         if ahead_ms > MAX_FUTURE_MS:
             message = postponed(message)
-        if state.wall_ms - message.wall_ms > LATE_MS and state.heads.has_newer(message):
-            message = replace(message, late=True)
         if self._unreported and self._report_gap(message):
             message = replace(message, gap=True)
         return message

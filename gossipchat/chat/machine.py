@@ -692,6 +692,10 @@ class Chat:
                 continue
             if done.held:
                 messages = [each for each in messages if each.n not in done.held]
+            if done.late:
+                messages = [
+                    replace(each, late=each.n in done.late) for each in messages
+                ]
             if may_have_gaps:
                 messages = [self._with_gap(stored.batch, each) for each in messages]
             new_messages += messages

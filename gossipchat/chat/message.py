@@ -57,8 +57,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
     arrived_ms: int = 0
     late: bool = False
-    """Whether the message arrived over 10 s after it was sent, and sorts before a
-    message that was already shown."""
+    """Whether the message sorts before a message that was already shown."""
     gap: bool = False
     """Whether the message was shown before its parent or another dependency."""
     fork: bool = False

@@ -13,7 +13,7 @@ import shlex
 import unicodedata
 from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
+from datetime import datetime, timedelta
 from functools import lru_cache
 from itertools import accumulate
 
@@ -27,6 +27,8 @@ from gossipchat.identity.person import PersonKind
 from gossipchat.types import escape_invisible, format_size
 
 TAB_WIDTH = 4
+
+NOTICEABLE_DELAY = timedelta(seconds=10)
 
 INDENT = " " * 8
 """The prefix of every line of a message except the first."""
@@ -187,11 +189,19 @@ def _format_line(line: str) -> str:
     return escape_controls(_PADDING.sub(INDENT, line.expandtabs(TAB_WIDTH)))
 
 
+def is_noticeably_late(message: schema.Message) -> bool:
+    """Return whether a message is late by more than it takes two messages to cross."""
+    if not message.late:
+        return False
+    sent = datetime.fromisoformat(message.time)
+    return datetime.fromisoformat(message.arrived) - sent > NOTICEABLE_DELAY
+
+
 def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {
         "edited": message.edited,
-        "late": message.late,
+        "late": is_noticeably_late(message),
         "from a forked log": message.fork,
         "arrived out of order": message.gap,
     }

@@ -169,7 +169,9 @@ class Feed:
         self.root = FEED_START
         self.last_hlc = last_hlc
         self._sample: tuple[int, int] | None = None
-        """The sequence number and timestamp at the start of the latest fetched page."""
+        """The sequence number and order key at the start of the latest fetched page."""
+        self._pace: float | None = None
+        """The growth of the order key per entry within and just after that page."""
         if self.signed != id:
             segments = list(segments)
             starts = [segment.root for segment in segments]
@@ -257,26 +259,30 @@ class Feed:
 
     def estimate_hlc(self, seq: int) -> float | None:
         """
-        Estimate the timestamp of a missing entry, assuming a steady pace of writing.
+        Estimate the order key of a missing entry, assuming a steady pace of writing.
+
+        The estimate starts from the latest fetched page, so that a jump of the key
+        distorts it only until the next page arrives.
 
         Returns:
             None if the entry is newer than all stored entries, or the pace is unknown.
         """
-        last = self.ranges.highest
-        if self._sample is None or seq > last:
+        if self._sample is None or self._pace is None or seq > self.ranges.highest:
             return None
         sample_seq, sample_hlc = self._sample
-        if sample_seq >= last:
-            return None
-        pace = max(0, self.last_hlc - sample_hlc) / (last - sample_seq)
-        return self.last_hlc - pace * (last - seq)
+        return sample_hlc - self._pace * (sample_seq - 1 - seq)
 
     def note_timestamps(self, run: Sequence[Batch]) -> None:
         """Learn the feed's pace from consecutive batches that were just added."""
+        last_hlc = run[-1].entries()[-1].hlc
         if run[-1].last == self.ranges.highest:
-            self.last_hlc = run[-1].entries()[-1].hlc
-        if not self.holds(run[0].first - 1):
-            self._sample = (run[0].first, run[0].entries()[0].hlc)
+            self.last_hlc = last_hlc
+        first = run[0].first
+        if not self.holds(first - 1):
+            self._sample = (first, run[0].entries()[0].hlc)
+        if self._sample is not None and run[-1].last > self._sample[0]:
+            sample_seq, sample_hlc = self._sample
+            self._pace = max(0, last_hlc - sample_hlc) / (run[-1].last - sample_seq)
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """

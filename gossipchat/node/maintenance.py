@@ -18,7 +18,6 @@ from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import PersistCounter
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
-from gossipchat.node.retention_clock import RetentionClock
 from gossipchat.peer import Event
 from gossipchat.platforms import open_unless_symlink
 from gossipchat.replication.allowance import UPTIME_COUNTER
@@ -78,7 +77,6 @@ class StoreMaintenance(Struct):
 
     async def trim(self, config: StoreConfig) -> None:
         """Periodically delete the entries that are older than ``max_age``."""
-        clock = RetentionClock(wall_ms, self.reactor.seconds)
         delay = min(config.trim_interval, FIRST_CHECK_DELAY)
         while True:
             await deferLater(self.reactor, delay)
@@ -86,7 +84,7 @@ class StoreMaintenance(Struct):
             # A failing disk is already reported in the node's status.
             with suppress(GossipChatError):
                 has_deleted = await call_in_worker(
-                    self.reactor, self.store.trim, clock.now_ms()
+                    self.reactor, self.store.trim, wall_ms()
                 )
             # One step deletes only a little, so continue soon if it found anything.
             delay = STEP_PAUSE if has_deleted else config.trim_interval

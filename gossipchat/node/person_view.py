@@ -489,8 +489,8 @@ class PersonView:
         """
         Return the stored messages between two exclusive bounds, oldest first.
 
-        A bound is a message, a time in Unix milliseconds according to the senders'
-        clocks, or None for no bound. Unlike ``history``, this never waits for backfill.
+        A bound is a message, a displayed time in Unix milliseconds, or None for no
+        bound. Unlike ``history``, this never waits for backfill.
 
         Args:
             conversation: The conversation.

@@ -14,8 +14,8 @@ class StoreConfig:
     """Settings for the store. Durations are in seconds and sizes in bytes."""
 
     max_age: float = field(default=0, metadata={"least": 0})
-    """Seconds after which this node deletes a message. Other nodes keep their copies. 0
-    keeps messages forever."""
+    """Seconds after its arrival at which this node deletes a message. Other nodes keep
+    their copies. 0 keeps messages forever."""
 
     max_bytes: int = field(default=0, metadata={"least": 0})
     """Maximum size of the data directory in bytes, not counting attachments. It must be

@@ -128,6 +128,8 @@ SCHEMA = f"""
         tip BLOB NOT NULL,
         hlc INTEGER NOT NULL,  -- of its last entry
         cost INTEGER NOT NULL,  -- see accounting.Charge
+        arrived INTEGER NOT NULL,  -- by the wall clock
+        kept_since INTEGER NOT NULL,  -- by the RetentionClock
         encoded BLOB NOT NULL
     ) STRICT;
     CREATE UNIQUE INDEX runs_by_place ON runs (feed, first, last);
@@ -219,6 +221,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_id ON entries (feed, seq);
     CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
     CREATE INDEX entries_by_order ON entries (conversation, hlc);
+    CREATE INDEX entries_by_time ON entries (conversation, wall);
     CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
     CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
@@ -455,6 +458,8 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``n``: an arrival number that may have been used, even if its entry is gone.
     - ``boot``: the kernel's boot ID while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
+    - ``written_at``: the wall time at which that end was written.
+    - ``clock``, ``clock_at``: the ``RetentionClock``, and the wall time of its reading.
     - ``marker``: the inode number and change time of the marker file.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.

@@ -20,7 +20,6 @@ from msgspec import msgpack
 
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import milliseconds
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.platforms import sync_directory
 from gossipchat.store.database import fetch_value, get_mark, set_mark, to_signed
@@ -33,9 +32,10 @@ MAX_IDLE_MS = 30 * 86_400_000
 reverted to one snapshot every day could otherwise fork its feed without end."""
 
 
-def record_local_end(database: sqlite3.Connection, batch: Batch) -> None:
+def record_local_end(database: sqlite3.Connection, batch: Batch, wall_ms: int) -> None:
     """Record the end of the local feed, in the transaction that stores its batch."""
     set_mark(database, "written", msgpack.encode(FeedEnd.of(batch)))
+    set_mark(database, "written_at", wall_ms)
 
 
 def read_local_end(
@@ -48,8 +48,7 @@ def read_local_end(
     end = msgpack.decode(encoded, type=FeedEnd)
     if not end.is_current(feeds) or _ends_with_corrupt_batch(database, end):
         return None
-    feed = feeds[end.feed]
-    idle_ms = wall_ms - milliseconds(feed.last_hlc or feed.floor_hlc)
+    idle_ms = wall_ms - get_mark(database, "written_at")
     return end if idle_ms <= MAX_IDLE_MS else None
 
 

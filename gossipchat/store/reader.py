@@ -42,7 +42,6 @@ from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.store.batch_rows import (
@@ -98,8 +97,12 @@ MESSAGES_PER_STEP = 128
 use before ``MAX_PAGE_BYTES`` is applied."""
 
 MAX_SCANNED_FOR_TIME = 10_000
-"""Number of a conversation's latest messages that ``last_arrival`` examines. Wall times
-have no index, and an IRC client can ask for any time."""
+"""Number of a conversation's latest arrivals that ``last_arrival`` examines, because an
+IRC client can ask for any time."""
+
+NEIGHBORS_OF_A_DATE = 16
+"""Number of messages on each side of a date that decide where in a conversation that
+date lies. They outvote the few that have a wrong time."""
 
 MAX_EMOJI = 50
 """Maximum number of different reactions to a message. Twice as many are reported, which
@@ -116,6 +119,8 @@ OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
 """The *display order* of messages, which is the same on every node."""
 
 NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
+
+_TIME_ORDER = ("wall", "hlc", "author", "epoch", "seq")
 
 _MAX_INTEGER = 2**63 - 1
 
@@ -267,7 +272,8 @@ class Reader:
         Return a page of messages in display order, oldest first.
 
         Each bound is exclusive. It can be a message's ID or position, a time in
-        milliseconds since the Unix epoch according to the author's clock, or None.
+        Unix milliseconds, or None. A time stands for the place in the conversation at
+        which the displayed times pass it.
 
         Args:
             conversation: The conversation.
@@ -337,19 +343,59 @@ class Reader:
 
         The condition includes a term that lets SQLite use the HLC index.
         """
+        position: SortPosition | None
         if isinstance(bound, int):
-            # An entry's HLC is never earlier than its wall time. It can be later, but
-            # by more than this allowance only if the author's clock is days behind.
-            hlc_ms = bound if operator == ">" else bound + 2 * MAX_FUTURE_MS
-            hlc = to_signed(max(hlc_ms, 0) << COUNTER_BITS)
-            return f"hlc {operator}= {hlc} AND wall {operator} {bound}"
-        position = self._position_of(bound, conversation)
+            position = self._resolve_date(conversation, operator, bound)
+        else:
+            position = self._position_of(bound, conversation)
+        if position is None:
+            return "TRUE"
         hlc = to_signed(position.hlc)
         author, epoch, seq = position.id
         sort_key = f"({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
         return (
             f"hlc {operator}= {hlc} AND (hlc, author, epoch, seq) {operator} {sort_key}"
         )
+
+    def _resolve_date(
+        self, conversation: ConversationScope, operator: Literal["<", ">"], wall_ms: int
+    ) -> SortPosition | None:
+        """
+        Find the message that takes the place of a date as an exclusive bound.
+
+        Times need not rise in display order, so this chooses the bound that puts the
+        fewest of the nearby messages on the wrong side. A tie favors including them.
+
+        Returns:
+            The message's position, or None if no message has to be excluded.
+        """
+        opposite = "<=" if operator == ">" else ">="
+        included = self._nearest_in_time(conversation, operator, wall_ms)
+        excluded = self._nearest_in_time(conversation, opposite, wall_ms)
+        bound = None
+        score = 0
+        best_score = 0
+        # Start at the end of the conversation that the bound cuts off.
+        for position in sorted(included | excluded, reverse=operator == "<"):
+            score += 1 if position in excluded else -1
+            if score > best_score:
+                best_score = score
+                bound = position
+        return bound
+
+    def _nearest_in_time(
+        self, conversation: ConversationScope, operator: str, wall_ms: int
+    ) -> set[SortPosition]:
+        in_conversation, parameters = scope_filter(conversation)
+        direction = "ASC" if operator.startswith(">") else "DESC"
+        order = ", ".join(f"{column} {direction}" for column in _TIME_ORDER)
+        nearest = self.select(
+            f"{in_conversation} AND wall {operator} :wall ORDER BY {order}",
+            NEIGHBORS_OF_A_DATE,
+            wall=min(max(wall_ms, -1), _MAX_INTEGER),
+            **parameters,
+        )
+        return {message.position for message in nearest}
 
     def _position_of(self, bound: PageBound, scope: Scope = None) -> SortPosition:
         if isinstance(bound, SortPosition):
@@ -520,23 +566,26 @@ class Reader:
         Find the text message that arrived most recently in a conversation.
 
         ``max_n`` and ``max_wall_ms``, if given, are upper bounds on its arrival number
-        and its wall time.
+        and on its place in the conversation, given as a date (see ``history``).
 
         Returns:
             The message's arrival number and wall time, or 0 and None if there is none.
         """
         in_conversation, parameters = scope_filter(conversation)
-        for name, limit in {"n": max_n, "wall": max_wall_ms}.items():
-            parameters[name] = (
-                _MAX_INTEGER if limit is None else min(max(limit, 0), _MAX_INTEGER)
-            )
+        parameters["n"] = (
+            _MAX_INTEGER if max_n is None else min(max(max_n, 0), _MAX_INTEGER)
+        )
+        is_early_enough = "TRUE"
+        if max_wall_ms is not None:
+            is_early_enough = self._bound_condition(conversation, "<", max_wall_ms + 1)
         row = self.database.execute(
             f"""
             SELECT n, wall FROM (
-                SELECT n, wall FROM entries
+                SELECT n, wall, hlc, author, epoch, seq
+                FROM entries CROSS JOIN feeds ON feeds.id = feed
                 WHERE {in_conversation} AND n <= :n AND {kind_in(HISTORY_KINDS)}
                 ORDER BY n DESC LIMIT {MAX_SCANNED_FOR_TIME}
-            ) WHERE wall <= :wall LIMIT 1
+            ) WHERE {is_early_enough} LIMIT 1
             """,
             parameters,
         ).fetchone()

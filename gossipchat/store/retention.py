@@ -5,6 +5,8 @@ Entries are deleted in whole batches, from the start of their feed. The sequence
 of the last deleted entry is the feed's *floor*. A node neither keeps nor requests
 entries at or below it.
 
+A batch's age counts from its arrival, on the ``RetentionClock``.
+
 Retention deletes only batches and the rows that are derived from them. Room keys, the
 statements and rules that control access to rooms, and floors stay (see ``accounting``).
 ``size_limit`` decides when space has to be freed.
@@ -18,28 +20,34 @@ from contextlib import closing
 from itertools import pairwise
 from math import inf
 from operator import attrgetter
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
 
-from gossipchat.log.clock import milliseconds
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import to_unsigned
+from gossipchat.store.retention_clock import RetentionClock
 from gossipchat.store.rules import keep_rules
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_DELETIONS_PER_STEP = 256
 """Maximum number of batches that are deleted in one transaction."""
 
+INITIAL_BACKFILL_MS = 3600 * 1000
+"""Age of a database until which the batches that arrive are taken to be history."""
+
+MIN_STAY_MS = 24 * 3600 * 1000
+"""Time for which that history is kept at least, if ``max_age`` is not even shorter."""
+
 _SELECT_OLDEST_FEEDS = f"""
-    SELECT id, author, hlc AS oldest FROM feeds CROSS JOIN runs
+    SELECT id, author, kept_since FROM feeds CROSS JOIN runs
         ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
-    {{where}} ORDER BY oldest, id LIMIT {MAX_DELETIONS_PER_STEP}
+    {{where}} ORDER BY {{order}}, id LIMIT {MAX_DELETIONS_PER_STEP}
 """
-"""A query for the feeds that have batches, sorted by the time of their first batch. It
+"""A query for the feeds that have batches, sorted by a column of their first batch. It
 reads one batch per feed, however long the history is."""
 
 
@@ -68,7 +76,7 @@ class _StoredBatch(NamedTuple):
     last: int
     tip: bytes
     cost: int
-    hlc: int
+    kept_since: int
 
 
 class Retention:
@@ -79,21 +87,46 @@ class Retention:
         database: The connection to write to.
 
     Attributes:
+        config: The limits.
         budget: The limits that follow from ``max_bytes``.
         owners: In a team, the person to whom each device belongs.
     """
 
     def __init__(self, database: sqlite3.Connection) -> None:
         self._database = database
+        self._clock = RetentionClock(database)
+        self.config = StoreConfig()
         self.budget = DiskBudget.of(max_bytes=0)
         self.owners: Mapping[AuthorKey, str] = {}
 
-    def expire(self, config: StoreConfig, wall_ms: int) -> Step:
+    def kept_since(self, arrived_ms: int, claimed_ms: int) -> int:
+        """
+        Return the time on the ``RetentionClock`` from which a new batch's age counts.
+
+        That is its arrival, except for the history that a new node fetches. Otherwise
+        each newcomer would keep old messages long enough to pass them to the next one,
+        and they would never expire.
+
+        Args:
+            arrived_ms: The current wall time.
+            claimed_ms: The time at which the batch was written, by its author's clock.
+        """
+        now_ms = self._clock.read(arrived_ms, self.config)
+        if not 0 <= now_ms < INITIAL_BACKFILL_MS:
+            return now_ms
+        age_ms = arrived_ms - claimed_ms
+        if self.config.max_age:
+            # Either clock may be wrong, so neither can make a message vanish at once.
+            age_ms = min(age_ms, int(self.config.max_age * 1000) - MIN_STAY_MS)
+        return now_ms - max(age_ms, 0)
+
+    def expire(self, wall_ms: int) -> Step:
         """Delete some of the batches that are older than ``max_age``."""
         step = Step(remaining_bytes=self.budget.transaction)
-        if config.max_age:
-            cutoff_ms = wall_ms - int(config.max_age * 1000)
-            self._delete_batches(step, authors=None, before_ms=cutoff_ms)
+        now_ms = self._clock.read(wall_ms, self.config)
+        if self.config.max_age:
+            cutoff_ms = now_ms - int(self.config.max_age * 1000)
+            self._delete_batches(step, None, order="kept_since", before_ms=cutoff_ms)
         return step
 
     def evict(self, needed_bytes: int) -> Step:
@@ -110,7 +143,10 @@ class Retention:
         for person in sorted(people, key=attrgetter("total"), reverse=True):
             if step.is_finished or person.total <= level:
                 break
-            self._delete_batches(step, person.devices, max_cost=person.total - level)
+            # Arrival is no guide, because a newcomer fetches the newest batches first.
+            self._delete_batches(
+                step, person.devices, order="hlc", max_cost=person.total - level
+            )
         return step
 
     def _delete_batches(
@@ -118,33 +154,32 @@ class Retention:
         step: Step,
         authors: list[AuthorKey] | None,
         *,
+        order: Literal["kept_since", "hlc"],
         max_cost: float = inf,
         before_ms: float = inf,
     ) -> None:
         """
         Delete the oldest batches.
 
-        Age is judged by a batch's timestamp and not by its arrival, because a node that
-        joins late fetches the newest batches first.
-
         Args:
             step: The current step.
             authors: The authors whose batches to delete, or None for all authors.
+            order: The column of ``runs`` that decides which feed comes first.
             max_cost: Stop once the cost of the deleted batches reaches this amount.
-            before_ms: Delete only batches that were written before this time.
+            before_ms: Delete only batches that have been kept since before this time.
         """
         goal = step.deleted_bytes + max_cost
 
-        def may_delete(hlc: int) -> bool:
+        def may_delete(kept_since: int) -> bool:
             is_enough = step.is_finished or step.deleted_bytes >= goal
-            return not is_enough and milliseconds(to_unsigned(hlc)) < before_ms
+            return not is_enough and kept_since < before_ms
 
         where = f"WHERE author IN ({', '.join('?' * len(authors))})" if authors else ""
         feeds = self._database.execute(
-            _SELECT_OLDEST_FEEDS.format(where=where), authors or ()
+            _SELECT_OLDEST_FEEDS.format(where=where, order=order), authors or ()
         ).fetchall()
-        for feed_row, author, oldest_hlc in feeds:
-            if not may_delete(oldest_hlc):
+        for feed_row, author, oldest in feeds:
+            if not may_delete(oldest):
                 break
             for batch in self._first_batches(feed_row, may_delete):
                 step.spend(batch.cost)
@@ -153,16 +188,15 @@ class Retention:
     def _first_batches(
         self, feed_row: int, accept: Callable[[int], bool]
     ) -> Iterator[_StoredBatch]:
-        """
-        Yield a feed's batches in order, until ``accept`` rejects a batch's timestamp.
-        """
+        """Yield a feed's batches in order, until ``accept`` rejects a batch's age."""
         rows = self._database.execute(
-            "SELECT last, tip, cost, hlc FROM runs WHERE feed = ? ORDER BY first",
+            "SELECT last, tip, cost, kept_since FROM runs"
+            " WHERE feed = ? ORDER BY first",
             (feed_row,),
         )
         with closing(rows):
             for batch in map(_StoredBatch._make, rows):
-                if not accept(batch.hlc):
+                if not accept(batch.kept_since):
                     return
                 yield batch
 

@@ -172,7 +172,6 @@ class Store:
         self.on_paused: Callable[[AuthorsPaused], None] = _ignore
         self.before_commit: Callable[[], None] = lambda: None
         self._on_crash = on_crash
-        self._config = StoreConfig()
         self._on_floor: Callable[[FloorRaised], None] = _ignore
 
         # None in a job queue, or False in the checkpoint queue, stops the thread.
@@ -509,9 +508,9 @@ class Store:
         """
 
         def apply(_: object) -> None:
-            self._config = config
             self._on_floor = on_floor
             retention = self._tables.retention
+            retention.config = config
             retention.budget = DiskBudget.of(config.max_bytes)
             self._size_limit = SizeLimit(self._connection, self.path, retention)
             self._measure(update_capacity=True)
@@ -539,7 +538,7 @@ class Store:
             trim_members(self._connection, self._budget.members)
             self._tables.eraser.retry_corrupt()
             retention = self._tables.retention
-            return self._delete(partial(retention.expire, self._config, wall_ms))
+            return self._delete(partial(retention.expire, wall_ms))
 
         def report(step: Step | StoreError) -> None:
             if isinstance(step, StoreError):

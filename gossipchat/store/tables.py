@@ -71,6 +71,7 @@ from gossipchat.store.file_records import (
 )
 from gossipchat.store.handovers import SharedItemTables
 from gossipchat.store.held_replies import HeldReplies
+from gossipchat.store.lateness import Lateness
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
@@ -248,7 +249,9 @@ class LogTables:
                 has_new_keys |= self._shared.add(
                     stored, self.next_n, is_local=request.is_local
                 )
-                for table, row in self._rows_for_batch(feed, stored, cost):
+                for table, row in self._rows_for_batch(
+                    feed, stored, cost, request.arrived_ms
+                ):
                     rows_by_table[table].append(row)
                 offset = self.next_n - batch.first
                 arrivals += [
@@ -259,7 +262,8 @@ class LogTables:
             self.next_n += batch.count
 
         held = self._find_held(arrivals, request)
-        for table, row in self._rows_for_arrivals(arrivals, held, request):
+        late = self._find_late_arrivals(arrivals, held, request)
+        for table, row in self._rows_for_arrivals(arrivals, held, late, request):
             rows_by_table[table].append(row)
         for table, rows in rows_by_table.items():
             self._insert(table, rows)
@@ -269,7 +273,7 @@ class LogTables:
         placeholders = self.eraser.take_placeholders()
         has_due_replies = self._wake_replies(chain(shown, placeholders))
         if request.is_local and batches:
-            record_local_end(self.database, batches[-1].batch)
+            record_local_end(self.database, batches[-1].batch, request.arrived_ms)
         has_due_room_messages, unlocked_rooms = self.room_keys.add(
             new_batches, is_local=request.is_local
         )
@@ -282,6 +286,7 @@ class LogTables:
             has_due_room_messages=has_due_room_messages,
             unlocked_rooms=unlocked_rooms,
             held=held,
+            late=late,
             has_due_replies=has_due_replies,
         )
 
@@ -372,18 +377,21 @@ class LogTables:
             self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW
 
     def _rows_for_batch(
-        self, feed: _FeedRow, stored: StoredBatch, cost: int
+        self, feed: _FeedRow, stored: StoredBatch, cost: int, arrived_ms: int
     ) -> Iterator[tuple[str, Row]]:
         """Yield the table names and rows for a batch and its future-dated messages."""
         batch = stored.batch
+        last_entry = batch.entries()[-1]
         batch_row = (
             self.next_n,
             feed.id,
             batch.first,
             batch.last,
             batch.tip,
-            to_signed(batch.entries()[-1].hlc),
+            to_signed(last_entry.hlc),
             cost,
+            arrived_ms,
+            self.retention.kept_since(arrived_ms, claimed_ms=last_entry.wall_ms),
             batch.encoded,
         )
         yield "runs", batch_row
@@ -406,16 +414,32 @@ class LogTables:
         )
         return frozenset(arrivals[position].n for position in orphans)
 
-    def _rows_for_arrivals(
+    def _find_late_arrivals(
         self, arrivals: Sequence[_Arrival], held: frozenset[int], request: Persist
+    ) -> frozenset[int]:
+        """Return the arrival numbers of the messages that are late."""
+        if request.is_local:
+            return frozenset()
+        lateness = Lateness(self.database)
+        return frozenset(
+            n for n, _, message in arrivals if n not in held and lateness.add(message)
+        )
+
+    def _rows_for_arrivals(
+        self,
+        arrivals: Sequence[_Arrival],
+        held: frozenset[int],
+        late: frozenset[int],
+        request: Persist,
     ) -> Iterator[tuple[str, Row]]:
         """Yield the table name and row for each message that is not future-dated."""
         for n, feed_row, message in arrivals:
             if n in held:
                 yield "future", self._held.row_for(feed_row, message)
             else:
+                marked = replace(message, late=True) if n in late else message
                 yield self._entry_row(
-                    n, feed_row, message, request.arrived_ms, is_local=request.is_local
+                    n, feed_row, marked, request.arrived_ms, is_local=request.is_local
                 )
 
     # --- Messages that are shown after their batch was stored -------------------------
@@ -476,8 +500,6 @@ class LogTables:
                 continue
             # The feed may have forked while the message was waiting.
             message = replace(message, id=message.id._replace(epoch=to_unsigned(epoch)))
-            if message.reply_to is not None:
-                message = self._mark_if_late(message, request.wall_ms)
             messages.append((feed_row, message))
         return messages
 
@@ -509,7 +531,7 @@ class LogTables:
                 "DELETE FROM entries WHERE feed = ? AND seq = ?",
                 (feed_row, message.id.seq),
             )
-            changed.append((feed_row, self._mark_if_late(message, request.wall_ms)))
+            changed.append((feed_row, message))
         shown = self._show_late(changed, request.wall_ms)
         return events.RereadDone(
             messages=shown,
@@ -539,7 +561,7 @@ class LogTables:
         for feed_row, message in decrypted:
             if self._postpone(feed_row, message):
                 continue
-            opened.append((feed_row, self._mark_if_late(message, request.wall_ms)))
+            opened.append((feed_row, message))
         shown = self._show_late(opened, request.wall_ms)
         return events.MessagesOpened(
             messages=shown,
@@ -547,16 +569,6 @@ class LogTables:
             next_due_ms=next_due_ms(self.database),
             has_held_replies=self._held.exist(),
         )
-
-    def _mark_if_late(self, message: ChatMessage, wall_ms: int) -> ChatMessage:
-        if message.late or wall_ms - message.wall_ms <= events.LATE_MS:
-            return message
-        return replace(message, late=self._has_newer(message))
-
-    def _has_newer(self, message: ChatMessage) -> bool:
-        query = "SELECT 1 FROM entries WHERE conversation = ? AND hlc > ? LIMIT 1"
-        row = self._conversation_row(message.conversation)
-        return bool(fetch_value(self.database, query, row, to_signed(message.hlc)))
 
     def _stored_kind(self, feed_row: int, message: ChatMessage) -> str | None:
         """
@@ -603,6 +615,7 @@ class LogTables:
         orphans = self._held.find_orphans(
             [message for _, message in messages], will_hold=may_hold
         )
+        lateness = Lateness(self.database)
         shown = []
         rows_by_table: dict[str, list[Row]] = defaultdict(list)
         for position, (feed_row, message) in enumerate(messages):
@@ -611,7 +624,9 @@ class LogTables:
             if is_orphan and may_hold:
                 rows_by_table["future"].append(self._held.row_for(feed_row, message))
                 continue
-            visible = replace(message, gap=True) if is_orphan else message
+            visible = replace(
+                message, gap=message.gap or is_orphan, late=lateness.add(message)
+            )
             n = self.next_n
             self.next_n += 1
             table, row = self._entry_row(n, feed_row, visible, wall_ms, is_local=False)

@@ -24,6 +24,7 @@ from gossipchat.chat.spans import (
     replace_leaves,
     with_current_nicks,
 )
+from gossipchat.client.formatting import is_noticeably_late
 from gossipchat.identity.person import PersonId
 from gossipchat.tui.message_rows import Row
 from gossipchat.tui.notices import JOINED, PresenceNotice, notice, pluralize
@@ -150,7 +151,7 @@ class Timeline:
         elif self.is_loaded and not self.has_newer:
             is_above_end = bool(self.items) and self.items[-1].key > key
             self._insert(TimelineItem(key=key, message=message))
-            if message.late and is_above_end:
+            if is_above_end and is_noticeably_late(message):
                 self._announce_late_message()
             self._trim(keep_newest=self.scroll_anchor is None)
 

@@ -125,7 +125,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """In ``tail``, the current state of the message that an edit, a reaction or a
     deletion has changed. It is None if that message has not arrived."""
     late: bool = False
-    """Whether the message was delayed, and sorts before one that was already shown."""
+    """Whether the message sorts before one that was already shown."""
     gap: bool = False
     """Whether the message was shown before all of the entries it depends on arrived."""
     fork: bool = False

@@ -305,7 +305,7 @@ class PresenceRelay:
     ) -> bool:
         """Return whether a message suggests that its sender has joined the room."""
         age_ms = abs(self._wall_ms() - message.wall_ms)
-        if message.late or age_ms > MAX_PROVISIONAL_JOIN_AGE_MS:
+        if age_ms > MAX_PROVISIONAL_JOIN_AGE_MS:
             return False
         # Without +n, users can send to a room from outside. Assume a join only if the
         # sender is so new that their rooms may not be known yet.

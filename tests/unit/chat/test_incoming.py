@@ -81,16 +81,6 @@ def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
     assert (message.n, message.id.seq, message.sender) == (41, 1, owner_of(BOB))
 
 
-@pytest.mark.parametrize(("seconds", "late"), [(100, True), (5, False)])
-def test_out_of_order_message_is_marked_as_late_only_if_it_is_old(
-    seconds: int, late: bool
-) -> None:
-    ann = FakeChatNode()
-    ann.feed(say("now"), after=seconds)
-    ann.receive(BATCHES["question"])
-    assert ann.messages[-1].late is late
-
-
 @pytest.mark.parametrize(
     ("meanwhile", "expected"),
     [((), "new next* last"), (("question",), "new question next last")],

@@ -105,6 +105,21 @@ def test_history_of_authors_with_different_paces_arrives_roughly_by_age() -> Non
         assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 
+def test_history_arrives_roughly_by_age_after_the_order_key_has_jumped() -> None:
+    """The slow author has written only one page since the jump."""
+
+    def keys(pace: int) -> list[int]:
+        times = range(0, TODAY, pace)
+        return [time + 10**12 * (time >= TODAY - 4 * DAY) for time in times]
+
+    feeds = [write(n, keys(pace)) for n, pace in enumerate((200, 200, 500, 1500), 1)]
+
+    arrived = backfill(feeds)
+
+    newer = [batch for batch in arrived if hlc_of(batch) >= TODAY - 20 * DAY]
+    assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
+
+
 def test_everything_arrives_when_clocks_are_wrong() -> None:
     far_ahead = write(1, range(2**64 - 100, 2**64))
     stopped = write(2, [0] * 100)

@@ -14,12 +14,12 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.effects import BatchesArrived, BatchesPersisted, Rename
 from gossipchat.log.batch import Batch
 from gossipchat.replication import events
 from gossipchat.replication.events import Event, Load, Loaded, SendFrames
-from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import read_state
@@ -33,7 +33,13 @@ from tests.unit.replication.builders import (
     batches_frame,
     key,
 )
-from tests.unit.store.builders import WALL, corrupt_batches, make_entry, persist_request
+from tests.unit.store.builders import (
+    WALL,
+    corrupt_batches,
+    expire_at,
+    make_entry,
+    persist_request,
+)
 
 SEEDS = range(20)
 NODE_COUNT = 3
@@ -110,8 +116,7 @@ class Node:
 
     def trim(self, second: int) -> None:
         """Delete the messages that were written before the given second."""
-        now_ms = WALL + 1000 * (second + 1)
-        step = self._tables.retention.expire(StoreConfig(max_age=1), now_ms)
+        step = expire_at(self._tables, WALL + 1000 * (second + 1), max_age=1)
         self._tables.clear_caches()
         self._results += step.floors
         self._tables.commit()
@@ -156,7 +161,7 @@ class Node:
         assert self.digest() == digest
 
     def _write(self, batches: tuple[Batch, ...]) -> None:
-        request = persist_request(*batches)
+        request = replace(persist_request(*batches), arrived_ms=WALL + 100_000)
         assert not self._tables.put(request).already_stored
         self._tables.commit()
         for stored in request.batches:

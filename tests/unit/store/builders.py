@@ -35,11 +35,12 @@ from gossipchat.replication.events import CorruptionFound, FloorRaised
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SHARD_SIZE, fetch_value, to_unsigned
 from gossipchat.store.reader import Reader, Scope
+from gossipchat.store.retention import Step
 from gossipchat.store.rows import conversation_from_id
 from gossipchat.store.search import indexed_up_to, search
 from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
-from gossipchat.store.tables import Fact
+from gossipchat.store.tables import Fact, LogTables
 from gossipchat.types import AuthorKey, EntryId, FeedId, Reference, RoomName
 
 T = TypeVar("T")
@@ -159,6 +160,15 @@ def persist_request_with(batch: Batch, **fields: Any) -> Persist:
     *earlier, last = stored.messages
     stored = replace(stored, messages=(*earlier, replace(last, **fields)))
     return replace(persist_request(), batches=(stored,))
+
+
+def expire_at(tables: LogTables, wall_ms: int, max_age: float) -> Step:
+    """Run retention at a certain time, without letting it take that for a jump."""
+    retention = tables.retention
+    retention.config = StoreConfig(max_age=max_age, trim_interval=WALL)
+    step = retention.expire(wall_ms)
+    retention.config = StoreConfig(trim_interval=WALL)
+    return step
 
 
 class BlockingStore:

@@ -47,7 +47,6 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Load, Loaded, Salvaged
 from gossipchat.replication.machine import Replication
 from gossipchat.store import startup
-from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.room_records import load_room
@@ -56,6 +55,7 @@ from gossipchat.types import AuthorKey, RoomName
 from simulator.encryption import encryption_key_for
 from tests.room_statements import entry_of, sign_under
 from tests.teams import TeamBuilder
+from tests.unit.store.builders import expire_at
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))
@@ -272,7 +272,7 @@ class Node:
 
     def trim(self) -> None:
         """Let retention delete every batch, then restart the node."""
-        self.tables.retention.expire(StoreConfig(max_age=86_400), 2 * WALL)
+        expire_at(self.tables, 2 * WALL, max_age=86_400)
         self.tables.clear_caches()
         assert self.batches() == []
         self.start()

@@ -67,7 +67,7 @@ def test_stored_message_round_trips_with_all_of_its_fields(
 ) -> None:
     entry = make_entry(body=body, room=DIRECT.id, account="ab", token="t")
     batch = make_author(epoch=2**64 - 1).compose([entry])
-    fields: dict[str, Any] = {"gap": True, "late": True, "tags": "+c"}
+    fields: dict[str, Any] = {"gap": True, "tags": "+c"}
 
     store.persist(persist_request_with(batch, **fields))
 
@@ -116,6 +116,52 @@ def test_queries_for_one_person_exclude_other_peoples_conversations(
     assert found == [*everything[:3], None, None]
     with pytest.raises(UsageError, match="not found"):
         store.reader.history(LOBBY, None, everything[-1].id, 5, False, None)
+
+
+def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
+    store: BlockingStore,
+) -> None:
+    store.write(make_entry("shown", hlc=50))
+    store.restart()
+
+    store.write(
+        make_entry("late", hlc=40, wall_ms=WALL + 5),
+        make_entry("other room", hlc=41, room="#other"),
+        make_entry("slow clock", hlc=70, wall_ms=1000),
+        make_entry("late in the same write", hlc=60),
+        by=make_author(epoch=2),
+    )
+
+    late = [message.text for message in store.messages() if message.late]
+    assert late == ["late", "late in the same write"]
+
+
+@pytest.mark.parametrize("wrong_ms", [-(10**9), 5, 25, 35, 55, 10**9])
+@pytest.mark.parametrize("position", [1, 2, 4, 5])
+def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jumps(
+    store: BlockingStore, wrong_ms: int, position: int
+) -> None:
+    offsets = [0, 10, 20, 40, 50, 60]
+    texts = list(map(str, offsets))
+    offsets.insert(position, wrong_ms)
+    texts.insert(position, "wrong")
+    store.write(
+        *(
+            make_entry(text, wall_ms=WALL + offset, hlc=1000**index)
+            for index, (text, offset) in enumerate(zip(texts, offsets, strict=True))
+        )
+    )
+
+    before = store.reader.history(LOBBY, None, WALL + 30, 9, False, None)
+    after = store.reader.history(LOBBY, WALL + 30, None, 9, True, None)
+
+    earlier = [message.text for message in before]
+    later = [message.text for message in after]
+    assert earlier == texts[: len(earlier)]
+    assert later == texts[-len(later) :]
+    assert {*earlier, *later} == set(texts)
+    assert {"0", "10", "20"} <= set(earlier) <= set(texts) - {"50", "60"}
+    assert {"40", "50", "60"} <= set(later) <= set(texts) - {"0", "10"}
 
 
 def test_history_can_be_queried_between_two_message_ids_or_timestamps(

@@ -5,6 +5,7 @@ from contextlib import closing
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from gossipchat.chat.events import ApplyRemoval
 from gossipchat.errors import StoreError
@@ -25,6 +26,7 @@ from tests.unit.store.builders import (
     make_entry,
     mode_text,
     open_store,
+    persist_request,
     wait_until,
 )
 
@@ -80,6 +82,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
     store.wait_for_index()
 
     assert store.trim(max_age=1.5 * DAY)[-1] == floor
+    store.enforce()
     store.put(batches[0])  # This batch was still in flight.
     assert store.trim(max_age=1.5 * DAY) == [floor]
 
@@ -212,7 +215,9 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
         instructions: list[None] = []
         with closing(connect(store.path)) as database:
             database.set_progress_handler(lambda: instructions.append(None), 1)
-            step = Retention(database).expire(StoreConfig(max_age=DAY), WALL)
+            retention = Retention(database)
+            retention.config = StoreConfig(max_age=DAY)
+            step = retention.expire(WALL)
         assert step.deleted_entries == 1
         return len(instructions)
 
@@ -235,3 +240,84 @@ def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     assert store.trim(max_age=DAY) == [
         FloorRaised(feed=old.feed, floor=1, tip=old.tip, hlc=old.entries()[-1].hlc)
     ]
+
+
+# --- Wrong clocks ---------------------------------------------------------------------
+
+YEAR_MS = 365 * DAY_MS
+
+
+class Calendar:
+    """A store that keeps messages for 30 days, and the wall clock that it follows."""
+
+    def __init__(self, store: BlockingStore) -> None:
+        self.store = store
+        self.wall_ms = WALL
+        self.restart()
+
+    def restart(self, jump_ms: int = 0) -> None:
+        self.store.restart()
+        self.store.enforce(max_age=30 * DAY)
+        self.jump(jump_ms)
+
+    def jump(self, milliseconds: int) -> None:
+        self.wall_ms += milliseconds
+        while call_and_wait(self.store.raw.trim, self.wall_ms):
+            pass
+
+    def pass_days(self, days: int) -> None:
+        for _ in range(days):
+            self.jump(DAY_MS + 1)
+
+    def receive(self, text: str, dated_ms: int = 0) -> None:
+        entry = make_entry(text, wall_ms=self.wall_ms + dated_ms)
+        request = persist_request(self.store.ann.compose([entry]))
+        self.store.persist(replace(request, arrived_ms=self.wall_ms))
+
+
+@pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, 50 * YEAR_MS])
+def test_age_counts_from_arrival_whatever_the_senders_clock_says(
+    store: BlockingStore, error_ms: int
+) -> None:
+    calendar = Calendar(store)
+    calendar.pass_days(1)
+    calendar.receive("wrong date", dated_ms=error_ms)
+    calendar.receive("right date")
+
+    calendar.pass_days(29)
+    assert store.texts() == ["wrong date", "right date"]
+    calendar.pass_days(1)
+    assert store.texts() == []
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, 50 * YEAR_MS])
+def test_jump_of_the_local_clock_neither_expires_messages_nor_stops_expiry(
+    store: BlockingStore, error_ms: int, restarts: bool
+) -> None:
+    calendar = Calendar(store)
+    calendar.pass_days(1)
+    jump = calendar.restart if restarts else calendar.jump
+    calendar.receive("before")
+    jump(error_ms)
+    calendar.pass_days(2)
+    calendar.receive("during")
+    jump(-error_ms)
+
+    calendar.pass_days(25)
+    assert store.texts() == ["before", "during"]
+    calendar.pass_days(9)
+    assert store.texts() == []
+
+
+def test_newcomer_does_not_give_history_a_new_lifetime(store: BlockingStore) -> None:
+    calendar = Calendar(store)
+    calendar.receive("expired elsewhere", dated_ms=-YEAR_MS)
+    calendar.receive("20 days old", dated_ms=-20 * DAY_MS)
+
+    calendar.jump(DAY_MS - 1)
+    assert store.texts() == ["expired elsewhere", "20 days old"]
+    calendar.pass_days(1)
+    assert store.texts() == ["20 days old"]
+    calendar.pass_days(9)
+    assert store.texts() == []

@@ -19,10 +19,10 @@ from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.statements import MAX_DEVICES, TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.store import startup
-from gossipchat.store.config import StoreConfig
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId, batched
 from tests.teams import TeamBuilder
+from tests.unit.store.builders import expire_at
 from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 from tests.unit.store.test_private_rooms import family
 from tests.unit.store.test_team_rooms import Office
@@ -230,7 +230,7 @@ def expire_until_now(node: Node, then: Callable[[], None]) -> None:
     """Let retention delete a node's batches, except those that ``then`` adds later."""
     node.clock_offset_ms = 2 * DAY_MS
     then()
-    node.tables.retention.expire(StoreConfig(max_age=86_400), WALL + 2 * DAY_MS)
+    expire_at(node.tables, WALL + 2 * DAY_MS, max_age=86_400)
     node.tables.clear_caches()
     node.start()
 

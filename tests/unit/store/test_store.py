@@ -66,8 +66,8 @@ def test_batches_are_numbered_in_arrival_order_and_stored_once(
     ]
 
     assert results == [
-        Persisted(number=1, first_n=first_n, already_stored=(1,))
-        for first_n in (1, 5, 11)
+        Persisted(number=1, first_n=first_n, already_stored=(1,), late=frozenset(late))
+        for first_n, late in ((1, ()), (5, (5, 6, 9, 10)), (11, (11, 12)))
     ]
     assert store.texts() == list("33110022")
     assert [message.n for message in store.messages()] == [1, 2, 5, 6, 9, 10, 11, 12]

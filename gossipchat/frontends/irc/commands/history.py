@@ -148,10 +148,10 @@ class _HistoryQuery:
         if subcommand == "BEFORE":
             return await self._page(start, after=None, before=start, oldest=False)
 
+        # BETWEEN takes its bounds in either order, and the wrong order selects nothing.
         end = bounds[1]
-        if await self._hlc_of(start) <= await self._hlc_of(end):
-            return await self._page(start, after=start, before=end, oldest=True)
-        return await self._page(start, after=end, before=start, oldest=False)
+        forward = await self._page(start, after=start, before=end, oldest=True)
+        return forward or await self._page(start, after=end, before=start, oldest=False)
 
     async def _page(
         self, start: Bound, *, after: Bound, before: Bound, oldest: bool
@@ -199,16 +199,6 @@ class _HistoryQuery:
             oldest=oldest,
             kinds=self._kinds,
         )
-
-    async def _hlc_of(self, bound: Bound) -> int:
-        """Convert a timestamp or message ID to a hybrid logical clock value."""
-        if not isinstance(bound, EntryId):
-            # The low 16 bits of a clock value are a counter.
-            return (bound or 0) << 16
-        message = await self._view.message(bound)
-        if message is None:
-            raise UsageError(f"Unknown message {bound}")
-        return message.hlc
 
 
 async def _send_history(call: Call, subcommand: str, limit: int) -> None:

@@ -172,12 +172,16 @@ function Text({ message }) {
     ${isTruncated && html`<button type="button" class="link message-note" onClick=${() => setExpanded(true)}>Show all</button>`}`;
 }
 
+/** Two messages that merely crossed on the network are not worth a note. */
+const NOTICEABLE_DELAY_MS = 10_000;
+
 /** @param {{message: Message}} props */
 function Notes({ message }) {
   if (message.redacted) return null;
+  const delay = Date.parse(message.arrived) - Date.parse(message.time);
   const notes = [
     message.edited && "(edited)",
-    message.late && `Arrived ${formatTime(message.arrived)}`,
+    message.late && delay > NOTICEABLE_DELAY_MS && `Arrived ${formatTime(message.arrived)}`,
     // History arrives newest first, so much of it was ahead of earlier messages for a moment.
     message.gap && !message.late && "An earlier message is missing",
     message.fork && "Sent by a copy of this device",
