@@ -198,7 +198,7 @@ class FakeNode(ChatNode):
         self.has_left = False
 
         self._start_chat(nick, config)
-        self.invites = InviteManager(self, self.people.all)
+        self.invites = InviteManager(self, self.revocations, self.people.all)
         self.enrollment = Enrollment(self, None, self.settings, self._count_restart)
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:

@@ -20,11 +20,13 @@ from gossipchat.chat.entries import (
     EntryDraft,
     EntryKind,
     MessagePayload,
+    Revocation,
 )
 from gossipchat.chat.events import (
     BroadcastRequest,
     InviteRequest,
     JoinRoomRequest,
+    RevokeRequest,
     RoomRequest,
     SendRequest,
     WriteRequest,
@@ -106,6 +108,10 @@ class Drafter:
             return replace(pending, formatting=formatting_of(valid.body))
         if isinstance(request, BroadcastRequest):
             return self._prepare_broadcast(request)
+        if isinstance(request, RevokeRequest):
+            body = msgpack.encode(Revocation(ids=request.ids))
+            entry = ready_entry(EntryDraft(EntryKind.REVOCATION, body))
+            return replace(entry, request_id=request.request_id)
         if isinstance(request, InviteRequest):
             validate_token_and_tags(request.token, tags="")
         return UnplannedChange(request_id=request.request_id, request=request)

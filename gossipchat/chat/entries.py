@@ -13,10 +13,12 @@ from msgspec import DecodeError, Meta, Struct, msgpack
 
 from gossipchat.chat.bodies import SendableBody
 from gossipchat.identity.person import OWNER, CheckedAccountId, CheckedPersonId
+from gossipchat.log.batch import Batch
 
 MAX_TEXT_BYTES = 30_000
 MAX_TOKEN_CHARACTERS = 64
 MAX_TAGS_BYTES = 4094
+MAX_IDS_PER_REVOCATION = 256
 
 Value = TypeVar("Value")
 Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
@@ -57,6 +59,8 @@ class EntryKind(StrEnum):
     """Keys and preferences, encrypted for the devices of the author's own person."""
     FILE = "file"
     """A ``FileRecord`` for the attachment of the preceding message."""
+    REVOCATION = "revocation"
+    """A ``Revocation``, which only its own author reads."""
 
 
 class EntryDraft(NamedTuple):
@@ -97,6 +101,26 @@ class AuthorIntroduction(Struct, frozen=True):
     name: Annotated[str, Meta(max_length=512)]
     """The name of the author's node."""
     program: str = ""
+
+
+class Revocation(Struct, frozen=True):
+    """The IDs of invites, sessions and passwords that the author no longer accepts."""
+
+    ids: Annotated[
+        tuple[Annotated[str, Meta(max_length=64)], ...],
+        Meta(max_length=MAX_IDS_PER_REVOCATION),
+    ]
+
+
+def revoked_in(batch: Batch) -> list[str]:
+    """Return the IDs of the credentials that a batch revokes."""
+    ids: list[str] = []
+    for entry in batch.entries():
+        if entry.kind != EntryKind.REVOCATION:
+            continue
+        if revocation := try_decode(entry.body, Revocation):
+            ids += revocation.ids
+    return ids
 
 
 def try_decode(packed: bytes, kind: type[Value]) -> Value | None:

@@ -269,6 +269,19 @@ class BroadcastRequest(Struct, frozen=True, kw_only=True):
     payload: bytes
 
 
+class RevokeRequest(Struct, frozen=True, kw_only=True):
+    """A request to write a ``Revocation``. It completes once the entry is on disk."""
+
+    request_id: Hashable
+    ids: tuple[str, ...]
+
+
+class RevocationsFound(Struct, frozen=True):
+    """Another node has returned revocations that this device wrote before a restore."""
+
+    ids: tuple[str, ...]
+
+
 class CreateRoomRequest(Struct, frozen=True):
     """A request to create a private room. It completes with its first entry's ID."""
 
@@ -308,7 +321,7 @@ class InviteRequest(Struct, frozen=True):
 RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest | InviteRequest
 """The requests that change the members of a private room."""
 
-WriteRequest = SendRequest | BroadcastRequest | RoomRequest
+WriteRequest = SendRequest | BroadcastRequest | RevokeRequest | RoomRequest
 """The requests that append entries to the local feed."""
 
 

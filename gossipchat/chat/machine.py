@@ -26,7 +26,12 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.deletions import erasable_devices, hide_erased
 from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.entries import AuthorIntroduction, EntryDraft, EntryKind
+from gossipchat.chat.entries import (
+    AuthorIntroduction,
+    EntryDraft,
+    EntryKind,
+    revoked_in,
+)
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.heads import position_of
@@ -224,6 +229,7 @@ class Chat:
             # From local people and programs
             events.SendRequest: self._handle_send,
             events.BroadcastRequest: self._handle_write_request,
+            events.RevokeRequest: self._handle_write_request,
             **dict.fromkeys(get_args(events.RoomRequest), self._handle_write_request),
             SessionsChanged: self.presence.handle_sessions_changed,
             events.ReceiptRequest: self.receipts.handle_request,
@@ -429,6 +435,8 @@ class Chat:
         result: list[Effect] = []
         arrivals = []
         for batch in arrived.batches:
+            if batch.feed.author == state.local_key and (ids := revoked_in(batch)):
+                result.append(Notify(events.RevocationsFound(tuple(ids))))
             try:
                 arrival = incoming.receive_batch(state, self.private_rooms, batch)
             except Exception as exc:  # A bug must not affect the other batches.
@@ -921,6 +929,7 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
         EntryKind.ROOM_HISTORY,
         EntryKind.HANDOVER,
         EntryKind.FILE,
+        EntryKind.REVOCATION,
     )
     return any(entry.kind not in unacknowledged for entry in entries)
 
@@ -942,7 +951,7 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
         if entry.kind not in PRIVATE_ROOM_KINDS
-        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE)
+        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE, EntryKind.REVOCATION)
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

@@ -37,6 +37,7 @@ from gossipchat.chat.events import (
     BroadcastRequest,
     InviteRequest,
     LeaveRoomRequest,
+    RevokeRequest,
     SendRequest,
     StoredBatch,
     WriteRequest,
@@ -76,7 +77,7 @@ exactly the signing rate gradually refills the bucket and stops being delayed.""
 MAX_HOLD_AFTER_START = 5.0
 """Seconds after a restart for which automatic entries wait for a neighbor."""
 
-UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest
+UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest | RevokeRequest
 """The requests that ``say_rate`` does not apply to. Recreating a room invites all of
 its members in one burst, and membership changes have a quota of their own."""
 

@@ -442,7 +442,7 @@ def sessions_table(sessions: list[schema.SessionInfo]) -> list[str]:
             session.id,
             escape_invisible(session.nick),
             session.kind,
-            format_time(session.last_used),
+            "expired" if session.is_expired else format_time(session.last_used),
             session.label,
         )
         for session in sessions

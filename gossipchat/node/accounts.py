@@ -9,6 +9,10 @@ list and revoke:
 - An IRC client sends the password that an account has chosen. Its session lasts only as
   long as the connection.
 
+A session expires after 90 days without use. The methods that create a credential take a
+``creator``, which is the ID of the session that asked for it. Revoking that session
+also revokes the credential (see ``node.revocations``).
+
 Tokens have at least 128 random bits, so a fast hash protects them. Chosen passwords are
 hashed with scrypt. Only the hashes are stored, and they are never replicated. The names
 of accounts are replicated, and belong to ``node.people``.
@@ -17,24 +21,23 @@ of accounts are replicated, and belong to ``node.people``.
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
 from enum import StrEnum
 from hashlib import scrypt, sha256
 from hmac import compare_digest
 from pathlib import Path
-from typing import Any, Literal, NewType, Protocol
+from typing import Any, Literal, NamedTuple, NewType, Protocol
 
 from msgspec import Struct, json
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock
-from twisted.logger import Logger
+from twisted.internet.defer import Deferred
 
 from gossipchat.errors import RefusedError, StoreError, UsageError
 from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.data_dir import write_json
-
-log = Logger()
+from gossipchat.node.revocations import Revocations
 
 SessionId = NewType("SessionId", str)
 """Identifies a session in lists and revocations. It is not a secret."""
@@ -55,6 +58,12 @@ the oldest one."""
 
 LINK_LIFETIME_MS = 60 * 60 * 1000
 """Milliseconds for which a sign-in link is valid, unless the node restarts first."""
+
+MAX_IDLE_MS = 90 * 24 * 60 * 60 * 1000
+"""Milliseconds without use after which a session expires."""
+
+RECORD_USE_INTERVAL = 24 * 3600.0
+"""Seconds between calls of ``Accounts.record_use_of_connected``."""
 
 LAST_USED_PRECISION_MS = 60 * 60 * 1000
 """How far the stored time of a session's last use may lag. This keeps a client that
@@ -82,7 +91,13 @@ class Session(Struct, frozen=True, kw_only=True):
     """A description for the list of sessions, such as "Firefox on Android"."""
     created_ms: int
     last_used_ms: int
+    creator: str | None = None
+    """The ID of the session or chosen password that this session ends with."""
+    is_local: bool = False
+    """Whether the browser signed in on the node's own computer, as did any browser that
+    gave it its link."""
     is_connected: bool = False
+    is_expired: bool = False
 
 
 class Login(Struct, frozen=True, kw_only=True):
@@ -90,8 +105,16 @@ class Login(Struct, frozen=True, kw_only=True):
 
     person: PersonId
     session: SessionId
-    password_hash: bytes | None = None
-    """The hash of the chosen password that was checked, or None for a token."""
+    password: str | None = None
+    """The ID of the chosen password that was checked, or None for a token."""
+
+
+class SignInLink(NamedTuple):
+    """What a sign-in link grants. Pass it to ``Accounts.create_browser_token``."""
+
+    person: PersonId
+    expires_ms: int
+    creator: str | None
 
 
 class PeopleRegistry(Protocol):
@@ -121,6 +144,12 @@ class _Password(Struct, frozen=True, kw_only=True):
     that a rename does not break the saved settings of an IRC client."""
     salt: bytes
     hash: bytes
+    creator: str | None = None
+
+    @property
+    def id(self) -> str:
+        # The salt is random, so this says nothing about the password.
+        return sha256(self.salt).hexdigest()[:32]
 
 
 class _StoredSession(Struct, frozen=True, kw_only=True):
@@ -134,11 +163,6 @@ class _Credentials(Struct, kw_only=True):
     sessions: list[_StoredSession] = []
 
 
-class _Link(Struct, frozen=True, kw_only=True):
-    person: PersonId
-    expires_ms: int
-
-
 class Accounts:
     """
     The accounts, passwords and sessions of the people who use this node.
@@ -150,6 +174,7 @@ class Accounts:
     Args:
         data_dir: The node's data directory.
         people: The node's people.
+        revocations: The node's revocations, which this object registers with.
         in_thread: Runs a blocking function in a worker thread.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
 
@@ -161,6 +186,7 @@ class Accounts:
         self,
         data_dir: Path,
         people: PeopleRegistry,
+        revocations: Revocations,
         in_thread: Callable[..., Deferred[Any]],
         wall_ms: Callable[[], int],
     ) -> None:
@@ -168,14 +194,17 @@ class Accounts:
         self._people = people
         self._in_thread = in_thread
         self._wall_ms = wall_ms
-        self._write_lock = DeferredLock()
-        self._links: dict[bytes, _Link] = {}
+        self._revocations = revocations
+        self._links: dict[str, SignInLink] = {}
+        """The unused links by the hash of their secret. They are never written to disk,
+        so no restore can bring one back."""
         self._connections: dict[SessionId, Watchers[None]] = {}
 
         saved = _read_credentials(self._path)
         self._passwords = saved.passwords
         self._sessions = {row.session.id: row.session for row in saved.sessions}
         self._tokens = {row.token_hash: row.session.id for row in saved.sessions}
+        revocations.add_issuer(self, survives_restore=True)
 
     # --- Accounts ---------------------------------------------------------------------
 
@@ -185,7 +214,12 @@ class Accounts:
 
     @deferred
     async def add(
-        self, handle: str, password: str | None = None, name: str = ""
+        self,
+        handle: str,
+        password: str | None = None,
+        name: str = "",
+        *,
+        creator: str | None = None,
     ) -> Person:
         """
         Create an account. If it has no password, its user signs in with one-time links.
@@ -194,7 +228,9 @@ class Accounts:
             UsageError: The handle, name or password is invalid.
             RefusedError: The handle is taken, or there are too many accounts.
         """
-        hashed = None if password is None else await self._hash(handle, password)
+        hashed = None
+        if password is not None:
+            hashed = await self._hash(handle, password, creator)
         if len(self.all()) >= MAX_ACCOUNTS:
             raise RefusedError(
                 f"cannot have more than {MAX_ACCOUNTS} accounts; remove some first"
@@ -202,7 +238,7 @@ class Accounts:
         person = self._people.create(PersonKind.ACCOUNT, handle, name)
         if hashed is not None:
             self._passwords[person.id] = hashed
-            await self._save()
+            await self._revocations.save(self)
         return person
 
     @deferred
@@ -211,25 +247,31 @@ class Accounts:
         described = self._people.get(person)
         is_local = self._people.local_account(person) is not None
         if not is_local or described.kind not in (PersonKind.ACCOUNT, PersonKind.BOT):
+            # An earlier attempt may have removed the account without saving that.
+            await self._revocations.flush()
             raise RefusedError(f"{described.nick} has no account on this node")
-        self._passwords.pop(person, None)
-        self._cancel_links(person)
-        for session in self.sessions(person):
-            self._end(session.id)
+        ids = [key for key, link in self._links.items() if link.person == person]
+        ids += [session.id for session in self.sessions(person)]
+        if person in self._passwords:
+            ids.append(self._passwords[person].id)
+        # The clients are disconnected first, while the person still exists.
+        self.discard(set(ids))
         self._people.remove(person)
-        await self._save()
+        # With the person's ID there is always an entry to wait for, and the one that
+        # removes the name is written no later.
+        await self._revocations.save(self, revoking=[person, *ids])
 
     @deferred
-    async def set_password(self, person: PersonId, password: str) -> None:
+    async def set_password(
+        self, person: PersonId, password: str, *, creator: str | None = None
+    ) -> None:
         """Set a person's password, and disconnect the clients that used the old one."""
-        hashed = await self._hash(self._people.get(person).handle, password)
+        hashed = await self._hash(self._people.get(person).handle, password, creator)
         self._require_can_sign_in(person)
+        previous = self._passwords.get(person)
         self._passwords[person] = hashed
-        with_token = set(self._tokens.values())
-        for session in self.sessions(person):
-            if session.id not in with_token:
-                self._end(session.id)
-        await self._save()
+        replaced = [] if previous is None else [previous.id]
+        await self._revocations.save(self, revoking=replaced)
 
     def has_password(self, person: PersonId) -> bool:
         """Return whether a person has chosen a password."""
@@ -237,43 +279,69 @@ class Accounts:
 
     # --- Signing in -------------------------------------------------------------------
 
-    def create_sign_in_link(self, person: PersonId) -> str:
+    def create_sign_in_link(
+        self, person: PersonId, *, creator: str | None = None
+    ) -> str:
         """Return the secret of a one-time link, which goes in the URL's fragment."""
         self._require_can_sign_in(person)
+        self._revocations.require_creator(creator)
         unused = [key for key, link in self._links.items() if link.person == person]
         if len(unused) >= MAX_LINKS:
             del self._links[unused[0]]
         secret = secrets.token_urlsafe(16)
-        expires_ms = self._wall_ms() + LINK_LIFETIME_MS
-        self._links[_hash_token(secret)] = _Link(person=person, expires_ms=expires_ms)
+        self._links[_hash_token(secret).hex()] = SignInLink(
+            person=person,
+            expires_ms=self._wall_ms() + LINK_LIFETIME_MS,
+            creator=creator,
+        )
         return secret
 
-    def redeem_link(self, secret: str) -> PersonId | None:
-        """
-        Consume a sign-in link, and return whom it signs in, or None if it is invalid.
-        """
-        link = self._links.pop(_hash_token(secret), None)
+    def redeem_link(self, secret: str) -> SignInLink | None:
+        """Consume a sign-in link and return it, or return None if it is invalid."""
+        link = self._links.pop(_hash_token(secret).hex(), None)
         if link is None or link.expires_ms <= self._wall_ms():
             return None
-        return link.person if self._can_sign_in(link.person) else None
+        return link if self._can_sign_in(link.person) else None
 
-    def create_browser_token(self, person: PersonId, label: str) -> Deferred[str]:
-        """Create a session for a browser that has redeemed a link; return its token."""
-        return self._create_session(person, SessionKind.BROWSER, label)
+    def create_browser_token(
+        self,
+        person: PersonId,
+        label: str,
+        *,
+        creator: str | None = None,
+        is_local: bool = False,
+    ) -> Deferred[str]:
+        """
+        Create a session for a browser that has redeemed a link, and return its token.
 
-    def create_irc_password(self, person: PersonId, label: str) -> Deferred[str]:
+        ``is_local`` says whether the browser runs on the node's own computer.
+        """
+        session = self._new_session(person, SessionKind.BROWSER, label, creator)
+        # Behind a reverse proxy, whoever holds a link can pretend to be local.
+        is_local = is_local and (creator is None or self.is_local(creator))
+        return self._issue_token(replace(session, is_local=is_local))
+
+    def create_irc_password(
+        self, person: PersonId, label: str, *, creator: str | None = None
+    ) -> Deferred[str]:
         """Create a session for an IRC client, and return its generated password."""
-        return self._create_session(person, SessionKind.IRC, label)
+        session = self._new_session(person, SessionKind.IRC, label, creator)
+        return self._issue_token(session)
 
     def check_token(self, token: str, kind: SessionKind) -> Login | None:
         """Check a browser's token or a generated IRC password."""
         session_id = self._tokens.get(_hash_token(token))
-        if session_id is None:
+        if session_id is None or not self.is_valid(session_id):
             return None
         session = self._sessions[session_id]
-        if session.kind is not kind or not self._can_sign_in(session.person):
+        if session.kind is not kind:
             return None
         return Login(person=session.person, session=session.id)
+
+    def is_token_suspended(self, token: str) -> bool:
+        """Return whether a token fails only until a restored node has caught up."""
+        session_id = self._tokens.get(_hash_token(token))
+        return session_id is not None and self._revocations.is_suspended(session_id)
 
     @deferred
     async def check_password(self, handle: str, password: str) -> Login | None:
@@ -294,7 +362,9 @@ class Accounts:
         actual = await self._in_thread(_hash_password, password, expected.salt)
         if not compare_digest(actual, expected.hash):
             return None
-        return Login(person=person, session=_new_session_id(), password_hash=actual)
+        if self._revocations.is_suspended(expected.id):
+            return None
+        return Login(person=person, session=_new_session_id(), password=expected.id)
 
     # --- Sessions ---------------------------------------------------------------------
 
@@ -321,7 +391,10 @@ class Accounts:
         if login.session in self._sessions:
             self._record_use(login.session)
         else:
-            self._add_session(login.session, login.person, SessionKind.IRC, label)
+            session = self._new_session(
+                login.person, SessionKind.IRC, label, creator=login.password
+            )
+            self._sessions[login.session] = replace(session, id=login.session)
         if login.session not in self._connections:
             self._connections[login.session] = Watchers(
                 on_empty=lambda: self._handle_disconnected(login)
@@ -331,15 +404,39 @@ class Accounts:
     def sessions(self, person: PersonId | None = None) -> list[Session]:
         """Return the sessions of one person, or of everyone, oldest first."""
         return [
-            replace(session, is_connected=session.id in self._connections)
+            replace(
+                session,
+                is_connected=session.id in self._connections,
+                is_expired=self._is_expired(session),
+            )
             for session in self._sessions.values()
             if person in (None, session.person)
         ]
 
+    def is_valid(self, session_id: str) -> bool:
+        """Return whether a session exists, and is neither expired nor suspended."""
+        session = self._sessions.get(SessionId(session_id))
+        return (
+            session is not None
+            and self._can_sign_in(session.person)
+            and not self._is_expired(session)
+            and not self._revocations.is_suspended(session_id)
+        )
+
+    def is_local(self, session_id: str) -> bool:
+        """Return ``Session.is_local``, or False if there is no such session."""
+        session = self._sessions.get(SessionId(session_id))
+        return session is not None and session.is_local
+
+    def record_use_of_connected(self) -> None:
+        """Keep the sessions that stay connected for months from expiring."""
+        for session_id in list(self._connections):
+            self._record_use(session_id)
+
     @deferred
     async def revoke(self, session_id: str, person: PersonId | None = None) -> None:
         """
-        Sign out a session, and disconnect its clients.
+        Sign out a session, disconnect its clients, and revoke whatever it created.
 
         Args:
             session_id: The session's ID.
@@ -347,13 +444,12 @@ class Accounts:
         """
         session = self._sessions.get(SessionId(session_id))
         if session is None or person not in (None, session.person):
+            # An earlier attempt may have ended the session without saving that.
+            await self._revocations.flush()
             raise RefusedError(
                 f"there is no session {session_id}; `gossipchat sessions` lists them"
             )
-        # Whoever found a lost phone may have used it to create a link.
-        self._cancel_links(session.person)
-        self._end(session.id)
-        await self._save()
+        await self._revocations.revoke([session.id])
 
     def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
         """
@@ -361,7 +457,11 @@ class Accounts:
 
         The copies are stored under the person ID ``new_id``.
         """
+        # The new identity could never find out about suspended credentials.
+        is_suspended = self._revocations.is_suspended
         password = self._passwords.get(person)
+        if password is not None and is_suspended(password.id):
+            password = None
         sessions = [
             _StoredSession(
                 session=replace(self._sessions[session_id], person=new_id),
@@ -369,14 +469,51 @@ class Accounts:
             )
             for key, session_id in self._tokens.items()
             if self._sessions[session_id].person == person
+            and not is_suspended(session_id)
         ]
         passwords = {} if password is None else {new_id: password}
         credentials = _Credentials(version=1, passwords=passwords, sessions=sessions)
         write_json(data_dir / CREDENTIALS_FILE, credentials, sync=True)
 
-    def flush(self) -> Deferred[None]:
-        """Wait for the writes that are in progress."""
-        return self._write_lock.run(lambda: None)
+    # --- The Issuer protocol ----------------------------------------------------------
+
+    def credentials(self) -> dict[str, str | None]:
+        """Return the creator of each session, chosen password and unused link."""
+        creators = {key: link.creator for key, link in self._links.items()}
+        for password in self._passwords.values():
+            creators[password.id] = password.creator
+        for session in self._sessions.values():
+            creators[session.id] = session.creator
+        return creators
+
+    def discard(self, ids: Set[str]) -> None:
+        """Forget sessions, passwords and links, and disconnect the sessions."""
+        self._links = {key: link for key, link in self._links.items() if key not in ids}
+        self._passwords = {
+            person: password
+            for person, password in self._passwords.items()
+            if password.id not in ids
+        }
+        self._tokens = {key: id for key, id in self._tokens.items() if id not in ids}
+        ended = [id for id in self._sessions if id in ids]
+        for session_id in ended:
+            del self._sessions[session_id]
+        for session_id in ended:
+            connections = self._connections.pop(session_id, None)
+            if connections is not None:
+                connections.notify(None)
+
+    def write(self) -> Deferred[None]:
+        """Durably write ``credentials.json``."""
+        credentials = _Credentials(
+            version=1,
+            passwords=dict(self._passwords),
+            sessions=[
+                _StoredSession(session=self._sessions[session_id], token_hash=key)
+                for key, session_id in self._tokens.items()
+            ],
+        )
+        return self._in_thread(write_json, self._path, credentials, sync=True)
 
     # --- Helpers ----------------------------------------------------------------------
 
@@ -405,10 +542,19 @@ class Accounts:
     def _is_current(self, login: Login) -> bool:
         if not self._can_sign_in(login.person):
             return False
-        if login.password_hash is None:
+        if login.password is None:
             return login.session in self._sessions
         password = self._passwords.get(login.person)
-        return password is not None and password.hash == login.password_hash
+        return password is not None and password.id == login.password
+
+    def _is_expired(self, session: Session) -> bool:
+        # An expired session is refused but not deleted, so it works again if the clock
+        # was wrong. It also stays listed, because revoking it ends what it created.
+        return session.id not in self._connections and self._is_long_unused(session)
+
+    def _is_long_unused(self, session: Session) -> bool:
+        # A use that a wrong clock dated far ahead must not count for decades.
+        return abs(self._wall_ms() - session.last_used_ms) > MAX_IDLE_MS
 
     def _find_password_holder(self, handle: str) -> PersonId | None:
         """
@@ -429,101 +575,82 @@ class Accounts:
                 former_holder = person_id
         return former_holder
 
-    async def _hash(self, handle: str, password: str) -> _Password:
+    async def _hash(self, handle: str, password: str, creator: str | None) -> _Password:
         if not 1 <= len(_encode(password)) <= MAX_PASSWORD_BYTES:
             raise UsageError(f"the password must be 1 to {MAX_PASSWORD_BYTES} bytes")
         salt = secrets.token_bytes(16)
         password_hash = await self._in_thread(_hash_password, password, salt)
-        return _Password(handle=handle, salt=salt, hash=password_hash)
+        self._revocations.require_creator(creator)
+        return _Password(handle=handle, salt=salt, hash=password_hash, creator=creator)
 
-    def _cancel_links(self, person: PersonId) -> None:
-        self._links = {
-            key: link for key, link in self._links.items() if link.person != person
-        }
-
-    @deferred
-    async def _create_session(
-        self, person: PersonId, kind: SessionKind, label: str
-    ) -> str:
-        self._require_can_sign_in(person)
-        self._make_room(person, kind)
-        # Hex digits survive every IRC client's configuration syntax.
-        token = secrets.token_hex(16)
-        session_id = _new_session_id()
-        self._add_session(session_id, person, kind, label)
-        self._tokens[_hash_token(token)] = session_id
-        # A full disk must not lock people out of the UI that reports it.
-        await self._save_or_log()
-        return token
-
-    def _make_room(self, person: PersonId, kind: SessionKind) -> None:
-        with_token = set(self._tokens.values())
-        stored = [
-            session
-            for session in self.sessions(person)
-            if session.kind is kind and session.id in with_token
-        ]
-        if len(stored) >= MAX_SESSIONS:
-            idlest = min(stored, key=lambda row: (row.is_connected, row.last_used_ms))
-            self._end(idlest.id)
-
-    def _add_session(
-        self, session_id: SessionId, person: PersonId, kind: SessionKind, label: str
-    ) -> None:
+    def _new_session(
+        self, person: PersonId, kind: SessionKind, label: str, creator: str | None
+    ) -> Session:
         now_ms = self._wall_ms()
         # Clients choose labels, and the owner's terminal prints them.
         printable = "".join(filter(str.isprintable, label[:MAX_LABEL_CHARACTERS]))
-        self._sessions[session_id] = Session(
-            id=session_id,
+        return Session(
+            id=_new_session_id(),
             person=person,
             kind=kind,
             label=printable,
             created_ms=now_ms,
             last_used_ms=now_ms,
+            creator=creator,
         )
+
+    @deferred
+    async def _issue_token(self, session: Session) -> str:
+        self._require_can_sign_in(session.person)
+        self._revocations.require_creator(session.creator)
+        # Hex digits survive every IRC client's configuration syntax.
+        token = secrets.token_hex(16)
+        self._sessions[session.id] = session
+        self._tokens[_hash_token(token)] = session.id
+        await self._try_to_save(revoking=self._displaced_by(session))
+        return token
+
+    def _displaced_by(self, new: Session) -> list[str]:
+        """Return the session that makes room for a new one, if there are too many."""
+        with_token = set(self._tokens.values()) - {new.id}
+        stored = [
+            session
+            for session in self.sessions(new.person)
+            if session.kind is new.kind and session.id in with_token
+        ]
+        if len(stored) < MAX_SESSIONS:
+            return []
+        # Ending a session that has created others would sign those out too.
+        creators = set(self.credentials().values())
+        idlest = min(
+            stored,
+            key=lambda row: (row.is_connected, row.id in creators, row.last_used_ms),
+        )
+        return [idlest.id]
 
     def _record_use(self, session_id: SessionId) -> None:
         session = self._sessions[session_id]
+        if self._is_long_unused(session):
+            # The clock has jumped during the connection, and may yet be corrected.
+            return
         now_ms = self._wall_ms()
         self._sessions[session_id] = replace(session, last_used_ms=now_ms)
         previous_period = session.last_used_ms // LAST_USED_PRECISION_MS
         if now_ms // LAST_USED_PRECISION_MS != previous_period:
-            self._save_or_log()
+            self._try_to_save(revoking=[])
 
     def _handle_disconnected(self, login: Login) -> None:
         self._connections.pop(login.session, None)
-        if login.password_hash is not None:
+        if login.password is not None:
             self._sessions.pop(login.session, None)
         elif login.session in self._sessions:
             self._record_use(login.session)
 
-    def _end(self, session_id: SessionId) -> None:
-        self._sessions.pop(session_id, None)
-        self._tokens = {
-            key: other for key, other in self._tokens.items() if other != session_id
-        }
-        connections = self._connections.pop(session_id, None)
-        if connections is not None:
-            connections.notify(None)
-
-    async def _save(self) -> None:
-        async with self._write_lock:
-            credentials = _Credentials(
-                version=1,
-                passwords=dict(self._passwords),
-                sessions=[
-                    _StoredSession(session=self._sessions[session_id], token_hash=key)
-                    for key, session_id in self._tokens.items()
-                ],
-            )
-            await self._in_thread(write_json, self._path, credentials, sync=True)
-
     @deferred
-    async def _save_or_log(self) -> None:
-        try:
-            await self._save()
-        except StoreError as exc:
-            log.error("new sessions will not survive a restart: {error}", error=exc)
+    async def _try_to_save(self, *, revoking: list[str]) -> None:
+        # A full disk must not lock people out of the UI that reports it.
+        with suppress(StoreError):
+            await self._revocations.save(self, revoking=revoking)
 
 
 def _read_credentials(path: Path) -> _Credentials:

@@ -9,6 +9,7 @@ from functools import cached_property
 from typing import Any, TypeVar
 
 from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
 
 from gossipchat import __version__
 from gossipchat.chat import events
@@ -19,7 +20,7 @@ from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.access import Access
-from gossipchat.node.accounts import Accounts
+from gossipchat.node.accounts import RECORD_USE_INTERVAL, Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.enrollment import Enrollment
@@ -31,6 +32,7 @@ from gossipchat.node.member import RunningMember
 from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
 from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
+from gossipchat.node.revocations import Revocations
 from gossipchat.node.rooms import RoomService
 from gossipchat.node.settings import NodeSettings
 from gossipchat.node.shared_preferences import SharedPreferences
@@ -65,6 +67,7 @@ class ChatNode(RunningMember):
     Attributes:
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
+        revocations: Revokes sessions, passwords and invites, and saves them.
         team_admin: Changes the team's roster. It is None outside a team.
         observers: Callbacks for the node's events, including member changes, user
             events and queries. The service notifies them.
@@ -93,6 +96,8 @@ class ChatNode(RunningMember):
         self.observers: Watchers[object] = Watchers()
         self.team_admin: TeamAdmin | None = None
         self.web_access: WebAccess | None = None
+        self.revocations = Revocations(self, reactor)
+        self.warning_sources.append(self.revocations.warnings)
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }
@@ -178,10 +183,16 @@ class ChatNode(RunningMember):
             self.peer.chat, self.driver.feed, self._reactor.seconds, self.peer.name_of
         )
         self.people.watch(PersonChanged, self._person_changed)
-        self.accounts = Accounts(
-            self.settings.data, self.people, self.transport.in_thread, wall_ms
+        self.revocations.load(
+            is_restored=stored.is_restored, suspended=stored.suspended
         )
-        self._closers.append(self.accounts.flush)
+        self.accounts = Accounts(
+            data_dir=self.settings.data,
+            people=self.people,
+            revocations=self.revocations,
+            in_thread=self.transport.in_thread,
+            wall_ms=wall_ms,
+        )
         self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read_messages)
         self.file_service = self._make_file_service()
@@ -215,14 +226,24 @@ class ChatNode(RunningMember):
         In a team, also start removing any people who have asked to leave it.
         """
         super().start()
+        self._closers.append(self.revocations.close)
+        self._add_job(self.revocations.run)
         if self.has_chat:
             self.file_service.start()
+            self._add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
+
+    async def _record_use_of_sessions(self) -> None:
+        while True:
+            await deferLater(self._reactor, RECORD_USE_INTERVAL)
+            self.accounts.record_use_of_connected()
 
     def _handle_event(self, event: object) -> None:
         if isinstance(event, ChatMessage):
             self._handle_message(event)
+        elif isinstance(event, events.RevocationsFound):
+            self.revocations.learn(event.ids)
         elif not (self.has_chat and self.file_service.handle_event(event)):
             self._handle_chat_event(event)
 

@@ -7,14 +7,14 @@ told why it no longer works.
 """
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
 from msgspec import Struct, json
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.errors import (
@@ -34,6 +34,7 @@ from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.data_dir import write_json
 from gossipchat.node.member import RunningMember
+from gossipchat.node.revocations import Revocations
 from gossipchat.node.settings import TEAM_DIRECTORY, is_loopback
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.events import AddStatementsRequest
@@ -95,6 +96,7 @@ class InviteManager:
 
     Args:
         member: The running member, which need not be in a team.
+        revocations: The node's revocations, which this object registers with.
         known_people: Returns the people whose handles a newcomer cannot have.
 
     Raises:
@@ -102,24 +104,32 @@ class InviteManager:
     """
 
     def __init__(
-        self, member: RunningMember, known_people: Callable[[], list[Person]]
+        self,
+        member: RunningMember,
+        revocations: Revocations,
+        known_people: Callable[[], list[Person]],
     ) -> None:
         self._member = member
+        self._revocations = revocations
         self._known_people = known_people
         self._path = member.settings.data / TEAM_DIRECTORY / INVITES_FILE
         self._invites = {invite.id: invite for invite in _read_invites(self._path)}
         # This lock is held from validating an invite until the updated invite is on
         # disk.
         self._lock = DeferredLock()
+        # A backup may predate the only member who could say that an invite was used.
+        revocations.add_issuer(self, survives_restore=False)
 
     # --- The inviter's requests -------------------------------------------------------
 
     @deferred
     async def create(
-        self, *, seconds: int, is_for_device: bool
+        self, *, seconds: int, is_for_device: bool, creator: str | None = None
     ) -> tuple[IssuedInvite, JoinCode]:
         """
         Create an invite that is valid for the given time.
+
+        ``creator`` is the ID of the session that asks for it, if any.
 
         Raises:
             NoTeamError: The node is not in a team or a shared-key cluster.
@@ -139,6 +149,7 @@ class InviteManager:
             raise NoReachableMemberError(NO_ADDRESS)
 
         async with self._lock:
+            self._revocations.require_creator(creator)
             if len(self.open_invites()) >= MAX_OPEN_INVITES:
                 raise RefusedError(
                     f"there are already {MAX_OPEN_INVITES} open invites; revoke some"
@@ -150,8 +161,14 @@ class InviteManager:
                 is_for_device=is_for_device,
                 created_ms=now_ms,
                 expires_ms=now_ms + seconds * 1000,
+                creator=creator,
             )
-            await self._save(invite)
+            self._add(invite)
+            try:
+                await self._revocations.save(self)
+            except StoreError:
+                self._invites.pop(invite.id, None)
+                raise
         inviter = fingerprint_of(self._member.key)
         return invite, JoinCode(
             inviter=inviter,
@@ -171,13 +188,36 @@ class InviteManager:
         async with self._lock:
             for invite in self.open_invites():
                 if invite.id.hex() == invite_id:
-                    await self._save(replace(invite, is_revoked=True))
+                    await self._revocations.revoke([invite_id])
                     return
+        # An earlier attempt may have ended the invite without saving that.
+        await self._revocations.flush()
         # The ID is not quoted, because the user may have passed a code instead.
         raise RefusedError(
             "this device has no open invite with that ID; `gossipchat invites` lists"
             " them. If the invite has been used, remove the person or device instead"
         )
+
+    # --- The Issuer protocol ----------------------------------------------------------
+
+    def credentials(self) -> dict[str, str | None]:
+        """Return the creator of each invite that has not been used or revoked."""
+        return {
+            invite.id.hex(): invite.creator
+            for invite in self._invites.values()
+            if invite.used_by is None and not invite.is_revoked
+        }
+
+    def discard(self, ids: Set[str]) -> None:
+        """Mark invites as revoked."""
+        for key in map(bytes.fromhex, ids):
+            self._invites[key] = replace(self._invites[key], is_revoked=True)
+
+    def write(self) -> Deferred[None]:
+        """Durably write ``invites.json``."""
+        content = _InviteFile(version=1, invites=list(self._invites.values()))
+        in_thread = self._member.transport.in_thread
+        return in_thread(write_json, self._path, content, sync=True)
 
     # --- The joiner's requests --------------------------------------------------------
 
@@ -256,14 +296,20 @@ class InviteManager:
             statement = await in_thread(inviter.admit, invite, application, handles)
             if isinstance(statement, DenialReason):
                 return JoinDenial(reason=statement)
-            used = replace(invite, used_by=device, statement=statement.encoded)
-            await self._save(used)
+            if self._invites[invite.id].is_revoked:
+                # The session that created the invite has ended in the meantime.
+                return JoinDenial(reason=DenialReason.REVOKED)
+            self._add(replace(invite, used_by=device, statement=statement.encoded))
             log.info("invite {id} has been used", id=invite.id.hex())
         else:
             team = inviter.roster.team
             statement = await in_thread(RosterStatement.parse, team, invite.statement)
 
         if device not in self._member.team.roster.devices:
+            # Here the file comes before the feed, because it lets the same device
+            # finish joining after a crash.
+            await self._revocations.save(self)
+            await self._revocations.revoke([invite.id.hex()])
             await self._member.driver.request(
                 AddStatementsRequest(request_id=object(), statements=(statement,))
             )
@@ -315,8 +361,8 @@ class InviteManager:
         ]
         return tuple(usable[:MAX_CODE_ADDRESSES])
 
-    async def _save(self, invite: IssuedInvite) -> None:
-        """Add or replace an invite, writing it to disk before updating memory."""
+    def _add(self, invite: IssuedInvite) -> None:
+        """Add or replace an invite in memory, and forget the oldest closed ones."""
         invites = self._invites | {invite.id: invite}
         now_ms = wall_ms()
         closed = [
@@ -326,9 +372,6 @@ class InviteManager:
         ]
         for key in closed[:-MAX_CLOSED_INVITES]:
             del invites[key]
-        content = _InviteFile(version=1, invites=list(invites.values()))
-        in_thread = self._member.transport.in_thread
-        await in_thread(write_json, self._path, content, sync=True)
         self._invites = invites
 
 

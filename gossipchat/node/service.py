@@ -187,7 +187,9 @@ class NodeService(Service):
 
     def _open_invites(self, configured: NodeSettings) -> None:
         node = self.node
-        node.invites = InviteManager(node, node.people.all if node.has_chat else list)
+        node.invites = InviteManager(
+            node, node.revocations, node.people.all if node.has_chat else list
+        )
         chat = None
         if node.has_chat:
             chat = OwnerServices(
@@ -400,6 +402,7 @@ class NodeService(Service):
         self._delayed_exit.cancel()
         if self._has_started:
             self._process.release_parent(self._startup_warnings)
+            self.node.revocations.try_to_flush()
             await self.node.driver.settled()
             await self.node.leave()
         # Start no more event handlers. Do not wait for a running one either, because it

@@ -44,6 +44,7 @@ KEPT_TABLES = {
     "feeds": f"{2 * ROW_BYTES}",
     "deletions": f"{2 * ROW_BYTES}",
     "room_records": f"{3 * ROW_BYTES} + length({{row}}.body)",
+    "revocations": f"{ROW_BYTES}",
     "room_senders": f"{ROW_BYTES}",
     "shared_room_keys": f"{2 * ROW_BYTES}",
     "old_rules": f"{ROW_BYTES} + length({{row}}.body)",

@@ -390,6 +390,10 @@ SCHEMA = f"""
         UNIQUE (kind, name)
     ) STRICT;
 
+    -- The credentials that this device has revoked, which outlive their batches.
+    CREATE TABLE revocations (id TEXT PRIMARY KEY, author BLOB NOT NULL)
+        STRICT, WITHOUT ROWID;
+
     -- Members, counters and the names of private rooms, as JSON.
     CREATE TABLE facts (kind TEXT, key ANY, fact TEXT, UNIQUE (kind, key)) STRICT;
 
@@ -461,6 +465,10 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``written_at``: the wall time at which that end was written.
     - ``clock``, ``clock_at``: the ``RetentionClock``, and the wall time of its reading.
     - ``marker``: the inode number and change time of the marker file.
+    - ``restored``: set when the database turns out to be a copy, until ``suspended``
+      has been brought up to date.
+    - ``suspended``: the IDs of the credentials that came with the copy and may have
+      been revoked since, separated by spaces.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unerased``: set while deleted text may still be present in the files.

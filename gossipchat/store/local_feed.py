@@ -62,6 +62,9 @@ def check_marker(database: sqlite3.Connection, path: Path) -> None:
     if not is_marker_intact(database, path):
         # This comes first, so that a crash cannot leave the old feed with a new marker.
         set_mark(database, "written", 0)
+        is_new = not get_mark(database, "marker")
+        if not is_new:
+            set_mark(database, "restored", 1)
     renew_marker(database, path)
 
 
@@ -72,14 +75,15 @@ def renew_marker(database: sqlite3.Connection, path: Path) -> None:
     If this fails or is interrupted, the next start merely begins a new feed.
     """
     marker = _marker_path(path)
+    # On a full disk this fails first, so the next start does not suspect a restore.
+    set_mark(database, "marker", 0)
     try:
         marker.unlink(missing_ok=True)
         marker.touch(0o600)
         sync_directory(path.parent)
     except OSError:
-        set_mark(database, "marker", 0)
-    else:
-        set_mark(database, "marker", _identify(marker) or 0)
+        return
+    set_mark(database, "marker", _identify(marker) or 0)
 
 
 def _marker_path(database_path: Path) -> Path:

@@ -82,6 +82,10 @@ class StoredState(StoredChat, frozen=True):
     """Where to continue the local feed, or None if a new feed is needed."""
     received: dict[AuthorKey, int] = field(default_factory=dict)
     """The cost of the batches that each author has had stored, deleted or not."""
+    is_restored: bool = False
+    """Whether the database is a copy that ``Store.record_suspended`` has not seen."""
+    suspended: tuple[str, ...] = ()
+    """The IDs that were last passed to ``Store.record_suspended``."""
     recovery_notice: str = ""
     """A message for the user if the database was replaced during this startup."""
     salvage_from: Path | None = None
@@ -122,6 +126,8 @@ def read_state(
         highest_local_hlc=highest_local_hlc,
         last_n=last_n,
         received=read_received(database),
+        is_restored=bool(get_mark(database, "restored")),
+        suspended=tuple((get_mark(database, "suspended") or "").split()),
         people=read_people(database),
         restricted_devices=read_restricted_devices(database),
         next_due_ms=tables.next_due_ms(database),

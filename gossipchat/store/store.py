@@ -17,8 +17,8 @@ import os
 import sqlite3
 import time
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -41,7 +41,7 @@ from gossipchat.errors import (
 from gossipchat.membership.events import PersistMember
 from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import AuthorsPaused, BatchesErased, FloorRaised
-from gossipchat.store import database, local_feed, repair, search, startup
+from gossipchat.store import database, local_feed, repair, revocations, search, startup
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.branches import move_cost
 from gossipchat.store.checkpoints import Checkpointer
@@ -555,6 +555,31 @@ class Store:
         Record that every readable batch in the replaced database has been salvaged.
         """
         self._queue_write(lambda: set_mark(self._connection, "salvage", 0))
+
+    def record_suspended(self, ids: Iterable[str]) -> None:
+        """Persist the IDs of the credentials that are suspended after a restore."""
+        joined = " ".join(ids)
+
+        def write() -> None:
+            set_mark(self._connection, "suspended", joined)
+            set_mark(self._connection, "restored", 0)
+
+        self._queue_write(write)
+
+    def find_revoked(self, ids: Iterable[str]) -> set[str]:
+        """
+        Return those of some credentials' IDs that this device has revoked. This blocks.
+
+        The result is empty if the table is corrupt, so that the node can still start.
+        """
+        try:
+            with closing(database.connect(self.path, mode="ro")) as connection:
+                return revocations.find_revoked(connection, ids)
+        except sqlite3.Error as exc:
+            if error_code(exc) != sqlite3.SQLITE_CORRUPT:
+                raise to_store_error(exc, self.path) from exc
+            self._queue_write(self._mark_corrupt)
+            return set()
 
     def read(
         self,

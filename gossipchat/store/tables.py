@@ -75,6 +75,7 @@ from gossipchat.store.lateness import Lateness
 from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
+from gossipchat.store.revocations import write_revocations
 from gossipchat.store.room_keys import NewBatch, RoomKeyTables, has_key
 from gossipchat.store.rows import (
     content_columns,
@@ -372,6 +373,8 @@ class LogTables:
 
         self.written_bytes += cost + WAL_BYTES_PER_ROW * batch.count
 
+        if batch.feed.author == self._local_author:
+            write_revocations(self.database, batch)
         for record in stored.records:
             write_fact(self.database, record)
             self.written_bytes += len(record.body) + WAL_BYTES_PER_ROW

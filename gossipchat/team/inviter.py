@@ -41,6 +41,8 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
     is_for_device: bool
     created_ms: int
     expires_ms: int
+    creator: str | None = None
+    """The ID of the session that created the invite, which ends with that session."""
     is_revoked: bool = False
     used_by: AuthorKey | None = None
     statement: bytes = b""

@@ -11,7 +11,12 @@ from gossipchat.chat import bodies
 from gossipchat.chat.attachments import FileRecord
 from gossipchat.chat.decoding import decode_payload
 from gossipchat.chat.encryption import Envelope, RoomKey, key_id_in
-from gossipchat.chat.entries import AuthorIntroduction, BroadcastPayload, EntryKind
+from gossipchat.chat.entries import (
+    AuthorIntroduction,
+    BroadcastPayload,
+    EntryKind,
+    Revocation,
+)
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile
 from gossipchat.chat.room_roster import RoomChange, RoomStatement
@@ -177,6 +182,7 @@ _BODY_TYPES: dict[EntryKind, type] = {
     EntryKind.ROOM_HISTORY: Envelope,
     EntryKind.HANDOVER: Envelope,
     EntryKind.FILE: FileRecord,
+    EntryKind.REVOCATION: Revocation,
 }
 
 

@@ -4,8 +4,9 @@ from collections.abc import Iterator
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
+from msgspec.structs import replace
 
-from gossipchat.chat.entries import BroadcastPayload, EntryKind
+from gossipchat.chat.entries import BroadcastPayload, EntryKind, Revocation
 from gossipchat.files import messages as files
 from gossipchat.files.reference import FileRef
 from gossipchat.log.entry import Entry
@@ -119,3 +120,7 @@ def build_samples() -> Iterator[Capture]:
     author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
     batch = author.compose([entry, entry, entry])
     yield Capture.of("batch", batch.encoded)
+
+    body = msgpack.encode(Revocation(ids=("0123456789ab",)))
+    revocation = replace(entry, kind=EntryKind.REVOCATION, body=body)
+    yield Capture.of("batch", author.compose([revocation]).encoded)

@@ -11,6 +11,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.store.database import connect
+from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.migrations import MIGRATIONS, migrate
 from gossipchat.team.join_code import JoinCode
 from gossipchat.types import Address
@@ -48,6 +49,14 @@ def start_copy(lab: Lab, release: Release, name: str, *options: str) -> NodeProc
     return lab.start(name, *options)
 
 
+def start_in_place(lab: Lab, release: Release, name: str, *options: str) -> NodeProcess:
+    """Start a node that does not take its upgrade for a restore, which ends invites."""
+    path = release.unpack(name, lab.home) / "gossipchat.db"
+    with closing(connect(path)) as database:
+        renew_marker(database, path)
+    return lab.start(name, *options)
+
+
 def assert_recorded_contents(node: NodeProcess, release: Release) -> None:
     recorded = release.contents()["nodes"][node.name]
     assert project(read_contents(node), recorded) == recorded
@@ -64,7 +73,7 @@ def test_team_keeps_its_data_and_still_works_after_an_upgrade(
 ) -> None:
     set_clocks(lab, release, HOUR, "anna", "bert", "desktop", "cara", "erik")
     # Each node is checked while it is alone, so that it cannot fetch what it has lost.
-    anna = start_copy(lab, release, "anna", *FRONTENDS)
+    anna = start_in_place(lab, release, "anna", *FRONTENDS)
     bert = start_copy(lab, release, "bert")
     cara = start_copy(lab, release, "cara")
     assert_recorded_contents(anna, release)

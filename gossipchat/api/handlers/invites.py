@@ -11,6 +11,7 @@ from gossipchat.api.caller import Caller, Handlers
 from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
+from gossipchat.errors import RefusedError
 from gossipchat.node.api import Enrollment, IssuedInvite, recovery_key_path
 
 MAX_QUEUED_UPDATES = 16
@@ -25,8 +26,17 @@ def _create_team(
 
 
 async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
+    session = caller.session
+    is_remote = session is not None and not caller.node.accounts.is_local(session)
+    if request.device and is_remote:
+        # A linked device could read all of its person's history, and would outlast the
+        # session of a stolen phone.
+        raise RefusedError(
+            "you can link a device only from the computer that runs gossipchat; use the"
+            " web UI there, or run `gossipchat invite --device`"
+        )
     invite, code = await caller.node.invites.create(
-        seconds=request.expires, is_for_device=request.device
+        seconds=request.expires, is_for_device=request.device, creator=session
     )
     text = code.format()
     return schema.InviteCode(

@@ -158,7 +158,9 @@ async def _add_account(
     caller: Caller, request: schema.AddAccountRequest
 ) -> schema.AccountInfo:
     accounts = caller.node.accounts
-    person = await accounts.add(request.account, request.password, request.name)
+    person = await accounts.add(
+        request.account, request.password, request.name, creator=caller.session
+    )
     return _account_info(caller, person)
 
 
@@ -173,7 +175,9 @@ async def _set_password(
     caller: Caller, request: schema.SetPasswordRequest
 ) -> schema.Done:
     person = _account(caller, request.account)
-    await caller.node.accounts.set_password(person, request.password)
+    await caller.node.accounts.set_password(
+        person, request.password, creator=caller.session
+    )
     return schema.Done()
 
 
@@ -192,6 +196,7 @@ def list_sessions(
             created=iso_time(session.created_ms),
             last_used=iso_time(session.last_used_ms),
             is_connected=session.is_connected,
+            is_expired=session.is_expired,
             is_current=session.id == caller.session,
         )
         for session in caller.node.accounts.sessions(person.id)
@@ -217,7 +222,7 @@ def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
     url = caller.node.web_url
     if url is None:
         raise RefusedError(WEB_UI_DISABLED)
-    secret = caller.node.accounts.create_sign_in_link(person)
+    secret = caller.node.accounts.create_sign_in_link(person, creator=caller.session)
     link = f"{url}#{secret}"
     access = caller.node.web_access
     fingerprint = "" if access is None else access.fingerprint
@@ -248,7 +253,9 @@ async def irc_settings(
     if not request.new_password:
         return settings
     accounts = caller.node.accounts
-    password = await accounts.create_irc_password(caller.person.id, request.label)
+    password = await accounts.create_irc_password(
+        caller.person.id, request.label, creator=caller.session
+    )
     return describe_irc_settings(caller.node, caller.person, password)
 
 

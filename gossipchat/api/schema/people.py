@@ -95,6 +95,8 @@ class SessionInfo(Result, frozen=True, kw_only=True):
     created: IsoTime
     last_used: IsoTime
     is_connected: bool = False
+    is_expired: bool = False
+    """Whether the session no longer works, because it was not used for 90 days."""
     is_current: bool = False
     """Whether this is the session of the connection that asked."""
 

@@ -141,6 +141,8 @@ def describe_sessions(sessions: Sequence[schema.SessionInfo]) -> list[str]:
     for session in sessions:
         date = session.last_used.partition("T")[0]
         use = "this session" if session.is_current else f"last used {date}"
+        if session.is_expired:
+            use = f"expired, {use}"
         lines.append(f"{session.id}  {session.label} ({use})")
     return [*lines, "To sign one out, type /sessions revoke ID"]
 

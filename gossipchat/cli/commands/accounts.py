@@ -52,7 +52,10 @@ def account(
 
 @click.command()
 @click.option(
-    "--revoke", metavar="ID", callback=clean_text, help="Sign out this session."
+    "--revoke",
+    metavar="ID",
+    callback=clean_text,
+    help="Sign out this session, and revoke whatever it created.",
 )
 @click.option(
     "--account",

@@ -175,10 +175,8 @@ class AttachmentRoutes:
 
         Raises an HTTP 404 error if that person or the link's session no longer exists.
         """
-        if link.session is not None:
-            sessions = self._node.accounts.sessions(link.person)
-            if all(session.id != link.session for session in sessions):
-                raise _HttpError(404, INVALID_LINK)
+        if link.session is not None and not self._node.accounts.is_valid(link.session):
+            raise _HttpError(404, INVALID_LINK)
         try:
             return self._node.view(link.person)
         except UsageError:

@@ -187,7 +187,12 @@ class WebSite:
         elif len(origins) != 1 or origins[0] not in own_origins:
             send_text(request, 403, INVALID_ORIGIN)
         else:
-            connection.upgrade(request, self._context)
+            # A reverse proxy connects from loopback too, but for a public origin.
+            origin_host = origins[0].partition(b"://")[2].decode()
+            is_local = is_loopback(connection.transport.getPeer().host)
+            connection.upgrade(
+                request, self._context, is_local=is_local and is_local_host(origin_host)
+            )
 
 
 class _StaticFile:
@@ -283,12 +288,15 @@ class _HttpConnection(Protocol):
         self.slot = slot
         self._socket: ApiSocket | None = None
 
-    def upgrade(self, request: Any, context: WebSocketContext) -> None:
+    def upgrade(
+        self, request: Any, context: WebSocketContext, *, is_local: bool
+    ) -> None:
         self._socket = ApiSocket(
             context,
             self.transport,
             self.slot,
             label=describe_browser(request.getHeader(b"user-agent") or b""),
+            is_local=is_local,
             # Look the method up late, because the upgrade replaces it.
             parse=lambda data: self._channel.dataReceived(data),
         )

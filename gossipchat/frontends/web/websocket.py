@@ -64,6 +64,8 @@ class Refusal(StrEnum):
     INVALID_LINK = "invalid_link"
     SIGNED_OUT = "signed_out"
     """The session has just been revoked, or its account has been removed."""
+    SUSPENDED = "suspended"
+    """The node has been restored, and does not know yet if the session was revoked."""
     TOO_MANY_TABS = "too_many_tabs"
 
 
@@ -110,6 +112,7 @@ class ApiSocket:
         transport: The underlying TCP or TLS transport.
         slot: The connection's slot, which also enforces the deadline for signing in.
         label: Describes the browser in the list of sessions.
+        is_local: Whether the browser runs on the node's own computer.
         parse: Twisted's WebSocket parser, which calls back into this object.
     """
 
@@ -118,13 +121,16 @@ class ApiSocket:
         context: WebSocketContext,
         transport: Any,
         slot: Slot,
+        *,
         label: str,
+        is_local: bool,
         parse: Callable[[bytes], None],
     ) -> None:
         self._context = context
         self._tcp = transport
         self._slot = slot
         self._label = label
+        self._is_local = is_local
         self._parse = parse
         self._input = PacedInput(transport, context.anonymous_pacer, self._parse_frames)
         self._api: ApiConnection | None = None
@@ -241,10 +247,12 @@ class ApiSocket:
     async def _sign_in(self, sign_in: SignIn) -> None:
         accounts = self._context.node.accounts
         login = accounts.check_token(sign_in.token or "", SessionKind.BROWSER)
-        invited = accounts.redeem_link(sign_in.link or "")
+        link = accounts.redeem_link(sign_in.link or "")
         # A browser that is already signed in as the link's person keeps its session.
-        if invited is not None and (login is None or login.person != invited):
-            token = await accounts.create_browser_token(invited, self._label)
+        if link is not None and (login is None or login.person != link.person):
+            token = await accounts.create_browser_token(
+                link.person, self._label, creator=link.creator, is_local=self._is_local
+            )
             self._send_json({"token": token})
             login = accounts.check_token(token, SessionKind.BROWSER)
 
@@ -252,6 +260,8 @@ class ApiSocket:
             return
         if login is not None:
             self._start_api(login)
+        elif accounts.is_token_suspended(sign_in.token or ""):
+            self._refuse(Refusal.SUSPENDED)
         elif sign_in.link:
             self._refuse(Refusal.INVALID_LINK)
         else:

@@ -33,11 +33,13 @@ from gossipchat.chat.bodies import (
 )
 from gossipchat.chat.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.entries import (
+    MAX_IDS_PER_REVOCATION,
     MAX_TEXT_BYTES,
     AuthorIntroduction,
     BroadcastPayload,
     EntryKind,
     MessagePayload,
+    Revocation,
 )
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.presence_types import Profile, SessionState
@@ -349,6 +351,11 @@ class Attacker:
         fields = asdict(FileRecord(files=files))
         return msgpack.encode(fields | {"padding": self.rng.randbytes(size)})
 
+    def revocation(self, size: int) -> bytes:
+        """Return a log entry body that revokes invented credentials."""
+        count = min(size // 64 + 1, MAX_IDS_PER_REVOCATION)
+        return msgpack.encode(Revocation(tuple(self._word(32) for _ in range(count))))
+
     def broadcast(self, size: int) -> bytes:
         """Return a library broadcast with a new topic."""
         payload = self.rng.randbytes(size)
@@ -552,6 +559,7 @@ _ENTRY_GENERATORS: dict[str, Callable[[Attacker, int], bytes]] = {
     EntryKind.DIRECT_MESSAGE: Attacker.direct_message,
     EntryKind.HANDOVER: Attacker.handover,
     EntryKind.FILE: Attacker.file_record,
+    EntryKind.REVOCATION: Attacker.revocation,
     EntryKind.ROOM_MESSAGE: Attacker.room_message,
     EntryKind.ROOM_KEY: Attacker.room_key,
     EntryKind.ROOM_SNAPSHOT: Attacker.room_snapshot,

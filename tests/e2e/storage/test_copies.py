@@ -19,6 +19,8 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.types import EntryId
 from tests.e2e.chat.test_private_rooms import ROOM, create_room, start_people
 from tests.e2e.harness import Lab, NodeProcess, loopback_host
+from tests.e2e.harness.invites import found_team, invite
+from tests.e2e.harness.irc import Irc, sasl
 from tests.unit.store.builders import make_entry, open_store
 
 pytestmark = pytest.mark.processes
@@ -62,6 +64,31 @@ def test_node_keeps_one_feed_across_clean_stops_and_crashes(lab: Lab) -> None:
 
     assert_same_history([anna, ben], sent)
     assert len({EntryId.parse(message_id).feed for message_id in sent}) == 1
+
+
+def test_restored_backup_brings_back_no_invite_or_session(lab: Lab) -> None:
+    anna = found_team(lab, "anna", "--irc", "tcp:0")
+    bert = invite(anna, "bert")
+    revoked = anna.request("invite")
+    for label in ("lost", "kept"):
+        settings = anna.request("irc_settings", new_password=True, label=label)
+    assert anna.stop() == 0
+    copy_data_dir(anna, "backup")
+    anna.restart()
+    anna.request("revoke_invite", invite=revoked["id"])
+    anna.request("revoke_session", session=anna.stream("sessions")[0]["id"])
+    anna.request("join_cluster", seeds=[bert.address])
+    lab.wait_for(lambda: anna.entries() == bert.entries(), "bert has the revocations")
+    assert anna.stop() == 0
+
+    shutil.copytree(lab.home / "backup", anna.data_dir, dirs_exist_ok=True)
+    anna.restart()
+
+    assert anna.stream("invites") == []
+    lab.wait_for(lambda: "restored" not in str(anna.status()), "anna has caught up")
+    assert [row["label"] for row in anna.stream("sessions")] == ["kept"]
+    with closing(Irc(anna, "anna", *sasl("anna", settings["password"]))) as client:
+        client.wait_for(" 001 anna ")
 
 
 def converse(node: NodeProcess, label: str) -> list[str]:

@@ -1,12 +1,14 @@
 """The status pill, the network panel and their banners, on real nodes."""
 
 import re
+from contextlib import closing
 from urllib.parse import urlsplit
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from selenium.webdriver.common.keys import Keys
 
+from gossipchat.store.database import connect, set_mark
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import Frame, Want, encode_frame
 from gossipchat.wire.keyring import format_key
@@ -119,7 +121,7 @@ def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
     """
     Check the delivery status of messages sent before and after the node restarts.
 
-    Without its marker file the node begins a new feed, and a receipt covers only one.
+    The node is made to begin a new feed, because a receipt covers only one.
     """
     anna = ui.node
     bert.say("hello")
@@ -131,7 +133,8 @@ def deliver_across_a_restart(ui: Browser, bert: NodeProcess) -> None:
     # The page can only reconnect to the same port.
     anna.options = (*anna.options[:-1], f"tcp:{urlsplit(ui.url).port}")
     anna.kill()
-    (anna.data_dir / "gossipchat.db.marker").unlink()
+    with closing(connect(anna.data_dir / "gossipchat.db")) as database:
+        set_mark(database, "written", 0)
     anna.restart()
     ui.say("after the restart")
     ui.wait_for(lambda: len(ui.texts(".delivery")) == 2, "two delivery statuses")

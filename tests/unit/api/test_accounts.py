@@ -31,7 +31,9 @@ def test_sign_in_link_can_be_created_by_the_account_itself_or_the_node_owner() -
 
     for link in (cara.call("link"), InMemoryClient(node).call("link", account="cara")):
         secret = link["url"].partition("#")[2]
-        assert node.accounts.redeem_link(secret) == cara.hello["person"]
+        redeemed = node.accounts.redeem_link(secret)
+        assert redeemed is not None
+        assert redeemed.person == cara.hello["person"]
 
 
 @pytest.mark.parametrize("victim", ["dan", "alice"])

@@ -11,12 +11,14 @@ from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.node.accounts import (
     CREDENTIALS_FILE,
     LINK_LIFETIME_MS,
+    MAX_IDLE_MS,
     MAX_LINKS,
     MAX_SESSIONS,
     Accounts,
     Login,
     SessionKind,
 )
+from gossipchat.node.revocations import Revocations
 from tests.fakes import FakeNode
 
 
@@ -25,15 +27,24 @@ class Host:
 
     def __init__(self, data_dir: Path) -> None:
         self.data_dir = data_dir
-        self.people = FakeNode().people
+        self.node = FakeNode()
+        self.people = self.node.people
         self.owner = self.people.owner
         self.wall_ms = 1_000_000
         self.restart()
 
     def restart(self) -> None:
         self.accounts = Accounts(
-            self.data_dir, self.people, maybeDeferred, lambda: self.wall_ms
+            data_dir=self.data_dir,
+            people=self.people,
+            revocations=Revocations(self.node, self.node.clock),
+            in_thread=maybeDeferred,
+            wall_ms=lambda: self.wall_ms,
         )
+
+    def redeem(self, secret: str) -> PersonId | None:
+        link = self.accounts.redeem_link(secret)
+        return None if link is None else link.person
 
     async def sign_in_browser(self, person: PersonId) -> tuple[str, Login]:
         token = await self.accounts.create_browser_token(person, "Firefox")
@@ -65,9 +76,9 @@ def test_sign_in_link_expires(host: Host) -> None:
     first, second = (host.accounts.create_sign_in_link(host.owner) for _ in range(2))
 
     host.wall_ms += LINK_LIFETIME_MS - 1
-    assert host.accounts.redeem_link(first) == host.owner
+    assert host.redeem(first) == host.owner
     host.wall_ms += 1
-    assert host.accounts.redeem_link(second) is None
+    assert host.redeem(second) is None
 
 
 async def test_excess_sign_in_links_evict_only_links_of_the_same_person(
@@ -78,9 +89,9 @@ async def test_excess_sign_in_links_evict_only_links_of_the_same_person(
 
     links = [host.accounts.create_sign_in_link(carl.id) for _ in range(MAX_LINKS + 1)]
 
-    redeemed = [host.accounts.redeem_link(link) for link in links]
+    redeemed = [host.redeem(link) for link in links]
     assert redeemed == [None] + [carl.id] * MAX_LINKS
-    assert host.accounts.redeem_link(owners_link) == host.owner
+    assert host.redeem(owners_link) == host.owner
 
 
 @pytest.mark.parametrize("kind", [PersonKind.BOT, PersonKind.GUEST])
@@ -227,15 +238,59 @@ async def test_password_session_is_listed_only_while_it_is_connected(
     assert host.accounts.sessions(carl.id) == []
 
 
-async def test_revoking_a_session_cancels_sign_in_links_that_it_may_have_created(
-    host: Host,
-) -> None:
-    _, phone = await host.sign_in_browser(host.owner)
+async def test_sign_in_link_does_not_survive_a_restart(host: Host) -> None:
+    """A link is never on disk, so no crash or restore can bring back a used one."""
     link = host.accounts.create_sign_in_link(host.owner)
+    await host.sign_in_browser(host.owner)
 
+    host.restart()
+
+    assert host.redeem(link) is None
+
+
+async def test_revoked_session_cannot_finish_creating_credentials(host: Host) -> None:
+    _, phone = await host.sign_in_browser(host.owner)
     await host.accounts.revoke(phone.session)
 
-    assert host.accounts.redeem_link(link) is None
+    with pytest.raises(RefusedError, match="signed out"):
+        await host.accounts.set_password(host.owner, "late", creator=phone.session)
+    with pytest.raises(RefusedError, match="signed out"):
+        await host.accounts.create_irc_password(host.owner, "", creator=phone.session)
+
+
+async def test_session_expires_after_90_days_without_use(host: Host) -> None:
+    idle, _ = await host.sign_in_browser(host.owner)
+    used, login = await host.sign_in_browser(host.owner)
+    connected, connected_login = await host.sign_in_browser(host.owner)
+    host.connect(connected_login)
+
+    host.wall_ms += MAX_IDLE_MS
+    assert host.accepts(idle)
+    host.accounts.open_session(login, lambda: None)()
+    host.accounts.record_use_of_connected()
+    host.wall_ms += 1
+    host.restart()
+
+    assert list(map(host.accepts, (idle, used, connected))) == [False, True, True]
+    assert [row.is_expired for row in host.accounts.sessions()] == [True, False, False]
+
+
+@pytest.mark.parametrize("error_ms", [-200 * MAX_IDLE_MS, 200 * MAX_IDLE_MS])
+async def test_wrong_clock_neither_ends_a_session_for_good_nor_prolongs_one(
+    host: Host, error_ms: int
+) -> None:
+    idle, _ = await host.sign_in_browser(host.owner)
+    connected, login = await host.sign_in_browser(host.owner)
+    disconnect = host.accounts.open_session(login, lambda: None)
+
+    host.wall_ms += error_ms
+    assert host.accepts(connected)
+    misdated, _ = await host.sign_in_browser(host.owner)
+    disconnect()
+    host.restart()
+    host.wall_ms -= error_ms
+
+    assert list(map(host.accepts, (idle, connected, misdated))) == [True, True, False]
 
 
 async def test_account_cannot_revoke_someone_elses_session(host: Host) -> None:

@@ -28,7 +28,12 @@ from gossipchat.chat import bodies
 from gossipchat.chat import events as chat
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.entries import (
+    AuthorIntroduction,
+    EntryKind,
+    MessagePayload,
+    Revocation,
+)
 from gossipchat.chat.known_room import RoomSnapshot
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.presence_types import Profile, SessionState
@@ -230,6 +235,12 @@ def new_people(target: Target, step: int) -> Iterator[object]:
         )
 
 
+def revocations(target: Target, step: int) -> Iterator[object]:
+    ids = tuple(os.urandom(32).hex() for _ in range(16))
+    entry = (EntryKind.REVOCATION, msgpack.encode(Revocation(ids)))
+    yield signed(target.writers[step % FLOODERS], entry)
+
+
 def new_feeds(target: Target, step: int) -> Iterator[object]:
     """Introduce new authors, each with a feed that has several gaps."""
     writer = Author(Ed25519PrivateKey.generate(), epoch=step)
@@ -332,6 +343,7 @@ FLOODS: dict[str, Flood] = {
     "unknown-kind": room_entries("say", entry_kind="x-new"),
     "new-people": new_people,
     "new-feeds": new_feeds,
+    "revocations": revocations,
     "missing-dependencies": missing_dependencies,
     "direct-messages": direct_messages,
     "rooms-of-strangers": private_rooms(invites_us=False),

@@ -191,6 +191,55 @@ async def test_new_sign_in_link_does_not_add_a_session_for_a_signed_in_browser(
     assert accounts.redeem_link(link) is None
 
 
+async def test_what_a_browser_created_ends_with_its_session(web: WebServer) -> None:
+    accounts = web.node.accounts
+    web.node.frontends["irc"] = "127.0.0.1:6667"
+    (phone,) = accounts.sessions()
+    unrelated = accounts.create_sign_in_link(web.node.people.owner)
+
+    def create(client: WebSocketClient) -> list[str]:
+        client.receive()
+        client.request("set_password", 1, password="the thief's")
+        client.request("add_account", 2, account="eve", password="the thief's")
+        client.request("irc_settings", 3, new_password=True)
+        urls = [client.request("link", id)["ok"]["url"] for id in (4, 5)]
+        return [url.partition("#")[2] for url in urls]
+
+    used, unused = await with_websocket(web.port, create, token=web.token)
+    await with_websocket(web.port, lambda client: client.sign_in(link=used))
+    assert len(accounts.credentials()) == 7
+
+    await accounts.revoke(phone.id)
+
+    assert accounts.redeem_link(unused) is None
+    assert accounts.redeem_link(unrelated) is not None
+    assert accounts.credentials() == {}
+
+
+@pytest.mark.parametrize("browser", ["local", "proxied", "invited by a phone"])
+async def test_only_a_browser_on_the_nodes_computer_can_link_a_device(
+    web: WebServer, browser: str
+) -> None:
+    accounts = web.node.accounts
+    proxy = web.make_frontend("tcp:0", public_url="https://chat.example.com/")
+    proxy.startService()
+    (phone,) = accounts.sessions()
+    creator = phone.id if browser == "invited by a phone" else None
+    link = accounts.create_sign_in_link(web.node.people.owner, creator=creator)
+    options = {"origin": "https://chat.example.com"} if browser == "proxied" else {}
+
+    def invite(client: WebSocketClient) -> Any:
+        client.sign_in(link=link)
+        client.receive()
+        return client.request("invite", 1, device=True)
+
+    response = await with_websocket(web.port, invite, **options)
+    await proxy.stopService()
+
+    is_refused = "only from the computer that runs gossipchat" in str(response)
+    assert is_refused == (browser != "local")
+
+
 @pytest.mark.parametrize("how", ["revoke", "remove"])
 async def test_ending_a_session_disconnects_the_tab_and_drops_its_queued_requests(
     web: WebServer, how: str

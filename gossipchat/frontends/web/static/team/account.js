@@ -76,7 +76,10 @@ export function SessionsDialog({ onClose }) {
 
   return html`<${Dialog} title="Sessions" onClose=${onClose}>
     <div class="dialog-body stack">
-      <p class="dim">These browsers and IRC clients are signed in through this computer.</p>
+      <p class="dim">
+        These browsers and IRC clients are signed in through this computer. Signing one out also
+        ends the sessions, passwords and invites that it created.
+      </p>
       <ul class="item-list sessions">${sessions.value?.map(row)}</ul>
       <${ErrorMessage} text=${error ?? sessions.error} />
       ${runsNode.value && html`<${PhoneAccess} />`}
@@ -219,7 +222,8 @@ async function listSessions() {
 }
 
 /** @param {SessionInfo} session */
-function describeUse({ is_current, is_connected, last_used }) {
+function describeUse({ is_current, is_connected, is_expired, last_used }) {
   if (is_current) return "This browser";
+  if (is_expired) return "Expired";
   return is_connected ? "Connected now" : `Last used: ${formatTime(last_used)}`;
 }
