@@ -336,16 +336,19 @@ class NodeService(Service):
         """
         Read the configuration again, and apply its tags, event handlers and log level.
 
-        If the configuration is invalid, nothing changes. Changes to other settings are
-        logged as requiring a restart.
+        Only what has changed in the configuration is applied, so a tag that was set at
+        runtime keeps its value. If the configuration is invalid, nothing changes.
+        Changes to other settings are logged as requiring a restart.
         """
         node = self.node
         if self._is_stopping or node.is_leaving:
             return
         try:
             new = self._reload_settings()
-            removed_tags = sorted(node.settings.tags.keys() - new.tags.keys())
-            await node.set_tags(new.tags, drop=removed_tags)
+            old_tags = node.settings.tags
+            changed_tags = dict(sorted(new.tags.items() - old_tags.items()))
+            removed_tags = sorted(old_tags.keys() - new.tags.keys())
+            await node.set_tags(changed_tags, drop=removed_tags)
         except UsageError as exc:
             log.error("configuration not reloaded: {error}", error=str(exc))
             return

@@ -117,3 +117,17 @@ class ServiceTests(NodeTestCase):
         self.assertEqual(service.node.tags["role"], "db")
         self.assertNotIn("rack", service.node.tags)
         self.assertEqual(service.node.log.level, "debug")
+
+    async def test_reload_keeps_a_runtime_tag_unless_the_file_has_changed_it(
+        self,
+    ) -> None:
+        config = self.make_directory() / "node.toml"
+        config.write_text('[tag]\nstate = "standby"\nrack = "7"\n')
+        service = await self.start_service("anna", f"--config={config}")
+        await service.node.set_tags({"state": "primary", "rack": "8"}, drop=())
+
+        config.write_text('[tag]\nstate = "standby"\nrack = "9"\n')
+        await service.reload()
+
+        self.assertEqual(service.node.tags["state"], "primary")
+        self.assertEqual(service.node.tags["rack"], "9")
