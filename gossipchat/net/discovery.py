@@ -1,13 +1,17 @@
 """
 Let nodes that share a cluster key find each other on a LAN without a seed.
 
-A node that knows no other live member multicasts a *beacon*, which contains its public
-key and address and is encrypted with the cluster key. Any node that can decrypt the
-beacon joins through that address, as if it were a seed.
+Nodes multicast *beacons*, which contain the sender's public key and address and are
+encrypted with the cluster key. Any node that can decrypt a beacon, and does not list
+its sender as alive, joins through that address as if it were a seed.
 
-A cluster whose members are connected therefore sends no multicast traffic, and a node
-without the key gets no response. Replaying a beacon gains an attacker nothing, because
-members contact the address inside the beacon and not its sender.
+A node that is alone sends beacons often. A connected group sends one every few seconds
+on each LAN, whatever its size, so that groups find each other even if all of their
+addresses have changed. As in Trickle (RFC 6206), a node that hears a beacon from its
+own group holds back its own.
+
+A node without the key gets no response. Replaying a beacon gains an attacker nothing,
+because members contact the address inside the beacon and not its sender.
 
 In a team, the key for beacons is derived from the team's ID, so it never changes.
 """
@@ -18,6 +22,8 @@ import struct
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
+from math import inf
 from random import SystemRandom
 from typing import Self
 
@@ -58,6 +64,9 @@ MIN_BEACON_INTERVAL = 1.0
 
 MAX_BEACON_INTERVAL = 60.0
 
+GROUP_BEACON_INTERVAL = 10.0
+"""Seconds without a beacon from its group after which a connected node sends one."""
+
 POLL_INTERVAL = 5.0
 """Seconds between checks of the network interfaces and of whether the node is alone."""
 
@@ -78,7 +87,7 @@ dropped, and their senders will repeat them."""
 
 
 class Beacon(Struct, frozen=True):
-    """An announcement that a node has no peers and can be joined at an address."""
+    """An announcement that a node can be joined at an address."""
 
     key: AuthorKey
     address: Address
@@ -112,9 +121,7 @@ class Beacon(Struct, frozen=True):
 
 
 class Discovery(Struct):
-    """
-    Send beacons while this node has no peers, and respond to other nodes' beacons.
-    """
+    """Send beacons, and respond to the beacons of nodes outside our group."""
 
     net: NetContext
     keyring: KeyRing
@@ -128,6 +135,8 @@ class Discovery(Struct):
     """Joins the cluster through the node at an address."""
     _ports: dict[NetworkInterface, UdpPort | None] = field(default_factory=dict)
     """The multicast port of each interface, or None if it could not be opened."""
+    _group_heard_at: dict[NetworkInterface, float] = field(default_factory=dict)
+    """When this node or a live member last sent a beacon on each interface."""
     _pending_joins: set[Address] = field(default_factory=set)
     _interval: float = 0.0
     """Seconds between the last beacon and the next, or 0 if the backoff was reset."""
@@ -142,8 +151,9 @@ class Discovery(Struct):
                 now = self.net.reactor.seconds()
                 if self.live_keys():
                     self._interval = 0.0
+                    self._send_beacons(self._quiet_interfaces(now))
                 elif now >= last_sent_at + self._interval:
-                    self._send_beacons()
+                    self._send_beacons(list(self._ports))
                     last_sent_at = now
                     doubled = max(2 * self._interval, MIN_BEACON_INTERVAL)
                     self._interval = min(doubled, MAX_BEACON_INTERVAL)
@@ -170,6 +180,7 @@ class Discovery(Struct):
         for interface, port in list(self._ports.items()):
             if interface not in interfaces:
                 del self._ports[interface]
+                self._group_heard_at.pop(interface, None)
                 if port is not None:
                     port.close()
         for interface in interfaces:
@@ -179,8 +190,9 @@ class Discovery(Struct):
                 self._interval = 0.0
 
     def _open_port(self, interface: NetworkInterface) -> UdpPort | None:
+        handle_beacon = partial(self._handle_beacon, interface)
         try:
-            return UdpPort(self.net.reactor, join_group(interface), self._handle_beacon)
+            return UdpPort(self.net.reactor, join_group(interface), handle_beacon)
         except OSError as exc:
             log.warn(
                 "cannot discover members on the network of {host} (UDP port {port}:"
@@ -191,10 +203,20 @@ class Discovery(Struct):
             )
             return None
 
-    def _send_beacons(self) -> None:
-        for interface, port in self._ports.items():
+    def _quiet_interfaces(self, now: float) -> list[NetworkInterface]:
+        """Return the interfaces on which our group is due to send a beacon."""
+        return [
+            interface
+            for interface in self._ports
+            if now - self._group_heard_at.get(interface, -inf) >= GROUP_BEACON_INTERVAL
+        ]
+
+    def _send_beacons(self, interfaces: list[NetworkInterface]) -> None:
+        for interface in interfaces:
+            port = self._ports[interface]
             if port is None:
                 continue
+            self._group_heard_at[interface] = self.net.reactor.seconds()
             address = self.advertise or Address(interface.host, self.bound.port)
             beacon = Beacon(key=self.net.key, address=address)
             datagram = beacon.encrypt(self.keyring, self.net.label)
@@ -205,16 +227,21 @@ class Discovery(Struct):
             else:
                 self.net.record_send_result(interface.host, None)
 
-    def _handle_beacon(self, datagram: bytes, source: object) -> None:
+    def _handle_beacon(
+        self, interface: NetworkInterface, datagram: bytes, source: object
+    ) -> None:
         try:
             beacon = Beacon.decrypt(datagram, self.keyring, self.net.label)
         except DecodeError:
             return  # This is not an error, since other clusters may share the LAN.
+        live_keys = self.live_keys()
+        if beacon.key in live_keys:
+            self._group_heard_at[interface] = self.net.reactor.seconds()
         if beacon.key == self.net.key or beacon.address in self._pending_joins:
             return
         if len(self._pending_joins) >= MAX_PENDING_JOINS:
             return
-        member_count = 1 + len(self.live_keys())
+        member_count = 1 + len(live_keys)
         max_delay = min(JOIN_DELAY_PER_MEMBER * member_count, MAX_JOIN_DELAY)
         self._pending_joins.add(beacon.address)
         self.net.call_later(SystemRandom().uniform(0, max_delay), self._respond, beacon)

@@ -93,18 +93,40 @@ class DiscoveryTests(IntegrationTestCase):
             self.multicast(os.urandom(8))
             self.reactor.advance(1)
 
-    def test_node_sends_beacons_with_backoff_only_while_it_is_alone(self) -> None:
+    def test_node_sends_beacons_with_backoff_whenever_it_is_alone(self) -> None:
         self.advance(200)
         self.live_keys = [None]  # A Serf agent has joined.
-        self.advance(100)
+        self.advance(30)
         self.live_keys = []
         self.advance(8)
 
-        self.assertEqual(
-            self.beacon_times, [0, 1, 3, 7, 15, 31, 63, 123, 183, 303, 304, 306]
-        )
+        while_alone = [0, 1, 3, 7, 15, 31, 63, 123, 183]
+        while_connected = [203, 213, 223]
+        alone_again = [233, 234, 236]
+        self.assertEqual(self.beacon_times, while_alone + while_connected + alone_again)
         # The node ignores its own beacons.
         self.assertEqual(self.joined, [])
+
+    def test_connected_node_leaves_the_beacons_to_a_member_that_sends_them(
+        self,
+    ) -> None:
+        self.live_keys = [BOB.key]
+        for _ in range(10):
+            self.send_beacon(BOB)
+            self.advance(9)
+        self.assertEqual(self.beacon_times, [0])
+
+        self.advance(6)
+
+        self.assertEqual(self.beacon_times, [0, 91])
+        self.assertEqual(self.joined, [])
+
+    def test_connected_node_responds_to_a_beacon_from_another_group(self) -> None:
+        self.live_keys = [AuthorKey(b"c" * 32)]
+        self.send_beacon(BOB)
+        self.advance(5)
+
+        self.assertEqual(self.joined, [BOB.address])
 
     def test_replayed_beacon_causes_only_one_join(self) -> None:
         for _ in range(50):
