@@ -33,7 +33,6 @@ from typing import NamedTuple
 
 from gossipchat.effects import Count, SendOverLinks, WantLink
 from gossipchat.errors import DecodeError
-from gossipchat.membership.config import DAY
 from gossipchat.membership.death import (
     MAX_ACCUSED_PINGS,
     handle_confirmed_crash,
@@ -59,9 +58,6 @@ from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
 
 RECENTLY_DEAD_COUNT = 16
 """Number of most recently dead members that share half of the pings to dead members."""
-
-DEAD_ADDRESS_RETENTION = 30 * DAY
-"""Seconds for which a dead member is pinged, even after it leaves the member list."""
 
 RETRY_INTERVAL = 1.0
 """Minimum seconds between repeats of a step: contacting the same member, comparing
@@ -135,13 +131,34 @@ def ping_next_dead_member(state: MembershipState, now: float) -> list[Effect]:
     if int(healing.turns) == turn:
         return []
 
-    candidates = _ping_candidates(state, now)
+    candidates = _ping_candidates(state)
     if not candidates:
         return []
     target = _choose_ping_target(candidates, turn)
     # Most dead members never return, so omit the name to keep the packet small.
     ping = _ping_dead_member(state, target.name, target.address, include_name=False)
     return [ping, *_dial_team_device(state, state.members.get(target.name), now)]
+
+
+def ping_departed_device(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Ping and dial a random team device that has left, and schedule the next attempt.
+
+    A device leaves whenever it is shut down, and normally finds the team again by
+    itself. But two groups that work at different hours can each hear from a server that
+    the other has left. Without that server, neither would look for the other.
+    """
+    timer = after(state.config.reconnect_interval, ping_departed_device)
+    departed = [
+        member
+        for member in state.members.not_alive()
+        if _is_departed_device(state, member, now)
+    ]
+    if not departed:
+        return [timer]
+    target = state.rng.choice(departed)
+    ping = _ping_dead_member(state, target.name, target.address, include_name=True)
+    return [ping, *_dial_team_device(state, target, now), timer]
 
 
 def handle_unknown_key(
@@ -256,7 +273,7 @@ def _dead_members(state: MembershipState) -> list[MemberRecord]:
     ]
 
 
-def _ping_candidates(state: MembershipState, now: float) -> list[_DeadMember]:
+def _ping_candidates(state: MembershipState) -> list[_DeadMember]:
     """Return the dead members, including those that are no longer in the list."""
     candidates = [
         _DeadMember(died_at=member.changed_at, name=member.name, address=member.address)
@@ -264,8 +281,7 @@ def _ping_candidates(state: MembershipState, now: float) -> list[_DeadMember]:
     ]
     for name, (address, died_at) in state.last_addresses.items():
         is_listed = state.members.get(name) is not None
-        is_expired = now - died_at > DEAD_ADDRESS_RETENTION
-        if not is_listed and not is_expired and address != state.local.address:
+        if not is_listed and address != state.local.address:
             candidates.append(_DeadMember(died_at=died_at, name=name, address=address))
     return candidates
 
@@ -314,9 +330,23 @@ def _handle_named_ack(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     member = state.members.get(name)
-    if member is None or member.status is Status.DEAD:
+    if member is None or _is_sought(state, member, now):
         return _make_contact(state, name, address, now)
     return []
+
+
+def _is_sought(state: MembershipState, member: MemberRecord, now: float) -> bool:
+    """Return whether a member may be running on the other side of a partition."""
+    return member.status is Status.DEAD or _is_departed_device(state, member, now)
+
+
+def _is_departed_device(
+    state: MembershipState, member: MemberRecord, now: float
+) -> bool:
+    """Return whether a team device left so long ago that an ack means it is back."""
+    if state.devices is None or member.status is not Status.LEFT:
+        return False
+    return now - member.changed_at > state.config.reconnect_interval
 
 
 def _rejoin_if_alone(
@@ -587,7 +617,7 @@ def handle_link_opened(
     dead_records = [
         member
         for member in state.members
-        if member.key == peer and member.status is Status.DEAD
+        if member.key == peer and _is_sought(state, member, now)
     ]
     if dead_records:
         newest = dead_records[-1]
@@ -608,7 +638,7 @@ def _ping_if_still_dead(
     state: MembershipState, name: NodeName, now: float
 ) -> list[Effect]:
     member = state.members.get(name)
-    if member is None or member.status is not Status.DEAD:
+    if member is None or not _is_sought(state, member, now):
         return []
     return [_ping_dead_member(state, name, member.address, include_name=True)]
 

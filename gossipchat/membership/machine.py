@@ -460,6 +460,8 @@ class Membership:
             effects += probe.watch_predecessor(state, now)
         effects.append(after(push_pull_delay, push_pull.run_periodic_push_pull))
         effects.append(after(reconnect_delay, heal.reconnect))
+        if state.devices is not None:
+            effects.append(after(reconnect_delay, heal.ping_departed_device))
         effects.append(after(config.reap_interval, updates.reap))
         return effects
 
@@ -478,7 +480,10 @@ class Membership:
                 persisted_at=last_seen_at,
                 serf_status=SerfStatus.LEFT if stored.left else SerfStatus.FAILED,
             )
-            state.members.restore(record)
+            if updates.is_long_gone(state, record, now):
+                updates.remember_address(state, record)
+            else:
+                state.members.restore(record)
         self._stored_members = []
 
     def _forget(self, name: NodeName) -> list[Effect]:

@@ -14,12 +14,8 @@ from itertools import chain
 from gossipchat.membership.events import PersistMember
 
 MAX_MEMBERS = 10_000
-"""Maximum number of members that are persisted."""
-
-MEMBER_RETENTION_MS = 30 * 24 * 3600 * 1000
-"""Time for which members are persisted (30 days). It is counted back from the last time
-that any member was seen alive, so a node that was offline for longer can still
-rejoin."""
+"""Maximum number of members that are persisted. Members do not expire, because a
+partition can last for any length of time."""
 
 
 def worth_remembering(members: Sequence[PersistMember]) -> list[PersistMember]:
@@ -30,13 +26,10 @@ def worth_remembering(members: Sequence[PersistMember]) -> list[PersistMember]:
         members: The members, in the order in which this node first saw them.
 
     Returns:
-        At most ``MAX_MEMBERS`` members that have not expired. The list alternates
-        between the most recently seen and the longest known.
+        At most ``MAX_MEMBERS`` members. The list alternates between the most recently
+        seen and the longest known.
     """
-    expired_before = max((member.wall_ms for member in members), default=0)
-    expired_before -= MEMBER_RETENTION_MS
-    longest_known = [member for member in members if member.wall_ms >= expired_before]
-    most_recent = sorted(longest_known, key=lambda member: -member.wall_ms)
-    alternating = chain.from_iterable(zip(most_recent, longest_known, strict=True))
+    most_recent = sorted(members, key=lambda member: -member.wall_ms)
+    alternating = chain.from_iterable(zip(most_recent, members, strict=True))
     by_name = {member.name: member for member in alternating}
     return list(by_name.values())[:MAX_MEMBERS]

@@ -548,16 +548,24 @@ def reap(state: MembershipState, now: float) -> list[Effect]:
         if member.is_live:
             if now - member.persisted_at >= config.persist_interval:
                 effects.append(_persist(member, now))
-        elif state.devices is not None and member.status is Status.DEAD:
-            # A roster device is dialed for as long as it is dead (see ``heal``).
-            continue
-        elif now - member.changed_at > _retention(config, member):
-            if member.status is Status.DEAD and not _is_guest(member):
-                # The member may still be running on the other side of a partition.
-                last_seen = (member.address, member.changed_at)
-                state.last_addresses.put(member.name, last_seen)
+        elif is_long_gone(state, member, now):
+            remember_address(state, member)
             effects += _forget(state, member.name)
     return [*effects, after(config.reap_interval, reap)]
+
+
+def is_long_gone(state: MembershipState, member: MemberRecord, now: float) -> bool:
+    """Return whether a dead or departed member no longer belongs in the member list."""
+    if state.devices is not None:
+        # A team's devices are dialed for as long as they are on the roster.
+        return False
+    return now - member.changed_at > _retention(state.config, member)
+
+
+def remember_address(state: MembershipState, member: MemberRecord) -> None:
+    """Keep pinging a long-gone member if it may be on the far side of a partition."""
+    if member.status is Status.DEAD and not _is_guest(member):
+        state.last_addresses.put(member.name, (member.address, member.changed_at))
 
 
 def remove_member(state: MembershipState, name: NodeName) -> list[Effect]:

@@ -100,6 +100,25 @@ def test_partition_heals_even_if_every_node_restarted_during_it(
 
 
 @seeds(2)
+def test_partition_heals_after_a_year_of_restarts(seed: int) -> None:
+    cluster = start_cluster(seed, size=6)
+    run_partitioned(cluster, [["n0", "n1", "n2"], ["n3", "n4", "n5"]], seconds=20)
+    for _ in range(2):
+        for name, node in cluster.nodes.items():
+            cluster.crash(name)
+            node.clock_offset_ms += 183 * 24 * 3600 * 1000
+        for name in cluster.nodes:
+            cluster.start(name)
+        cluster.run(20)
+    assert cluster.nodes["n0"].alive_members() == {"n0", "n1", "n2"}
+    assert cluster.nodes["n0"].status_of("n3") is None
+
+    cluster.heal()
+
+    assert cluster.run_until(cluster.membership_converged, timeout=10)
+
+
+@seeds(2)
 def test_both_sides_of_a_partition_converge_on_the_same_history(seed: int) -> None:
     """No message is sent after the partition, so the nodes must catch up unprompted."""
     cluster = start_cluster(seed, size=6)

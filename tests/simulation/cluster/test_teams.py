@@ -1,12 +1,13 @@
 """Tests of how a team's nodes agree on the roster and the cluster key."""
 
+from itertools import product
 from random import Random
 
 import pytest
 
 from gossipchat.chat.events import Persist
 from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.membership.events import MemberChanged
+from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import SendFrames
 from gossipchat.team.keys import OLD_KEY_LIFETIME, SECRET_BYTES, ClusterKey
 from gossipchat.wire.frames import SignedKey
@@ -106,6 +107,38 @@ def is_accusation_of_a_member(event: object) -> bool:
     if not isinstance(event, MemberChanged) or event.member.name == "n7":
         return False
     return event.member.status in (SUSPECT, DEAD)
+
+
+@seeds(2)
+def test_groups_that_each_heard_that_the_other_has_left_find_each_other(
+    seed: int,
+) -> None:
+    """Two offices work at different hours, and then lose the server between them."""
+    team = start_team(seed, size=5)
+    cluster = team.cluster
+    east = ["n1", "n2"]
+    west = ["n3", "n4"]
+    for name in east + west:
+        cluster.leave(name)
+    cluster.partition(east, west)
+    for office in (east, west):
+        for name in office:
+            cluster.start(name)
+        cluster.run(40)
+        for name in office:
+            cluster.leave(name)
+    cluster.lose_power("n0")
+    for name in east + west:
+        cluster.start(name)
+    cluster.run(40)
+    for name, other in [*product(east, west), *product(west, east)]:
+        assert cluster.nodes[name].status_of(other) is Status.LEFT
+
+    cluster.heal()
+
+    assert cluster.run_until(
+        lambda: cluster.all_consider(Status.ALIVE, *east, *west), timeout=45
+    )
 
 
 @seeds(2)

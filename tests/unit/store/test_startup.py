@@ -12,7 +12,7 @@ from gossipchat.errors import StoreError
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
-from gossipchat.membership.remembered import MAX_MEMBERS, MEMBER_RETENTION_MS
+from gossipchat.membership.remembered import MAX_MEMBERS
 from gossipchat.store.database import SCHEMA_VERSION, check_sqlite_version
 from gossipchat.store.reader import MAX_CONVERSATIONS
 from gossipchat.store.startup import ARRIVAL_NUMBER_JUMP
@@ -174,14 +174,11 @@ def test_hybrid_clock_is_restored_from_a_local_entry_that_is_not_a_message(
 
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
-    """
-    A member expires if it was last alive over 30 days before the most recent member,
-    regardless of the current time. A name can contain any bytes.
-    """
-    oldest_kept_ms = WALL - MEMBER_RETENTION_MS
-    departed = replace(member("päule 🦆", oldest_kept_ms), key=None, left=True)
+    """Members never expire, and a name can contain any bytes."""
+    ten_years_ago_ms = WALL - 3650 * 24 * 3600 * 1000
+    departed = replace(member("päule 🦆", ten_years_ago_ms), key=None, left=True)
     expected = (member("bob"), member("\udcff\udc80", WALL - 1), departed)
-    store.remember(member("bob", 1), member("eve"), member("old", oldest_kept_ms - 1))
+    store.remember(member("bob", 1), member("eve"))
     store.remember(*reversed(expected), ForgetMember(NodeName("eve")))
     store.remember(PersistCounter("clock", 5), PersistCounter("clock", 2**64 - 1))
 
