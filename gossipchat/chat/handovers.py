@@ -150,9 +150,9 @@ class Handovers:
         return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
 
     @property
-    def wall_ms(self) -> int:
-        """The wall-clock time of the latest chat event, in Unix milliseconds."""
-        return self._state.wall_ms
+    def order_key(self) -> int:
+        """The order key that this node has reached."""
+        return self._state.clock.value
 
     def preference_names(self) -> list[bytes]:
         """Return the names of the preferences that are on disk."""

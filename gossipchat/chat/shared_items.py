@@ -36,7 +36,7 @@ from gossipchat.types import AuthorKey, EntryId
 MAX_ITEMS_PER_ENTRY = 256
 MAX_ROOM_KEYS_PER_ENTRY = 256
 MAX_NAME_BYTES = 256
-MAX_VALUE_BYTES = 1024
+MAX_VALUE_BYTES = 2048
 
 MAX_VERSION_LEAD_MS = 366 * 24 * 3_600_000
 """Maximum milliseconds by which a preference's version timestamp may be ahead of our

@@ -36,6 +36,7 @@ from gossipchat.node.rooms import RoomService
 from gossipchat.node.user_files import Bookmark, Preferences
 from gossipchat.store.read_positions import (
     ReadPosition,
+    arrival_of,
     first_arrival_after,
     positions_parameter,
     skip_read_elsewhere,
@@ -424,7 +425,10 @@ def _count(
         person = inputs.readable.person
         bookmark = inputs.bookmarks.get(conversation, Bookmark())
         marker = bookmark.last_read
-        positions = positions_parameter(inputs.read_elsewhere.get(conversation, ()))
+        positions = None
+        if summary.newest > marker:
+            elsewhere = inputs.read_elsewhere.get(conversation, ())
+            positions = positions_parameter(reader, elsewhere)
         if positions is not None:
             marker = skip_read_elsewhere(
                 reader, person, conversation, marker, positions
@@ -440,24 +444,29 @@ def _count(
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
-        closed_at = _closed_at(reader, summary, bookmark)
+        closed_at = _closed_at(reader, summary, bookmark, unread)
         counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
     return counts
 
 
 def _closed_at(
-    reader: Reader, summary: ConversationSummary, bookmark: Bookmark
+    reader: Reader, summary: ConversationSummary, bookmark: Bookmark, unread: Unread
 ) -> int | None:
     """
     Return the arrival number of the last message before a conversation was closed.
 
     Returns None if the person has not closed it. Arrival numbers are local to a node,
-    so if it was closed on another device, the number is derived from a timestamp.
+    so if it was closed on another device, the number is derived from an order key.
     """
     if bookmark.closed_at is not None or bookmark.closed_hlc is None:
         return bookmark.closed_at
     later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)
-    return summary.newest if later is None else later - 1
+    closed_at = summary.newest if later is None else later - 1
+    last_shown = arrival_of(reader, summary.conversation, bookmark.closed_hlc)
+    if last_shown is not None and max(unread.mentions, default=0) > last_shown:
+        # A late message is new too, although it sorts before the closing.
+        return min(closed_at, last_shown)
+    return closed_at
 
 
 def _summarize(

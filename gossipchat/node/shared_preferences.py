@@ -37,11 +37,9 @@ from gossipchat.chat.shared_items import MAX_NAME_BYTES
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.identity.handles import ID_PATTERN
 from gossipchat.identity.person import PersonId
-from gossipchat.log.clock import COUNTER_BITS
-from gossipchat.log.entry import MAX_WALL_MS
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.user_files import MuteTarget, Preferences
-from gossipchat.store.read_positions import ReadPosition, advance_position
+from gossipchat.store.read_positions import MAX_PAGES, ReadPosition, advance_position
 from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, RoomName
 
@@ -259,16 +257,17 @@ class SharedPreferences:
         people = self._chat.people
         positions = []
         for device in sorted(self._handovers.other_devices):
-            if position := self._position_of(device, subject):
-                positions.append(position)
+            positions.append(self._position_of(device, subject))
         for device in people.former_devices_of(people.owner):
-            # Ignore read positions after the device's removal. Someone who stole the
-            # device could have marked all future messages as read.
-            removed_ms = self._preferences.removal_time(
-                device.hex(), self._handovers.wall_ms
-            )
-            if position := self._position_of(device, subject):
-                positions.append(position.capped(removed_ms << COUNTER_BITS))
+            position = self._position_of(device, subject)
+            if position.pages:
+                # Someone who stole the device could have marked all future messages as
+                # read, so its position ends where this node noticed the removal.
+                removed_at = self._preferences.removal_key(
+                    device.hex(), self._handovers.order_key
+                )
+                positions.append(position.capped(removed_at))
+        positions = [position for position in positions if position.pages]
         if self._preferences.set_read_elsewhere(conversation, tuple(positions)):
             self._on_applied(conversation)
 
@@ -278,29 +277,31 @@ class SharedPreferences:
         if not self._handovers.other_devices:
             return
         device = self._handovers.local_key
-        previous = self._position_of(device, subject) or ReadPosition()
+        previous = self._position_of(device, subject)
         bookmark = self._preferences.bookmark(conversation)
         marker = bookmark.read_marker
-        is_shared = (marker, bookmark.read_until_ms) == (
-            previous.marker,
-            previous.until_ms,
-        )
-        if is_shared or bookmark.read_until_ms is None:
+        until_ms = bookmark.read_until_ms
+        header = previous.header
+        if until_ms is None or (marker, until_ms) == (header.marker, header.until_ms):
             return
-        position = await self._read(
-            lambda reader: advance_position(reader, conversation, previous, marker)
+        pages = await self._read(
+            lambda reader: advance_position(
+                reader, conversation, previous, marker, until_ms
+            )
         )
-        position = replace(position, until_ms=bookmark.read_until_ms)
-        self._share(_read_name(device, subject), msgpack.encode(position))
+        for index, page in pages.items():
+            self._share(_read_name(device, index, subject), page)
 
-    def _position_of(self, device: AuthorKey, subject: str) -> ReadPosition | None:
-        name = _read_name(device, subject).encode()
-        value = self._handovers.unsaved_preference(name)
-        value = value or self._handovers.stored_preference(name)
-        position = try_decode(value, ReadPosition) if value else None
-        if position is None or not 0 <= (position.until_ms or 0) <= MAX_WALL_MS:
-            return None
-        return position
+    def _position_of(self, device: AuthorKey, subject: str) -> ReadPosition:
+        pages = []
+        for index in range(MAX_PAGES):
+            name = _read_name(device, index, subject).encode()
+            page = self._handovers.unsaved_preference(name)
+            page = page or self._handovers.stored_preference(name)
+            if not page:
+                break
+            pages.append(page)
+        return ReadPosition.of(pages)
 
     # --- Subjects ---------------------------------------------------------------------
 
@@ -339,5 +340,5 @@ class SharedPreferences:
         return None if is_direct and owner not in subject else conversation
 
 
-def _read_name(device: AuthorKey, subject: str) -> str:
-    return f"read:{device[:_DEVICE_PREFIX_BYTES].hex()} {subject}"
+def _read_name(device: AuthorKey, page: int, subject: str) -> str:
+    return f"read:{device[:_DEVICE_PREFIX_BYTES].hex()}:{page} {subject}"

@@ -53,7 +53,7 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     closed_at: int | None = None
     """The arrival number of the last message when the conversation was closed."""
     closed_hlc: int | None = None
-    """The timestamp of the last message when the conversation was closed. If it was
+    """The order key of the last message when the conversation was closed. If it was
     closed on another device, this is set and ``closed_at`` is not."""
     read_marker: int = 0
     """The arrival number of the last message that the person has read on this node."""
@@ -79,7 +79,7 @@ class _Saved(Struct, frozen=True, kw_only=True):
     muted_conversations: tuple[Conversation, ...] = ()
     muted_people: tuple[PersonId, ...] = ()
     agreed: dict[str, bytes] = {}
-    removal_times: dict[str, int] = {}
+    removal_keys: dict[str, int] = {}
 
 
 class Preferences:
@@ -111,7 +111,7 @@ class Preferences:
         self.read_elsewhere: dict[Conversation, tuple[ReadPosition, ...]] = {}
         self.watchers: Watchers[MuteTarget] = Watchers()
         self.mute_watchers: Watchers[PersonId] = Watchers()
-        self._removal_times = saved.removal_times
+        self._removal_keys = saved.removal_keys
         self.bookmarks = {
             conversation: _limited_to(bookmark, last_n)
             for conversation, bookmark in saved.bookmarks
@@ -141,7 +141,8 @@ class Preferences:
         """
         Return the time up to which any of the person's devices has read a conversation.
         """
-        times = [each.until_ms for each in self.read_elsewhere.get(conversation, ())]
+        positions = self.read_elsewhere.get(conversation, ())
+        times = [position.header.until_ms for position in positions]
         times.append(self.bookmark(conversation).read_until_ms)
         return max((time for time in times if time is not None), default=None)
 
@@ -223,16 +224,16 @@ class Preferences:
             del self.read_elsewhere[next(iter(self.read_elsewhere))]
         return positions != previous
 
-    def removal_time(self, device: str, now_ms: int) -> int:
+    def removal_key(self, device: str, hlc: int) -> int:
         """
-        Return when this node first noticed that a device had been removed.
+        Return the order key at which this node noticed that a device had been removed.
 
-        The first call for a device records ``now_ms`` as that time.
+        The first call for a device records ``hlc`` as that key.
         """
-        if device not in self._removal_times:
-            self._removal_times[device] = now_ms
+        if device not in self._removal_keys:
+            self._removal_keys[device] = hlc
             self._save_later()
-        return self._removal_times[device]
+        return self._removal_keys[device]
 
     # --- Saving -----------------------------------------------------------------------
 
@@ -256,7 +257,7 @@ class Preferences:
             muted_conversations=tuple(self.muted_conversations),
             muted_people=tuple(self.muted_people),
             agreed=self.agreed,
-            removal_times=self._removal_times,
+            removal_keys=self._removal_keys,
         )
 
 

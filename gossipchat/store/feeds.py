@@ -83,7 +83,7 @@ def _read_last_hlc(database: sqlite3.Connection, feed_row: int) -> int:
 
 
 def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:
-    for first, last in _read_ranges(database, feed_row):
+    for first, last in read_ranges(database, feed_row):
         prev = fetch_value(
             database,
             f"SELECT {PREV_HASH} FROM runs WHERE feed = ? AND first = ?",
@@ -102,7 +102,7 @@ def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segm
         yield Segment(first=first, last=last, prev=prev, tip=last_batch.tip)
 
 
-def _read_ranges(
+def read_ranges(
     database: sqlite3.Connection, feed_row: int
 ) -> Iterator[tuple[int, int]]:
     """Yield the first and last sequence numbers of each gapless part of a feed."""

@@ -1,125 +1,225 @@
 """
 Translate read markers between this node and a person's other devices.
 
-A local read marker is an arrival number, which means nothing on another node. A single
-timestamp would not do either: after a partition, unread messages sort among those that
-have been read. Each device's timestamps increase, though, so a ``ReadPosition`` records
-the last timestamp that has been read *from each device*, like a version vector.
+A local read marker is an arrival number, which means nothing on another node. A place
+in the display order would not do either: after a partition, unread messages sort among
+those that have been read. A ``ReadPosition`` is therefore a version vector, with the
+sequence number of the last message that has been read *in each feed*.
+
+Every node stores what a device publishes, and a large room has hundreds of feeds. The
+vector is therefore divided into *pages*, and reading usually rewrites only one of them.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from operator import attrgetter
 from typing import Annotated
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat.bodies import HISTORY_KINDS
 from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.entries import try_decode
 from gossipchat.identity.person import PersonId
-from gossipchat.store.database import kind_in, to_signed, to_unsigned
+from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS
+from gossipchat.log.ranges import Ranges, span
+from gossipchat.store.database import fetch_value, kind_in, to_signed, to_unsigned
+from gossipchat.store.feeds import read_ranges
 from gossipchat.store.reader import Reader, scope_filter
 
-MAX_AUTHORS = 32
-"""Maximum number of authoring devices in a ``ReadPosition``. The devices that wrote
-most recently are retained."""
+MAX_FEEDS = 768
+"""Number of feeds that a position lists. 200 people write to about 400 at a time, so
+the feeds that are left out have been silent for a year or so."""
+
+FEEDS_PER_PAGE = 32
+MAX_PAGES = 32
+"""This leaves a quarter of the space free, so that some page always has room."""
 
 MAX_EXAMINED_AFTER_CLOSING = 1000
 
-_PREFIX_BYTES = 8
+_TAG = "hex(substr(author, 1, 6)) || printf('%08X', epoch & 0xFFFFFFFF)"
+"""An SQL expression on ``feeds`` for the short name of a feed in a position, in hex."""
+
+
+def _field(index: int) -> str:
+    return f"json_extract(:read_positions, '$.x' || {_TAG} || '[{index}]')"
+
 
 IS_UNREAD_ELSEWHERE = f"""(
-    :read_positions IS NULL OR hlc > coalesce(
-        json_extract(:read_positions, '$.x' || hex(substr(author, 1, {_PREFIX_BYTES}))),
-        json_extract(:read_positions, '$.floor')
+    :read_positions IS NULL OR NOT coalesce(
+        seq <= {_field(0)} AND hlc <= {_field(1)}
+            AND seq NOT BETWEEN {_field(2)} AND {_field(3)},
+        hlc <= json_extract(:read_positions, '$.floor')
     )
 )"""
 """An SQL condition on ``entries`` and ``feeds`` that matches the messages which the
 person has not read on another device. See ``positions_parameter``."""
 
-_Hlc = Annotated[int, Meta(ge=0)]
-_Prefix = Annotated[bytes, Meta(min_length=_PREFIX_BYTES, max_length=_PREFIX_BYTES)]
+_Unsigned = Annotated[int, Meta(ge=0)]
+_Seq = Annotated[int, Meta(ge=0, le=MAX_SEQ)]
+_Tag = Annotated[bytes, Meta(min_length=10, max_length=10)]
 
 _MESSAGES = "FROM entries CROSS JOIN feeds ON feeds.id = feed"
 _HAS_TEXT = kind_in(HISTORY_KINDS)
 
 
-class ReadPosition(Struct, frozen=True, array_like=True):
-    """
-    How far a person has read a conversation, in a form their other devices can use.
+class FeedPosition(Struct, frozen=True, array_like=True):
+    """The messages of one feed that have been read in a conversation."""
 
-    Like a version vector, it has the timestamp of the last read message from each
-    device that wrote in the conversation.
-    """
+    last: _Seq
+    hlc: _Unsigned
+    """The highest order key among them. As in a ``Reference``, it tells them apart from
+    the messages that have the same sequence numbers on another branch of a fork."""
+    gap: tuple[_Seq, _Seq] = (0, 0)
+    """A range that includes the earlier entries which had not arrived or not been read.
+    Backfill delivers the newest entries first."""
 
-    authors: Annotated[dict[_Prefix, _Hlc], Meta(max_length=MAX_AUTHORS)] = {}
-    """For each authoring device, the timestamp of its last message that has been read.
-    The keys are prefixes of the device keys."""
-    floor: _Hlc = 0
-    """The timestamp up to which messages from devices not in ``authors`` count as
-    read."""
-    until_ms: int | None = None
+    @classmethod
+    def of(cls, last: int, hlc: int, unread: Ranges) -> FeedPosition:
+        """Return the position that covers the entries up to ``last``, except some."""
+        gaps = unread.within(1, last)
+        return cls(last=last, hlc=hlc, gap=(gaps.lowest, gaps.highest))
+
+    def merge(self, other: FeedPosition | None) -> FeedPosition:
+        """Return the position that covers what either of two positions does."""
+        if other is None:
+            return self
+        last = max(self.last, other.last)
+        unread = span(1, last).minus(self._ranges()).minus(other._ranges())
+        return FeedPosition.of(last, max(self.hlc, other.hlc), unread)
+
+    def _ranges(self) -> Ranges:
+        return span(1, self.last).minus(span(*self.gap))
+
+
+class PageHeader(Struct, frozen=True, array_like=True):
+    """The part of a page that describes the whole position when it was written."""
+
+    version: Annotated[int, Meta(ge=0, le=2**53)] = 0
+    """A number that increases with each change of the position."""
+    marker: _Seq = 0
+    """The arrival number that the position was derived from on the reading device."""
+    until_ms: Annotated[int, Meta(ge=0, le=MAX_WALL_MS)] | None = None
     """The read marker as a time, which is the form that IRC clients use."""
-    marker: int = 0
-    """The arrival number that this position was derived from on the reading device."""
+    floor: _Unsigned = 0
+    """The order key up to which the messages of unlisted feeds count as read."""
+
+
+class Page(PageHeader, frozen=True, array_like=True):
+    """One shared value. If several pages list a feed, the newest page counts."""
+
+    feeds: Annotated[dict[_Tag, FeedPosition], Meta(max_length=FEEDS_PER_PAGE)] = {}
+
+
+class ReadPosition(Struct, frozen=True, kw_only=True):
+    """How far a person has read a conversation on one device."""
+
+    pages: tuple[bytes, ...] = ()
+    """The encoded pages. They are decoded only when unread messages are counted."""
+    header: PageHeader = PageHeader()
+    """The header of the newest page."""
+    max_hlc: int = MAX_HLC
+    """The order key beyond which the position does not apply."""
+
+    @classmethod
+    def of(cls, pages: Iterable[bytes]) -> ReadPosition:
+        """Build a position from its encoded pages. An invalid page counts as empty."""
+        pages = tuple(pages)
+        headers = (try_decode(page, PageHeader) or PageHeader() for page in pages)
+        header = max(headers, key=attrgetter("version"), default=PageHeader())
+        return cls(pages=pages, header=header)
 
     def capped(self, hlc: int) -> ReadPosition:
-        """
-        Return a copy with each timestamp capped at ``hlc`` and ``until_ms`` unset.
-        """
-        authors = {key: min(read, hlc) for key, read in self.authors.items()}
-        return ReadPosition(authors=authors, floor=min(self.floor, hlc))
+        """Return a copy that covers no message with an order key above ``hlc``."""
+        header = PageHeader(floor=min(self.header.floor, hlc))
+        return ReadPosition(pages=self.pages, header=header, max_hlc=hlc)
+
+    def feeds(self) -> dict[bytes, tuple[int, FeedPosition]]:
+        """Return each listed feed's position, with the index of the page it is on."""
+        pages = [try_decode(page, Page) or Page() for page in self.pages]
+        oldest_first = sorted(enumerate(pages), key=lambda item: item[1].version)
+        return {
+            tag: (index, position)
+            for index, page in oldest_first
+            for tag, position in page.feeds.items()
+        }
 
 
 def advance_position(
-    reader: Reader, conversation: Conversation, previous: ReadPosition, marker: int
-) -> ReadPosition:
+    reader: Reader,
+    conversation: Conversation,
+    previous: ReadPosition,
+    marker: int,
+    until_ms: int | None,
+) -> dict[int, bytes]:
     """
-    Return a read position that also covers the messages up to ``marker``.
+    Extend this device's read position to cover the messages up to a read marker.
 
-    ``previous`` is this device's last position, and ``marker`` is the arrival number of
-    the last message that the person has read here.
+    Args:
+        reader: The reader to query.
+        conversation: The conversation.
+        previous: The position that this device has published.
+        marker: The arrival number of the last message that the person has read here.
+        until_ms: The read marker as a time.
+
+    Returns:
+        The pages that have changed, by index.
     """
-    in_conversation, parameters = scope_filter(conversation)
     # The numbers start over if the database has been replaced.
-    after = previous.marker if previous.marker <= marker else 0
-    rows = reader.database.execute(
-        f"""
-        SELECT substr(author, 1, {_PREFIX_BYTES}), max(hlc) {_MESSAGES}
-        WHERE {in_conversation} AND n > :after AND n <= :marker AND {_HAS_TEXT}
-        GROUP BY author ORDER BY 2 DESC LIMIT {MAX_AUTHORS + 1}
-        """,
-        {"after": after, "marker": marker, **parameters},
-    )
-    authors = dict(previous.authors)
-    for prefix, hlc in rows:
-        authors[prefix] = max(to_unsigned(hlc), authors.get(prefix, previous.floor))
-    newest_first = sorted(authors.items(), key=lambda item: item[::-1], reverse=True)
-    dropped = [hlc for _, hlc in newest_first[MAX_AUTHORS:]]
-    return ReadPosition(
-        authors=dict(newest_first[:MAX_AUTHORS]),
-        floor=max([previous.floor, *dropped]),
-        until_ms=previous.until_ms,
+    after = previous.header.marker if previous.header.marker <= marker else 0
+    listed = previous.feeds()
+    feeds = {tag: position for tag, (_, position) in listed.items()}
+    changed = dict(_read_between(reader, conversation, after, marker))
+    for tag, position in changed.items():
+        feeds[tag] = position.merge(feeds.get(tag))
+
+    keys = sorted((position.hlc for position in feeds.values()), reverse=True)
+    floor = max([previous.header.floor, *keys[MAX_FEEDS:]])
+    feeds = _above(floor, feeds)
+    contents: list[dict[bytes, FeedPosition]] = [{} for _ in previous.pages]
+    for tag, (index, position) in listed.items():
+        if tag in feeds and tag not in changed:
+            contents[index][tag] = position
+    added = {tag: feeds[tag] for tag in changed if tag in feeds}
+    page = Page(
+        version=previous.header.version + 1,
         marker=marker,
+        until_ms=until_ms,
+        floor=floor,
     )
+    return {
+        index: msgpack.encode(replace(page, feeds=contents[index]))
+        for index in _fill_emptiest_pages(contents, added)
+    }
 
 
-def positions_parameter(positions: Iterable[ReadPosition]) -> str | None:
+def positions_parameter(
+    reader: Reader, positions: Sequence[ReadPosition]
+) -> str | None:
     """
     Merge the read positions of a person's other devices into one SQL parameter.
 
     The result is the JSON value for ``:read_positions`` in ``IS_UNREAD_ELSEWHERE``, or
     None if there are no positions.
     """
-    positions = list(positions)
     if not positions:
         return None
-    combined = {"floor": to_signed(max(each.floor for each in positions))}
-    for prefix in {prefix for each in positions for prefix in each.authors}:
-        read = max(each.authors.get(prefix, each.floor) for each in positions)
-        combined[f"x{prefix.hex().upper()}"] = to_signed(read)
-    return json.dumps(combined, sort_keys=True)
+    feeds: dict[bytes, FeedPosition] = {}
+    for each in positions:
+        for tag, (_, position) in each.feeds().items():
+            capped = replace(position, hlc=min(position.hlc, each.max_hlc))
+            feeds[tag] = capped.merge(feeds.get(tag))
+    _follow_forks(reader, feeds)
+    floor = max(each.header.floor for each in positions)
+    combined: dict[str, object] = {"floor": to_signed(floor)}
+    for tag, position in _above(floor, feeds).items():
+        fields = [position.last, to_signed(position.hlc), *position.gap]
+        combined[f"x{tag.hex().upper()}"] = fields
+    return json.dumps(combined)
 
 
 def skip_read_elsewhere(
@@ -151,11 +251,22 @@ def skip_read_elsewhere(
 
 
 def newest_hlc(reader: Reader, conversation: Conversation) -> int:
-    """Return the highest timestamp in a conversation, or 0 if it has no messages."""
+    """Return the highest order key in a conversation, or 0 if it has no messages."""
     in_conversation, parameters = scope_filter(conversation)
     query = f"SELECT max(hlc) FROM entries WHERE {in_conversation}"
     (hlc,) = reader.database.execute(query, parameters).fetchone()
     return 0 if hlc is None else to_unsigned(hlc)
+
+
+def arrival_of(reader: Reader, conversation: Conversation, hlc: int) -> int | None:
+    """Return the arrival number of the message with an order key, if there is one."""
+    in_conversation, parameters = scope_filter(conversation)
+    query = f"SELECT max(n) FROM entries WHERE {in_conversation} AND hlc = :hlc"
+    n: int | None
+    (n,) = reader.database.execute(
+        query, {"hlc": to_signed(hlc), **parameters}
+    ).fetchone()
+    return n
 
 
 def first_arrival_after(
@@ -178,3 +289,79 @@ def first_arrival_after(
         {"hlc": to_signed(hlc), **parameters},
     ).fetchone()
     return first
+
+
+def _read_between(
+    reader: Reader, conversation: Conversation, after: int, marker: int
+) -> Iterator[tuple[bytes, FeedPosition]]:
+    """Yield the position in each feed that has messages between two read markers."""
+    in_conversation, parameters = scope_filter(conversation)
+    rows = reader.database.execute(
+        f"""
+        SELECT feed, {_TAG}, floor,
+            max(seq) FILTER (WHERE n <= :marker) AS last,
+            max(hlc) FILTER (WHERE n <= :marker),
+            min(seq) FILTER (WHERE n > :marker),
+            max(seq) FILTER (WHERE n > :marker)
+        {_MESSAGES} WHERE {in_conversation} AND n > :after AND {_HAS_TEXT}
+        GROUP BY feed HAVING last IS NOT NULL
+        """,
+        {"after": after, "marker": marker, **parameters},
+    ).fetchall()
+    for feed_row, tag, floor, last, hlc, first_unread, last_unread in rows:
+        stored = Ranges(read_ranges(reader.database, feed_row))
+        unread = span(floor + 1, last).minus(stored)
+        if first_unread is not None:
+            unread = unread.union(span(first_unread, last_unread))
+        yield bytes.fromhex(tag), FeedPosition.of(last, to_unsigned(hlc), unread)
+
+
+def _above(floor: int, feeds: dict[bytes, FeedPosition]) -> dict[bytes, FeedPosition]:
+    return {tag: position for tag, position in feeds.items() if position.hlc > floor}
+
+
+def _fill_emptiest_pages(
+    contents: list[dict[bytes, FeedPosition]], added: dict[bytes, FeedPosition]
+) -> Iterator[int]:
+    """Add feeds to as few pages as possible, and yield the indexes of those pages."""
+    remaining = dict(added)
+    while True:
+        sizes = [len(page) for page in contents]
+        used = min(sizes, default=FEEDS_PER_PAGE)
+        needed = min(len(remaining), FEEDS_PER_PAGE // 2)
+        is_too_full = not contents or used + needed > FEEDS_PER_PAGE
+        if is_too_full and len(contents) < MAX_PAGES:
+            index = len(contents)
+            contents.append({})
+        else:
+            index = sizes.index(used)
+        page = contents[index]
+        for tag in list(islice(remaining, FEEDS_PER_PAGE - len(page))):
+            page[tag] = remaining.pop(tag)
+        yield index
+        if not remaining:
+            return
+
+
+def _follow_forks(reader: Reader, feeds: dict[bytes, FeedPosition]) -> None:
+    """Apply each position to the branch that its last message has since moved to."""
+    branches = reader.database.execute(
+        f"""
+        SELECT id, {_TAG}, (
+            SELECT json_group_array({_TAG}) FROM feeds
+            WHERE author = branch.author AND signed = branch.signed AND id != branch.id
+        ) FROM feeds AS branch WHERE signed != epoch
+        """
+    ).fetchall()
+    for branch_row, branch_tag, related_tags in branches:
+        tag = bytes.fromhex(branch_tag)
+        for related in json.loads(related_tags):
+            position = feeds.get(bytes.fromhex(related))
+            if position is not None and _has_message(reader, branch_row, position):
+                feeds[tag] = position.merge(feeds.get(tag))
+
+
+def _has_message(reader: Reader, feed_row: int, position: FeedPosition) -> bool:
+    query = "SELECT hlc FROM entries WHERE feed = ? AND seq = ?"
+    hlc = fetch_value(reader.database, query, feed_row, position.last)
+    return bool(hlc == to_signed(position.hlc))

@@ -24,7 +24,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
-from gossipchat.store.read_positions import ReadPosition
+from gossipchat.store.read_positions import Page
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.node.devices import Device, Devices, result_of
 
@@ -477,6 +477,30 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     assert state.read_until_ms == phone.state(LOBBY).read_until_ms
 
 
+def test_late_mention_reopens_a_room_that_was_closed_on_another_device(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    team.team.invite("cara")
+    cara = Device(team.team, "cara")
+    team.all.append(cara)
+    phone = team.link("phone")
+    cara.say(OPS, "late, @anna")
+    bert.settle(60)
+    bert.say(OPS, "read")
+    laptop.pull(bert)
+    result_of(laptop.owner.mark_read(OPS))
+    result_of(laptop.owner.close(OPS))
+    laptop.settle()
+    phone.pull(laptop)
+    assert not phone.state(OPS).is_joined
+
+    phone.pull(cara)
+
+    assert phone.texts(OPS) == ["late, @anna", "read"]
+    assert (phone.state(OPS).unread, phone.state(OPS).is_joined) == (1, True)
+
+
 def test_new_device_inherits_read_markers_and_conversation_preferences(
     team: Devices,
 ) -> None:
@@ -592,8 +616,8 @@ def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
 ) -> None:
     laptop = team.laptop
     stolen = team.link("stolen")
-    name = f"read:{stolen.key[:8].hex()} {LOBBY.id}".encode()
-    everything = msgpack.encode(ReadPosition(floor=2**64 - 1))
+    name = f"read:{stolen.key[:8].hex()}:0 {LOBBY.id}".encode()
+    everything = msgpack.encode(Page(version=1, floor=2**64 - 1))
     stolen.driver.feed(SharePreferences({name: everything}))
     team.bert.say(LOBBY, "before the removal")
     laptop.pull(team.bert, stolen)

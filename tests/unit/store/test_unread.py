@@ -1,22 +1,14 @@
 """Tests for counting unread messages and mentions."""
 
-from functools import partial
 from random import Random
 
 import pytest
-from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Edit, Say, Written
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
-from gossipchat.store.read_positions import (
-    MAX_AUTHORS,
-    ReadPosition,
-    advance_position,
-    positions_parameter,
-)
 from gossipchat.store.reader import Reader
 from gossipchat.store.unread import (
     MAX_COUNT,
@@ -31,7 +23,6 @@ from tests.unit.store.builders import (
     BOB,
     BOB_ID,
     LOBBY,
-    WALL,
     BlockingStore,
     make_author,
     make_entry,
@@ -74,35 +65,6 @@ def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted
 
     assert unread.messages == (4, 3, 2)
     assert unread.mentions == (3,)
-
-
-def test_unread_count_is_exact_with_more_authors_than_a_read_marker_can_list(
-    store: BlockingStore,
-) -> None:
-    """
-    A read position tells a person's other devices what has been read, and lists at most
-    ``MAX_AUTHORS`` authors. Here, twice as many authors write messages, which are read
-    in three steps. The unread count must be right after each step.
-    """
-    authors = [
-        make_author(Ed25519PrivateKey.generate()) for _ in range(2 * MAX_AUTHORS)
-    ]
-    for number, author in enumerate([*authors, authors[0], authors[-1]]):
-        store.write(make_entry(body=MENTION, wall_ms=WALL + number), by=author)
-    unread = count(store)
-    position = ReadPosition()
-
-    for marker in (3, MAX_AUTHORS + 5, len(authors)):
-        advance = partial(
-            advance_position, conversation=LOBBY, previous=position, marker=marker
-        )
-        position = store.read(advance)
-        query = replace(QUERY, read_positions=positions_parameter([position]))
-        unread = count(store, query, previous=unread)
-
-        expected = tuple(range(len(authors) + 2, marker, -1))
-        assert unread.messages == unread.mentions == expected
-        assert len(position.authors) <= MAX_AUTHORS
 
 
 def test_every_unread_direct_message_counts_as_a_mention(store: BlockingStore) -> None:
