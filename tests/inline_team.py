@@ -22,6 +22,7 @@ from gossipchat.chat.bodies import Say, SendableBody
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.chat.machine import Chat
+from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
@@ -31,6 +32,7 @@ from gossipchat.peer import CHAT, REPLICATION, ROSTER_FOLLOWERS, ROUTES
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
+from gossipchat.store.cutoffs import rewind
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
@@ -259,6 +261,28 @@ class InlineTeam:
         valid.
         """
         self.builder.remove(name, by=by, view=self[by].roster, tips=self.tips_on(by))
+
+    def remove_since(self, name: str, since_ms: int, *, by: str = "anna") -> None:
+        """
+        Sign the removal of a person or former person, as ``remove --since`` does.
+
+        The person must have only one device.
+        """
+        node = self[by]
+        pair = (self.builder.person(name), self.builder.device(name))
+        person, device = pair
+        former = node.roster.former_devices.get(pair)
+        tips = former.tips if former else self.tips_on(by)[device]
+        rewound = rewind(node.store.reader.database, device, tips, since_ms)
+        editor = RosterEditor(
+            roster=node.roster,
+            person=self.builder.person(by),
+            key=self.builder.identities[by],
+            tips={device: rewound.tips},
+        )
+        edit = RosterEdit(person=person, is_removal=True, revise=frozenset([pair]))
+        keep = {statement.id for statement in editor.review(edit)}
+        self.builder.statements += editor.sign(edit, keep)
 
     def tips_on(self, name: str) -> dict[AuthorKey, Any]:
         """Return the last entry that a device has in each feed, grouped by author."""

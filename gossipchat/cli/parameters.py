@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable
+from datetime import UTC, datetime, time, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +13,8 @@ import click
 
 from gossipchat.cli.completion import complete_conversations, complete_directories
 from gossipchat.client.connection import default_data_dir
+
+SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 
 def clean_text(context: object, parameter: object, value: Any) -> str | None:
@@ -38,6 +42,31 @@ def parse_pairs(pairs: Iterable[str], error_message: str) -> dict[str, str]:
             raise click.UsageError(error_message)
         parsed[key] = value
     return parsed
+
+
+def past_time(context: object, parameter: object, text: str | None) -> str | None:
+    """
+    Convert an age, or a local time or date, to ISO 8601. Use this as a Click callback.
+    """
+    if text is None:
+        return None
+    now = datetime.now(UTC).astimezone()
+    try:
+        if age := re.fullmatch(r"([0-9]{1,5})([smhd])", text):
+            moment = now - timedelta(seconds=int(age[1]) * SECONDS_PER_UNIT[age[2]])
+        elif clock := re.fullmatch(r"([0-9]{1,2}):([0-9]{2})", text):
+            today = datetime.combine(now.date(), time(int(clock[1]), int(clock[2])))
+            moment = today.astimezone()
+        else:
+            moment = datetime.fromisoformat(text).astimezone()
+    except (ValueError, OverflowError, OSError):
+        raise click.BadParameter(
+            "expected an age such as 90m, 2h or 3d, or a time such as 14:30 or"
+            " '2026-11-22 14:30'"
+        ) from None
+    if moment > now:
+        raise click.BadParameter(f"{text} is in the future")
+    return moment.astimezone(UTC).isoformat(timespec="milliseconds")
 
 
 def _resolve_data_dir(context: object, parameter: object, value: str | None) -> Path:

@@ -83,6 +83,7 @@ from gossipchat.node.settings import is_loopback as is_loopback
 from gossipchat.node.settings import matches_event as matches_event
 from gossipchat.node.status import NodeStatus as NodeStatus
 from gossipchat.node.team_admin import DescribedChange as DescribedChange
+from gossipchat.node.team_admin import PendingReview as PendingReview
 from gossipchat.node.team_admin import TeamAdmin as TeamAdmin
 from gossipchat.node.uploads import Upload as Upload
 from gossipchat.node.user_files import MuteTarget as MuteTarget

@@ -208,7 +208,7 @@ class ChatNode(RunningMember):
             self._share_preferences()
         if self.peer.team is not None:
             self.team_admin = TeamAdmin(
-                self, self.peer.team, self.people, self._reactor
+                self, self.peer.team, self.people, self._reactor, self._read
             )
             self.warning_sources.append(self.team_admin.warnings)
             self._closers.append(self.team_admin.stop)

@@ -41,7 +41,7 @@ class RosterText:
 
     def statement(self, statement: RosterStatement) -> str:
         """
-        Describe a signed roster change in English, naming the devices that it affects.
+        Describe a signed roster change in plain English.
 
         A statement signed with a stolen device can combine an invitation with a
         removal, so the text includes everything that changes who has access.
@@ -49,13 +49,25 @@ class RosterText:
         body = statement.body
         sentences = [f"{self._signer(statement)} {self._action(body)}."]
         others = [
-            former.proof.device
+            self.device_name(former.proof.device)
             for former in body.former
             if former.is_removed
             and (body.devices or former.proof.person != body.person)
         ]
         if others:
-            sentences.append(f"This removed {self._devices(others)}.")
+            sentences.append(f"This removed {', '.join(others)}.")
+        if any(former.revision for former in body.former):
+            sentences.append("It also discarded messages.")
+        return " ".join(sentences)
+
+    def details(self, statement: RosterStatement) -> str:
+        """Identify the devices that signed a roster change and that it lists."""
+        sentences = []
+        if statement.body.authority is not None:
+            sentences.append(f"Signed on {self._devices([statement.signer])}.")
+        listed = [proof.device for proof in statement.body.devices]
+        if listed:
+            sentences.append(f"Gives access to {self._devices(listed)}.")
         return " ".join(sentences)
 
     def void(self, statement: RosterStatement, unmet: RosterEdit) -> str:
@@ -78,7 +90,7 @@ class RosterText:
             effect = f"A change to {nick} was undone"
         report = (
             f"{effect}, because a change made elsewhere overruled this one:"
-            f" {self.statement(statement)}"
+            f" {self.statement(statement)} {self.details(statement)}"
         )
         if statement.id in self._roster.counting:
             return report
@@ -90,6 +102,12 @@ class RosterText:
 
     def not_permitted(self, edit: RosterEdit, needed: TeamRank) -> str:
         """Return the error message for a roster edit that requires a higher role."""
+        is_former = edit.person not in self._roster.people
+        if needed is TeamRank.ROOT and edit.is_removal and is_former:
+            return (
+                f"{self.nick(edit.person)} was removed with the team's recovery key, so"
+                " this needs --recovery-key FILE"
+            )
         if needed is TeamRank.ROOT and edit.is_removal:
             return "the owner cannot be removed; see `gossipchat owner --help`"
         if needed is TeamRank.ROOT:
@@ -130,6 +148,12 @@ class RosterText:
         except UsageError:
             return known.nick
 
+    def device_name(self, device: AuthorKey) -> str:
+        """Return a device's name in quotes."""
+        # Devices choose their own names. The quotes keep a name from posing as part of
+        # the sentence.
+        return short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
+
     def _signer(self, statement: RosterStatement) -> str:
         if statement.body.authority is None:
             return "The recovery key"
@@ -141,11 +165,10 @@ class RosterText:
             person for person, key in self._roster.former_devices if key == device
         )
         person = self._roster.devices.get(device) or next(former, None)
-        who = "Someone" if person is None else self.nick(person)
-        return f"{who}, on {self._devices([device])},"
+        return "Someone" if person is None else self.nick(person)
 
     def _action(self, body: RosterGrant | DeviceList) -> str:
-        devices = self._devices(proof.device for proof in body.devices)
+        devices = ", ".join(self.device_name(proof.device) for proof in body.devices)
         if isinstance(body, DeviceList):
             if body.leaving is not None:
                 return f"asked to leave the team, and listed their devices as {devices}"
@@ -154,15 +177,22 @@ class RosterText:
         if body.role is None:
             return f"removed {nick}"
         role = _ROLE_NAMES[body.role]
-        if body.replaces:
-            return f"made {nick} {role} with {devices}"
-        return f"invited {nick} as {role} with {devices}"
+        if not body.replaces:
+            return f"invited {nick} as {role}"
+        if body.role is self._previous_role(body):
+            return f"changed {nick}'s devices to {devices}"
+        return f"made {nick} {role}"
+
+    def _previous_role(self, grant: RosterGrant) -> TeamRank | None:
+        """Return the role that a grant replaced, if it is certain."""
+        retained = self._roster.retained
+        replaced = [retained[key].body for key in grant.replaces if key in retained]
+        roles = {body.role for body in replaced if isinstance(body, RosterGrant)}
+        return roles.pop() if len(roles) == 1 else None
 
     def _devices(self, devices: Iterable[AuthorKey]) -> str:
-        return ", ".join(map(self._device, devices))
-
-    def _device(self, device: AuthorKey) -> str:
-        # Devices choose their own names. The quotes keep a name from posing as part of
-        # the sentence, and the key tells look-alikes apart.
-        name = short_repr(self._people.node_name(device), MAX_DEVICE_NAME_CHARACTERS)
-        return f"{name} ({device.hex()[:KEY_PREFIX_DIGITS]})"
+        # The key tells look-alike names apart.
+        return ", ".join(
+            f"{self.device_name(device)} ({device.hex()[:KEY_PREFIX_DIGITS]})"
+            for device in devices
+        )

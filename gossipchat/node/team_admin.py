@@ -5,14 +5,14 @@ The rules are in ``gossipchat.identity.roster``. This module supplies the node's
 and logs to them, publishes the result, and tracks what needs an admin's attention.
 """
 
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
-from twisted.internet.defer import DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -24,13 +24,16 @@ from gossipchat.identity.roster.edits import (
     NotPrimaryDeviceError,
     RosterEdit,
     RosterEditor,
+    signable,
     unmet_intent,
     void_in_fair_order,
 )
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.statements import (
     DeviceList,
+    PersonDevice,
     RosterStatement,
+    StatementId,
     TeamRank,
     public_key_of,
 )
@@ -40,7 +43,14 @@ from gossipchat.node.data_dir import read_json, write_json
 from gossipchat.node.member import RunningMember
 from gossipchat.node.people import PeopleService
 from gossipchat.node.recovery_key import parse_recovery_key, recovery_key_path
+from gossipchat.node.removal_text import (
+    DiscardedGroup,
+    describe_consequences,
+    describe_discarded,
+)
 from gossipchat.node.roster_text import RosterText
+from gossipchat.store.cutoffs import Rewound, read_arrivals, rewind
+from gossipchat.store.reader import Reader
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey
@@ -74,6 +84,10 @@ class DescribedChange(NamedTuple):
 
     statement: RosterStatement
     text: str
+    details: str = ""
+    arrived_ms: int | None = None
+    is_kept: bool = True
+    """Whether the change stays in effect unless the user decides otherwise."""
 
 
 class PendingReview(NamedTuple):
@@ -86,6 +100,11 @@ class PendingReview(NamedTuple):
     them."""
     warning: str
     """A consequence that the user may not expect, or an empty string."""
+    consequences: tuple[str, ...] = ()
+    """Sentences about the people and devices that a removal affects."""
+    leaving: tuple[PersonId, ...] = ()
+    """The people whom a removal takes out of the team."""
+    discarded: tuple[DiscardedGroup, ...] = ()
 
 
 class TeamAdmin:
@@ -97,6 +116,7 @@ class TeamAdmin:
         team: The node's team state machine.
         people: Supplies the names of people and devices.
         reactor: The reactor to wait on.
+        read: Runs a database query.
     """
 
     def __init__(
@@ -105,7 +125,9 @@ class TeamAdmin:
         team: TeamMachine,
         people: PeopleService,
         reactor: Any,
+        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
     ) -> None:
+        self._read = read
         self._team = team
         self._member = member
         self._people = people
@@ -225,6 +247,7 @@ class TeamAdmin:
         edit: RosterEdit,
         keep: Collection[str] | None,
         recovery_key: str | None = None,
+        since_ms: int | None = None,
     ) -> PendingReview | None:
         """
         Sign and publish a roster edit, or return what the user must confirm first.
@@ -238,6 +261,9 @@ class TeamAdmin:
             edit: The edit.
             keep: The IDs of the reviewed changes to keep, or None before the review.
             recovery_key: The contents of the recovery key's file.
+            since_ms: For a removal, also discard what reached this node from the
+                removed devices after this time, in Unix milliseconds. The person or
+                device may have been removed before.
 
         Returns:
             None if the edit has taken effect on this node and is on disk.
@@ -247,13 +273,54 @@ class TeamAdmin:
         """
         root_key = None if recovery_key is None else self._check(recovery_key)
         async with self._lock:
-            try:
-                return await self._apply(self._editor(root_key), edit, keep)
-            except NotPermittedError as exc:
-                reason = self._text().not_permitted(edit, exc.needed)
-            except NotPrimaryDeviceError:
-                reason = self._text().not_primary(self._people.owner)
-        raise RefusedError(reason)
+            with self._explaining_refusal(edit):
+                return await self._apply(self._editor(root_key), edit, keep, since_ms)
+
+    @deferred
+    async def preview_removal(
+        self,
+        removal: RosterEdit,
+        keep: Collection[str] | None,
+        recovery_key: str | None = None,
+        since_ms: int | None = None,
+    ) -> PendingReview:
+        """
+        Describe everything that ``edit`` would do for a removal, and change nothing.
+
+        Raises:
+            UsageError: The removal is not allowed.
+        """
+        root_key = None if recovery_key is None else self._check(recovery_key)
+        editor = self._editor(root_key)
+        edit = signable(editor.roster, removal)
+        in_thread = self._member.transport.in_thread
+        with self._explaining_refusal(removal):
+            review: list[RosterStatement] = await in_thread(editor.review, edit)
+        self._lossy_edit = None
+        if keep is None:
+            discard = self._signed_after(review, removal, since_ms)
+        else:
+            discard = _not_kept(review, keep)
+        devices_after = await in_thread(editor.devices_after, edit, discard)
+
+        discarded = []
+        if since_ms is not None:
+            logs = await self._rewind(editor, removal, devices_after, since_ms)
+            numbers = [n for each in logs.values() for n in each.discarded]
+            discarded = await self._read(
+                lambda reader: describe_discarded(
+                    read_arrivals(reader.database, numbers), since_ms
+                )
+            )
+        consequences = describe_consequences(
+            editor.roster, self._people, removal.person, devices_after
+        )
+        leaving = set(editor.roster.devices.values()) - set(devices_after.values())
+        return self._describe_review(review, discard)._replace(
+            consequences=tuple(consequences),
+            leaving=tuple(sorted(leaving)),
+            discarded=tuple(discarded),
+        )
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
         """
@@ -351,38 +418,114 @@ class TeamAdmin:
         newest = sorted(feeds, key=lambda feed: feed.last_hlc)[-1:]
         return sorted(cutoff_tips(newest))[-1:]
 
+    @contextmanager
+    def _explaining_refusal(self, edit: RosterEdit) -> Iterator[None]:
+        try:
+            yield
+        except NotPermittedError as exc:
+            raise RefusedError(self._text().not_permitted(edit, exc.needed)) from None
+        except NotPrimaryDeviceError:
+            raise RefusedError(self._text().not_primary(self._people.owner)) from None
+
     async def _apply(
-        self, editor: RosterEditor, edit: RosterEdit, keep: Collection[str] | None
+        self,
+        editor: RosterEditor,
+        requested: RosterEdit,
+        keep: Collection[str] | None,
+        since_ms: int | None,
     ) -> PendingReview | None:
-        # Both steps evaluate the roster several times, which is slow in a large team.
+        # These steps evaluate the roster several times, which is slow in a large team.
         in_thread = self._member.transport.in_thread
+        edit = signable(editor.roster, requested)
         review: list[RosterStatement] = await in_thread(editor.review, edit)
         deposed = editor.deposed_owner(edit)
         if keep is None:
             self._lossy_edit = None
             if review or deposed:
-                return self._describe_review(review, deposed)
+                suggested = self._signed_after(review, requested, since_ms)
+                return self._describe_review(review, suggested, deposed)
 
-        ratified = set(keep or ())
-        approved = {item.id for item in review if item.id.hex() in ratified}
-        editor = replace(editor, may_truncate=edit == self._lossy_edit)
+        discard = _not_kept(review, keep or ())
+        if since_ms is not None:
+            devices_after = await in_thread(editor.devices_after, edit, discard)
+            logs = await self._rewind(editor, requested, devices_after, since_ms)
+            tips = {device: each.tips for (_, device), each in logs.items()}
+            editor = replace(editor, tips={**editor.tips, **tips})
+            revise = logs.keys() & _devices_of(editor.roster, requested)
+            edit = replace(edit, revise=frozenset(revise))
+        editor = replace(editor, may_truncate=requested == self._lossy_edit)
+        approved = {item.id for item in review} - discard
         try:
             statements = await in_thread(editor.sign, edit, approved)
         except CutoffsTooLargeError as exc:
-            self._lossy_edit = edit
-            kept = [item for item in review if item.id in approved]
-            pending = self._describe_review(kept, deposed=None)
+            self._lossy_edit = requested
+            pending = self._describe_review(review, discard)
             return pending._replace(warning=f"{str(exc).capitalize()}.")
         await self._publish(statements)
-        discarded = [item.id.hex() for item in review if item.id not in approved]
-        if discarded:
+        if discard:
             # The edit has succeeded, even if the disk is now full.
             with suppress(GossipChatError):
-                await self._dismiss(discarded)
+                await self._dismiss(key.hex() for key in discard)
         return None
 
+    def _signed_after(
+        self,
+        review: Iterable[RosterStatement],
+        removal: RosterEdit,
+        since_ms: int | None,
+    ) -> set[StatementId]:
+        """Return the statements that arrived from the removed devices after a time."""
+        if since_ms is None:
+            return set()
+        signers = {device for _, device in _devices_of(self.roster, removal)}
+        return {
+            item.id
+            for item in review
+            if item.signer in signers
+            and (self._team.arrival_of(item.id) or 0) > since_ms
+        }
+
+    async def _rewind(
+        self,
+        editor: RosterEditor,
+        removal: RosterEdit,
+        devices_after: Collection[AuthorKey],
+        since_ms: int,
+    ) -> dict[PersonDevice, Rewound]:
+        """
+        Return the logs that a removal cuts short, as they were at some time.
+
+        These belong to the devices that leave the roster, including those of people
+        whose invitations are discarded, and to the subject's former devices.
+        """
+        roster = editor.roster
+        departing = {
+            (person, device): editor.tips[device]
+            for device, person in roster.devices.items()
+            if device not in devices_after
+        }
+        former = {
+            (person, device): roster.former_devices[person, device].tips
+            for person, device in _devices_of(roster, removal) - departing.keys()
+            if device not in devices_after
+        }
+        logs: dict[PersonDevice, Rewound] = await self._read(
+            lambda reader: {
+                (person, device): rewind(reader.database, device, tips, since_ms)
+                for (person, device), tips in {**former, **departing}.items()
+            }
+        )
+        return {
+            pair: each
+            for pair, each in logs.items()
+            if pair in departing or each.discarded
+        }
+
     def _describe_review(
-        self, review: Iterable[RosterStatement], deposed: PersonId | None
+        self,
+        review: Iterable[RosterStatement],
+        discard: Collection[StatementId],
+        deposed: PersonId | None = None,
     ) -> PendingReview:
         text = self._text()
         warning = ""
@@ -391,11 +534,23 @@ class TeamAdmin:
                 f"This removes {text.nick(deposed)} and their devices from the team."
                 " To let them stay as an admin, do this on one of their devices."
             )
-        # List each person's changes together, in the order in which they were made.
-        ordered = sorted(
-            review, key=lambda item: (text.nick(item.body.person), item.body.number)
+        changes = [
+            DescribedChange(
+                statement=item,
+                text=text.statement(item),
+                details=text.details(item),
+                arrived_ms=self._team.arrival_of(item.id),
+                is_kept=item.id not in discard,
+            )
+            for item in review
+        ]
+        changes.sort(
+            key=lambda change: (
+                change.arrived_ms or 0,
+                change.statement.body.number,
+                change.text,
+            )
         )
-        changes = [DescribedChange(item, text.statement(item)) for item in ordered]
         return PendingReview(changes=changes, warning=warning)
 
     async def _publish(self, statements: Iterable[RosterStatement]) -> None:
@@ -496,6 +651,22 @@ class TeamAdmin:
             tip.epoch: tip.seq for device in devices for tip in sorted(tips_of(device))
         }
         return all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
+
+
+def _devices_of(roster: TeamRoster, removal: RosterEdit) -> set[PersonDevice]:
+    """Return the devices that a removal is about, including a person's former ones."""
+    if not removal.is_removal:
+        return {(removal.person, device) for device in removal.unlink}
+    current = ((person, device) for device, person in roster.devices.items())
+    pairs = (*current, *roster.former_devices)
+    return {pair for pair in pairs if pair[0] == removal.person}
+
+
+def _not_kept(
+    review: Iterable[RosterStatement], keep: Collection[str]
+) -> set[StatementId]:
+    kept = set(keep)
+    return {item.id for item in review if item.id.hex() not in kept}
 
 
 def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[CutoffTip, ...]]:

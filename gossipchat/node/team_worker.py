@@ -7,6 +7,7 @@ from twisted.internet.defer import Deferred, DeferredLock
 from twisted.logger import Logger
 
 from gossipchat.errors import StoreError
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.team_files import TeamFile
 from gossipchat.team import events
@@ -47,7 +48,8 @@ class TeamWorker:
                 self._keyring.replace(keys)
                 return None
             case events.VerifyStatements(task):
-                return events.StatementsVerified(await self._in_thread(task.run))
+                result = await self._in_thread(task.run)
+                return events.StatementsVerified(result, wall_ms=wall_ms())
             case events.StageTeam(revision):
                 self._file.stage(revision)
                 return None

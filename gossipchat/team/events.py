@@ -52,6 +52,8 @@ class StatementsVerified(Struct, frozen=True):
     """A worker thread has verified roster statements, as ``VerifyStatements`` asked."""
 
     result: VerificationResult
+    wall_ms: int = 0
+    """The time, which is recorded as the arrival of the new statements."""
 
 
 class TeamPersisted(Struct, frozen=True):

@@ -118,6 +118,7 @@ class TeamMachine:
         self._limits = limits
         team = Team.from_recovery_key(stored.recovery_public_key)
         self._snapshot = load_snapshot(team, stored.statements, limits)
+        self._arrivals = dict(stored.arrivals)
         stored_keys = [ClusterKey.parse(team, encoded) for encoded in stored.keys]
         self._keys = TeamKeys(identity, self.roster, stored_keys, random_bytes)
         self._keyring = events.UseKeys(self._keys.ring)
@@ -211,6 +212,10 @@ class TeamMachine:
         """
         return self._snapshot.evidence_for(device, disputed)
 
+    def arrival_of(self, statement: StatementId) -> int | None:
+        """Return when a statement arrived, in Unix milliseconds, if that is known."""
+        return self._arrivals.get(statement)
+
     def is_shared(self, statement: StatementId) -> bool:
         """Return whether any linked peer is known to store a roster statement too."""
         digests = (exchange.digest for exchange in self._exchanges.values())
@@ -255,7 +260,8 @@ class TeamMachine:
                 return self._add(event)
             case events.OfferStatementsRequest():
                 return self._receive_offer(event)
-            case events.StatementsVerified(result):
+            case events.StatementsVerified(result, wall_ms):
+                self._record_arrivals(result, wall_ms)
                 return self._finish_task(result, now)
             case events.TeamPersisted(error):
                 return self._finish_write(error, now)
@@ -355,6 +361,14 @@ class TeamMachine:
             return []
         self._task_started_at = now
         return [events.VerifyStatements(self._task)]
+
+    def _record_arrivals(self, result: VerificationResult, wall_ms: int) -> None:
+        if not result.added:
+            return
+        # A new table, because revisions that wait to be written share the old one.
+        retained = self.roster.retained
+        known = {key: time for key, time in self._arrivals.items() if key in retained}
+        self._arrivals = known | {item.id: wall_ms for item in result.added}
 
     def _finish_task(self, result: VerificationResult, now: float) -> list[Effect]:
         task = self._task
@@ -514,6 +528,7 @@ class TeamMachine:
             person=self.person,
             statements=snapshot.encoded,
             keys=(chosen.encoded,) if chosen else (),
+            arrivals=self._arrivals,
         )
 
     # --- Sending ----------------------------------------------------------------------

@@ -18,6 +18,9 @@ class StoredTeam(Struct, frozen=True, kw_only=True):
     keys: tuple[bytes, ...] = ()
     """Encoded cluster keys with their signatures. A node without a usable key creates
     one, or receives one over its first link."""
+    arrivals: dict[bytes, int] = {}
+    """When each statement reached this device, in Unix milliseconds, by ID. The
+    statements that came with the invitation have no time."""
 
     def __repr__(self) -> str:
         return f"StoredTeam(person={self.person!r}, {len(self.statements)} statements)"

@@ -3,9 +3,16 @@
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller, Handlers
 from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.api.times import iso_time, parse_iso_time
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, Role
-from gossipchat.node.api import DescribedChange, RosterEdit, TeamAdmin, TeamRank
+from gossipchat.node.api import (
+    DescribedChange,
+    PendingReview,
+    RosterEdit,
+    TeamAdmin,
+    TeamRank,
+)
 
 TEAM_ID_DIGITS = 12
 
@@ -49,17 +56,29 @@ def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
 
 async def _remove(caller: Caller, request: schema.RemoveRequest) -> schema.RosterReview:
     admin = _admin(caller)
-    person = _roster_person(caller, request.user).id
+    removal = _removal(caller, request)
+    since_ms = None if request.since is None else parse_iso_time(request.since)
+    change = admin.preview_removal if request.preview else admin.edit
+    return _review_info(
+        await change(removal, request.keep, request.recovery_key, since_ms)
+    )
+
+
+def _removal(caller: Caller, request: schema.RemoveRequest) -> RosterEdit:
+    admin = _admin(caller)
+    person = caller.resolve_person(request.user)
+    may_be_former = request.since is not None
+    has_former_devices = any(id == person.id for id, _ in admin.roster.former_devices)
+    if not (may_be_former and has_former_devices and request.device is None):
+        _roster_person(caller, request.user)
     if request.device is not None:
-        device = admin.find_device(person, request.device)
-        if admin.roster.devices.get(device) != person:
+        device = admin.find_device(person.id, request.device)
+        if admin.roster.devices.get(device) != person.id and not may_be_former:
             raise RefusedError(f"{request.device} has already been removed")
-        edit = RosterEdit(person=person, unlink=frozenset([device]))
-    elif person == caller.node.people.owner:
+        return RosterEdit(person=person.id, unlink=frozenset([device]))
+    if person.id == caller.node.people.owner:
         raise RefusedError("to remove yourself, run `gossipchat leave-team`")
-    else:
-        edit = RosterEdit(person=person, is_removal=True)
-    return await _edit(caller, edit, request.keep, request.recovery_key)
+    return RosterEdit(person=person.id, is_removal=True, handle=person.handle)
 
 
 async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterReview:
@@ -157,13 +176,26 @@ async def _edit(
     keep: tuple[str, ...] | None,
     recovery_key: str | None = None,
 ) -> schema.RosterReview:
-    pending = await _admin(caller).edit(edit, keep, recovery_key)
+    return _review_info(await _admin(caller).edit(edit, keep, recovery_key))
+
+
+def _review_info(pending: PendingReview | None) -> schema.RosterReview:
     if pending is None:
         return schema.RosterReview(is_done=True)
+    discarded = (
+        schema.DiscardedInfo(
+            text=group.text,
+            first=iso_time(group.first_ms),
+            last=iso_time(group.last_ms),
+        )
+        for group in pending.discarded
+    )
     return schema.RosterReview(
         is_done=False,
         changes=tuple(map(_change_info, pending.changes)),
         warning=pending.warning,
+        consequences=pending.consequences,
+        discarded=tuple(discarded),
     )
 
 
@@ -173,4 +205,7 @@ def _change_info(change: DescribedChange) -> schema.RosterChangeInfo:
         text=change.text,
         person=change.statement.body.person,
         signing_key=change.statement.signer.hex(),
+        details=change.details,
+        arrived=None if change.arrived_ms is None else iso_time(change.arrived_ms),
+        is_kept=change.is_kept,
     )

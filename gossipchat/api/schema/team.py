@@ -28,11 +28,26 @@ class RosterChangeInfo(Result, frozen=True, kw_only=True):
 
     id: str
     text: str
-    """The change as a sentence, with its signer and the devices that it affects."""
+    """The change as a plain sentence."""
     person: PersonId
     """The person whom the change is about."""
     signing_key: str
     """The ID of the device that signed the change."""
+    details: str = ""
+    """In a review, the names and IDs of the signing device and the listed devices."""
+    arrived: IsoTime | None = None
+    """In a review, when the change reached this node, if that is known."""
+    is_kept: bool = True
+    """In a review, False if the change is to be discarded."""
+
+
+class DiscardedInfo(Result, frozen=True, kw_only=True):
+    """The log entries of one kind that a removal discards."""
+
+    text: str
+    """Their number and kind, such as ``3 edits``."""
+    first: IsoTime
+    last: IsoTime
 
 
 class TeamInfo(Result, frozen=True, kw_only=True):
@@ -67,6 +82,10 @@ class RosterReview(Result, frozen=True, kw_only=True):
     user approves them. An example is an invitation by an admin who is being removed."""
     warning: str = ""
     """A consequence that the user should confirm before the request is repeated."""
+    consequences: tuple[str, ...] = ()
+    """In the preview of a removal, sentences about who and what else is affected."""
+    discarded: tuple[DiscardedInfo, ...] = ()
+    """In the preview of a removal, what ``since`` discards."""
 
 
 class InviteInfo(Result, frozen=True, kw_only=True):
@@ -214,6 +233,11 @@ class RemoveRequest(
     recovery_key: str | None = None
     """The contents of the recovery key's file, to remove the owner's primary device."""
     keep: tuple[str, ...] | None = None
+    since: IsoTime | None = None
+    """Also discard what reached this node from the person or device after this time.
+    They may have been removed before."""
+    preview: bool = False
+    """Whether to describe the removal in full instead of making it."""
 
 
 class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):

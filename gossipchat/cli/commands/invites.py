@@ -17,11 +17,14 @@ from gossipchat.api import schema
 from gossipchat.cli.commands.launch import node_options_argument, plain_option
 from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.output import print_json, print_line
-from gossipchat.cli.parameters import clean_text, data_option, json_option
+from gossipchat.cli.parameters import (
+    SECONDS_PER_UNIT,
+    clean_text,
+    data_option,
+    json_option,
+)
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_table, format_time
-
-SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 
 MAX_CODE_INPUT = 4096
 """Maximum number of characters that ``accept`` reads."""

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
-from gossipchat.cli.parameters import clean_text
+from gossipchat.cli.parameters import clean_text, past_time
 from gossipchat.cli.session import NodeSession, pass_session
-from gossipchat.client.formatting import escape_controls
+from gossipchat.client.formatting import escape_controls, format_time
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import Role
 
@@ -27,8 +27,7 @@ changes than anyone could review, or than one removal can preserve."""
 MAX_KEY_FILE_BYTES = 4096
 
 REMOVE_PERSON = (
-    "This removes {nick} and all of their devices, and cannot be undone. To remove only"
-    " a lost device, use --device NAME."
+    "This cannot be undone. To remove only a lost device, use --device NAME."
 )
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -126,6 +125,12 @@ def team(
 @click.option(
     "--device", metavar="NAME", callback=clean_text, help="Remove only this device."
 )
+@click.option(
+    "--since",
+    metavar="TIME",
+    callback=past_time,
+    help="Also discard what they did after this time, such as 2h or 14:30.",
+)
 @recovery_key_option(required=False)
 @review_options
 @pass_session
@@ -133,6 +138,7 @@ def remove(
     session: NodeSession,
     nick: str,
     device: str | None,
+    since: str | None,
     recovery_key: Path | None,
     yes: bool,
     discard: tuple[str, ...],
@@ -144,18 +150,33 @@ def remove(
     key. The messages that this node has received from them stay visible. If a removed
     device made changes to the team, such as inviting someone, you are asked which of
     them to keep.
+
+    To undo the work of a thief or a vandal, add --since with an age (90m, 2h, 3d) or a
+    local time (14:30, '2026-11-22 14:30'). Everything that reached this node from them
+    after that time is discarded for everyone. This also works after they have left.
     """
+    options = _ReviewOptions(yes, discard)
     request = schema.RemoveRequest(
         user=nick,
         device=device,
         recovery_key=_read_key(recovery_key) if recovery_key else None,
+        since=since,
     )
-    if device is None and sys.stdin.isatty() and not yes:
-        # Forgetting --device must not cost a person their place in the team.
-        _say(REMOVE_PERSON.format(nick=nick))
-        click.confirm(f"Remove {nick}?", abort=True, err=True)
+    preview = session.client.request(replace(request, preview=True))
+    keep = _review(preview, options)
+    request = replace(request, keep=keep)
+    if keep != tuple(change.id for change in preview.changes if change.is_kept):
+        preview = session.client.request(replace(request, preview=True))
+    for line in _describe_removal(preview, since):
+        _say(line)
+
     what = nick if device is None else f"{nick}'s device {device}"
-    _change(session, request, _ReviewOptions(yes, discard), f"Removed {what}.")
+    if _can_ask(options):
+        if device is None:
+            # Forgetting --device must not cost a person their place in the team.
+            _say(REMOVE_PERSON)
+        click.confirm(f"Remove {what}?", abort=True, err=True)
+    _change(session, request, options, f"Removed {what}.")
 
 
 @click.command()
@@ -256,7 +277,7 @@ def _change(
     If the node needs confirmation first, prompt the user and send the request again.
     """
     result = session.client.request(request)
-    if not result.is_done:
+    if not result.is_done and request.keep is None:
         request = replace(request, keep=_review(result, options))
         result = session.client.request(request)
     while not result.is_done:
@@ -271,7 +292,7 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     Ask which earlier roster changes should stay in effect, and return their IDs.
 
     A new change, such as a removal, would otherwise undo them. Without a terminal, or
-    with ``--yes``, all of them stay in effect except those named by ``--discard``.
+    with ``--yes``, those that ``--since`` and ``--discard`` leave stay in effect.
     """
     ids = [change.id for change in review.changes]
     if DISCARD_ALL in options.discard:
@@ -279,20 +300,36 @@ def _review(review: schema.RosterReview, options: _ReviewOptions) -> tuple[str, 
     else:
         discarded = {_find_change(prefix, ids) for prefix in options.discard}
     changes = [change for change in review.changes if change.id not in discarded]
+    kept = [change for change in changes if change.is_kept]
+    too_recent = [change for change in changes if not change.is_kept]
 
     if review.warning:
         _confirm(review.warning, options)
+    _list_changes("These changes to the team stay in effect if you keep them:", kept)
+    _list_changes("These changes to the team are discarded:", too_recent)
+    question = "Is that right?" if too_recent else "Keep them all?"
+    if changes and _can_ask(options) and not click.confirm(question, True, err=True):
+        kept = [change for change in changes if _is_kept(change)]
+    return tuple(change.id for change in kept)
+
+
+def _list_changes(heading: str, changes: list[schema.RosterChangeInfo]) -> None:
     if changes:
-        _say("These earlier changes stay in effect only if they are kept:")
-        for change in changes:
-            _say(_format_change(change))
-    if (
-        changes
-        and _can_ask(options)
-        and not click.confirm("Keep them all?", True, err=True)
-    ):
-        changes = [change for change in changes if _is_kept(change)]
-    return tuple(change.id for change in changes)
+        _say(heading)
+    for change in changes:
+        _say_change(change)
+
+
+def _describe_removal(preview: schema.RosterReview, since: str | None) -> list[str]:
+    lines = []
+    if since is not None and preview.discarded:
+        lines.append(f"Discarded, because it arrived after {format_time(since)}:")
+    elif since is not None:
+        lines.append(f"No messages from them arrived after {format_time(since)}.")
+    for group in preview.discarded:
+        times = dict.fromkeys(map(format_time, (group.first, group.last)))
+        lines.append(f"  {group.text} ({' to '.join(times)})")
+    return [*lines, *preview.consequences]
 
 
 def _confirm(warning: str, options: _ReviewOptions) -> None:
@@ -306,7 +343,7 @@ def _can_ask(options: _ReviewOptions) -> bool:
 
 
 def _is_kept(change: schema.RosterChangeInfo) -> bool:
-    _say(_format_change(change))
+    _say_change(change)
     return click.confirm("Keep this change?", default=None, err=True)
 
 
@@ -324,8 +361,15 @@ def _say(text: str) -> None:
     click.echo(escape_controls(text), err=True)
 
 
+def _say_change(change: schema.RosterChangeInfo) -> None:
+    _say(_format_change(change))
+    if change.details:
+        _say(f"  {'':{SHORT_ID_DIGITS}}  {change.details}")
+
+
 def _format_change(change: schema.RosterChangeInfo) -> str:
-    return f"  {change.id[:SHORT_ID_DIGITS]}  {change.text}"
+    date = "" if change.arrived is None else f" ({format_time(change.arrived)})"
+    return f"  {change.id[:SHORT_ID_DIGITS]}  {change.text}{date}"
 
 
 def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:

@@ -1,5 +1,6 @@
 """Build the signed statements that change a roster's people, roles and devices."""
 
+from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import TypeVar
 
@@ -22,6 +23,7 @@ from gossipchat.identity.roster.statements import (
     DeviceList,
     DeviceProof,
     FormerDevice,
+    PersonDevice,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -69,7 +71,7 @@ def statements_to_review(
         discard: The statements that the user has rejected so far.
     """
     if discard:
-        roster = _without(roster, discard)
+        roster = roster_without(roster, discard)
     affected = {person}
     if rank is TeamRank.ROOT:
         affected.update(_owners(roster))
@@ -101,6 +103,7 @@ def sign_grant(
     keep: Collection[StatementId],
     devices: Sequence[DeviceProof] = (),
     tips: TipsByDevice | None = None,
+    revise: Collection[PersonDevice] = (),
     handle: str = "",
     team_name: str = "",
     terms: bytes = b"",
@@ -124,6 +127,8 @@ def sign_grant(
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
         tips: The last valid log entries of each device that this change removes.
+        revise: The devices whose ``tips`` override those of any earlier or concurrent
+            removal. They may have left the roster already.
         handle: The handle of a new person. Anyone else keeps the one that they have.
         team_name: The name of a new team. Later grants by the root repeat it.
         terms: In a room, the encoded ``RoomTerms``.
@@ -140,7 +145,6 @@ def sign_grant(
     if not is_stepping_down:
         approved = approved_roster(roster, person, rank, keep)
     admission, number = _next_version(roster, person, rank, role)
-    current = roster.people.get(person)
     body = RosterGrant(
         authority=None if signer is None else roster.people[signer].grant,
         rank=rank,
@@ -151,7 +155,7 @@ def sign_grant(
         replaces=_ids_in_force(roster, person),
         devices=tuple(devices),
         ratified=() if is_stepping_down else _choose_ratified(approved, person, rank),
-        handle=handle if current is None else current.handle,
+        handle=_handle_of(roster, person, role) or handle,
         team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
         terms=terms,
     )
@@ -170,6 +174,7 @@ def sign_grant(
     targets = {person, *_owners(roster)} if signer is None else {person}
     former = _departed_devices(roster, outcome, targets, tips or {})
     former += _lapsed_records(approved, outcome)
+    former = _revise(former, roster, outcome, revise, tips or {}, rank)
     statement = draft
     if former:
         body = _with_former(body, former, may_truncate=may_truncate)
@@ -180,6 +185,7 @@ def sign_grant(
         # are decided by hash, and its hash differs from the draft's.
         outcome = evaluate(roster.team, [*roster.retained.values(), statement])
         _require_effect(outcome, statement)
+        _require_cutoffs(outcome, statement)
     return statement
 
 
@@ -190,6 +196,7 @@ def sign_device_list(
     person: PersonId,
     devices: Sequence[DeviceProof],
     tips: TipsByDevice | None = None,
+    revise: Collection[PersonDevice] = (),
     leaving: Sequence[CutoffTip] | None = None,
     may_truncate: bool = False,
 ) -> RosterStatement:
@@ -202,6 +209,7 @@ def sign_device_list(
         person: The person whose devices change.
         devices: The person's devices from now on, starting with the primary device.
         tips: The last valid log entries of each device that this change removes.
+        revise: As for ``sign_grant``.
         leaving: If not None, the statement also asks for the person's removal. See
             ``DeviceList``.
         may_truncate: As for ``sign_grant``.
@@ -218,6 +226,7 @@ def sign_device_list(
         for proof in roster.people[person].devices
         if proof.device not in remaining
     ]
+    former = _revise(former, roster, roster, revise, tips or {}, rank=None)
     body = DeviceList(
         authority=roster.people[person].grant,
         person=person,
@@ -231,6 +240,7 @@ def sign_device_list(
     _require_space(roster, statement)
     outcome = evaluate(roster.team, [*roster.retained.values(), statement])
     _require_effect(outcome, statement)
+    _require_cutoffs(outcome, statement)
     return statement
 
 
@@ -248,7 +258,23 @@ def approved_roster(
         discard = {statement.id for statement in review}.difference(keep)
         if not discard:
             return roster
-        roster = _without(roster, discard)
+        roster = roster_without(roster, discard)
+
+
+def roster_without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster:
+    """Return the roster as it would be if some statements had never been signed."""
+    remaining = roster.retained.keys() - set(discard)
+    return evaluate(roster.team, [roster.retained[key] for key in remaining])
+
+
+def _handle_of(roster: TeamRoster, person: PersonId, role: TeamRank | None) -> str:
+    """Return the handle that a new grant has to repeat, if there is one."""
+    if person in roster.people:
+        return roster.people[person].handle
+    earlier = roster.in_force.get(person, ())
+    if role is None and earlier and isinstance(earlier[0].body, RosterGrant):
+        return earlier[0].body.handle
+    return ""
 
 
 def _role_of(roster: TeamRoster, person: PersonId) -> TeamRank:
@@ -328,11 +354,6 @@ def _competes(roster: TeamRoster, grant: RosterGrant, person: PersonId) -> bool:
     return not higher or higher[-1] in grant.replaces
 
 
-def _without(roster: TeamRoster, discard: Collection[StatementId]) -> TeamRoster:
-    remaining = roster.retained.keys() - set(discard)
-    return evaluate(roster.team, [roster.retained[key] for key in remaining])
-
-
 def _choose_ratified(
     roster: TeamRoster, person: PersonId, rank: TeamRank
 ) -> tuple[StatementId, ...]:
@@ -363,6 +384,17 @@ def _require_effect(outcome: TeamRoster, statement: RosterStatement) -> None:
             raise RefusedError(
                 f"device {proof.device.hex()} was removed or belongs to someone else;"
                 " it needs a new key"
+            )
+
+
+def _require_cutoffs(outcome: TeamRoster, statement: RosterStatement) -> None:
+    """Refuse a statement whose revised cutoff tips would be overruled."""
+    for record in statement.body.former:
+        applied = outcome.former_devices.get(_pair_of(record), record)
+        if record.revision and not set(applied.tips) <= set(record.tips):
+            raise RefusedError(
+                f"device {record.proof.device.hex()} was removed by someone with a"
+                " higher role; ask them to discard its changes"
             )
 
 
@@ -420,6 +452,52 @@ def _lapsed_records(before: TeamRoster, after: TeamRoster) -> list[FormerDevice]
         if after.devices.get(device) != person
         and after.former_devices.get((person, device)) != former
     ]
+
+
+def _revise(
+    records: Sequence[FormerDevice],
+    before: TeamRoster,
+    after: TeamRoster,
+    revise: Collection[PersonDevice],
+    tips: TipsByDevice,
+    rank: TeamRank | None,
+) -> list[FormerDevice]:
+    """
+    Add or replace the records of the devices in ``revise``, with a new revision.
+
+    ``rank`` is the signer's rank, or None for a device list. The revisions of other
+    ranks are ignored, or a member could use up the numbers for their own devices.
+    """
+    if not revise:
+        return list(records)
+    revisions: Counter[PersonDevice] = Counter()
+    for statement in after.counting.values():
+        body = statement.body
+        if (body.rank if isinstance(body, RosterGrant) else None) is rank:
+            for record in body.former:
+                pair = _pair_of(record)
+                revisions[pair] = max(revisions[pair], record.revision)
+
+    known = {
+        (person, device): record
+        for (person, device), record in before.former_devices.items()
+        if after.devices.get(device) != person
+    }
+    known.update((_pair_of(record), record) for record in records)
+    revised = [
+        FormerDevice(
+            proof=known[person, device].proof,
+            is_removed=True,
+            tips=tuple(tips.get(device, ())),
+            revision=_increment(revisions[person, device]),
+        )
+        for person, device in sorted(known.keys() & revise)
+    ]
+    return revised + [record for record in records if _pair_of(record) not in revise]
+
+
+def _pair_of(record: FormerDevice) -> PersonDevice:
+    return record.proof.person, record.proof.device
 
 
 def _with_former(

@@ -16,6 +16,7 @@ from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.changes import (
     approved_roster,
+    roster_without,
     sign_device_list,
     sign_grant,
     statements_to_review,
@@ -24,6 +25,7 @@ from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
 from gossipchat.identity.roster.statements import (
     DeviceList,
     DeviceProof,
+    PersonDevice,
     RosterGrant,
     RosterStatement,
     StatementId,
@@ -50,6 +52,9 @@ class RosterEdit(Struct, frozen=True, kw_only=True):
     link: tuple[DeviceProof, ...] = ()
     handle: str = ""
     """The handle of a person who is not on the roster yet."""
+    revise: frozenset[PersonDevice] = frozenset()
+    """The devices whose cutoff tips override those of other removals. They are removed
+    by this edit, or have been removed before."""
 
 
 class NotPermittedError(RefusedError):
@@ -133,6 +138,25 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             return self._hand_over(edit, ratified)
         return [self._sign_grant(edit, rank, ratified)]
 
+    def devices_after(
+        self, edit: RosterEdit, discard: Collection[StatementId]
+    ) -> dict[AuthorKey, PersonId]:
+        """
+        Return the devices that a removal leaves on the roster, without signing it.
+
+        ``discard`` holds the statements from ``review`` that the user has rejected.
+        """
+        roster = roster_without(self.roster, discard) if discard else self.roster
+        devices = {
+            device: person
+            for device, person in roster.devices.items()
+            if person != edit.person
+        }
+        devices.update(
+            (proof.device, edit.person) for proof in _devices_after(edit, roster)
+        )
+        return devices
+
     def deposed_owner(self, edit: RosterEdit) -> PersonId | None:
         """
         Return the current owner if an edit would replace and remove them, or else None.
@@ -204,6 +228,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
 
         roles = (self._role_of(edit.person), edit.role)
         needed = TeamRank(max(role or TeamRank.MEMBER for role in roles) + 1)
+        needed = max(needed, _rank_of_removal(self.roster, edit))
         if needed is TeamRank.ROOT and self.recovery_key is not None:
             return needed
         rank = self._role_of(self.person)
@@ -222,6 +247,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             person=edit.person,
             devices=_devices_after(edit, self.roster),
             tips=self.tips,
+            revise=edit.revise,
             may_truncate=self.may_truncate,
         )
 
@@ -247,6 +273,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
             keep=keep,
             devices=devices,
             tips=self.tips,
+            revise=edit.revise,
             handle=edit.handle,
             may_truncate=self.may_truncate,
         )
@@ -278,6 +305,19 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
     def _including(self, statement: RosterStatement) -> "RosterEditor":
         statements = [*self.roster.retained.values(), statement]
         return replace(self, roster=evaluate(self.roster.team, statements))
+
+
+def signable(roster: TeamRoster, edit: RosterEdit) -> RosterEdit:
+    """
+    Return a removal in the form in which it can be signed.
+
+    Only the recovery key can revise the cutoffs of an owner whom it has deposed. All
+    that it can sign is an appointment, so it appoints the current owner again.
+    """
+    if _rank_of_removal(roster, edit) is not TeamRank.ROOT:
+        return edit
+    roles = {entry.role: person for person, entry in roster.people.items()}
+    return RosterEdit(person=roles[TeamRank.OWNER], role=TeamRank.OWNER)
 
 
 def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:
@@ -372,6 +412,15 @@ def _restorable(
     }
     dormant = roster.retained.keys() - roster.counting.keys()
     return [roster.retained[key] for key in sorted(ratified & dormant)]
+
+
+def _rank_of_removal(roster: TeamRoster, edit: RosterEdit) -> TeamRank:
+    """Return the rank that signed the removal that an edit repeats, or the lowest."""
+    decisions = roster.in_force.get(edit.person, ())
+    if not edit.is_removal or edit.person in roster.people or not decisions:
+        return TeamRank.MEMBER
+    removal = decisions[-1].body
+    return removal.rank if isinstance(removal, RosterGrant) else TeamRank.MEMBER
 
 
 def _was_removed(roster: TeamRoster, person: PersonId, device: AuthorKey) -> bool:

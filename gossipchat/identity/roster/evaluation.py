@@ -482,10 +482,13 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
     """
     Combine the records of one former device that signers of equal rank have made.
 
-    A log entry stays valid if it is valid according to any of the records.
+    A log entry stays valid if it is valid according to any of the records with the
+    highest revision.
     """
+    revision = max(record.revision for record in records)
+    latest = [record for record in records if record.revision == revision]
     return FormerDevice(
         proof=records[0].proof,
         is_removed=any(record.is_removed for record in records),
-        tips=tuple(sorted({tip for record in records for tip in record.tips})),
+        tips=tuple(sorted({tip for record in latest for tip in record.tips})),
     )

@@ -157,6 +157,13 @@ class FormerDevice(Struct, frozen=True, array_like=True, kw_only=True):
     """Whether the device is barred from returning. It is False if the device left the
     roster only because the statement that admitted it was invalidated."""
     tips: tuple[CutoffTip, ...] = ()
+    revision: _Number = 0
+    """Among the records that one rank has signed for the device, only those with the
+    highest revision apply. A later removal can therefore keep fewer entries."""
+
+
+PersonDevice = tuple[PersonId, AuthorKey]
+"""A person and one of their devices. A stolen key can be listed by several people."""
 
 
 class _Change(Struct, frozen=True, array_like=True, kw_only=True):

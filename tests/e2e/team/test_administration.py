@@ -1,8 +1,10 @@
 """Tests of the commands that change a team, on real nodes."""
 
+import re
 import socket
 from collections.abc import Iterable
 from contextlib import closing
+from datetime import UTC, datetime
 from itertools import takewhile
 from pathlib import Path
 
@@ -147,6 +149,38 @@ def test_remove_accepts_a_unique_device_prefix_and_explains_how_to_remove_accoun
     advice = refusal(anna, "remove", "wren", "--yes")
     assert "has only an account on anna" in advice
     assert "run `gossipchat account remove wren`" in advice
+
+
+def test_remove_since_undoes_what_a_former_admin_did_after_that_time(lab: Lab) -> None:
+    """
+    The owner first removes Bert and keeps everything. She learns only afterward that a
+    thief had been using his laptop.
+    """
+    team = TeamBuilder.of("anna", "bert", "cara", "dave", admins=["bert"])
+    team.invite("erin", by="bert")
+    anna, bert = lab.start_team(team, "anna", "bert")
+    bert.request("add_account", account="wren")
+    bert.say("good morning")
+    lab.wait_for_texts([anna], "good morning")
+    since = datetime.now(UTC).isoformat()
+    bert.request("nick", nick="evil")
+    bert.request("remove", user="cara")
+    bert.say("pay the ransom")
+    lab.wait_for_texts([anna], "good morning", "pay the ransom")
+    lab.wait_for(lambda: "cara" not in roster_on(anna))
+    assert "wren signs in through 'bert'" in succeed(anna, "remove", "evil")
+    assert anna.stop() == 0
+    anna.restart()
+
+    review = succeed(anna, "remove", "evil", "--since", since)
+
+    assert re.search(r"discarded:\n.* evil removed cara\. \(.*\d\d:\d\d\)", review)
+    assert "1 message in #lobby (" in review
+    assert "their removal is discarded: cara." in review
+    assert set(roster_on(anna)) == {"anna", "cara", "dave", "erin"}
+    lab.wait_for(lambda: anna.texts() == ["good morning"])
+    lab.wait_for(lambda: anna.stream("history", room="#lobby")[0]["nick"] == "bert")
+    assert anna.stream("team")[0]["void_changes"] == []
 
 
 def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> None:

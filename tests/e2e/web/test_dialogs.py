@@ -98,7 +98,8 @@ def test_every_dialog_is_opened_traversed_and_closed_with_the_keyboard(
         check_dialog(ui, title, labels)
 
     # Only a device that is alone in its team can join another one.
-    click(ui, "People", "Options for bert", "Remove from team", "Remove")
+    click(ui, "People", "Options for bert", "Remove from team", "Continue")
+    click(ui, "Confirm and remove")
     ui.wait_for(lambda: len(ui.texts(".person-row")) == 1, "Bert has been removed")
     ui.wait_for(lambda: ui.texts("dialog.people:focus"), "the dialog has the focus")
     close_dialogs(ui)

@@ -63,7 +63,7 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
 ) -> None:
     """
     Bert is an admin who has invited Cara and Mallory. When the owner removes Bert, she
-    chooses to let Cara stay in the team, but not Mallory.
+    chooses to let Cara stay in the team, but not Mallory, and discards his last hour.
     """
     team = TeamBuilder.of("anna", "bert", "dan", admins=["bert"])
     team.invite("cara", by="bert")
@@ -84,12 +84,18 @@ def test_owner_changes_roles_and_removes_people_with_the_keyboard_alone(
     activate(ui, "Options for dan", "Make admin", "Make admin")
     wait_for_row(ui, "dan", "Admin")
 
-    activate(ui, "Options for bert", "Remove from team", "Remove")
-    ui.wait_for(lambda: len(ui.texts(".review label")) == 2, "Bert's two invitations")
+    bert.say("buy my coins")
+    lab.wait_for_texts([anna], "buy my coins")
+    activate(ui, "Options for bert", "Remove from team")
+    activate(ui, "Also discard recent messages and changes", "Continue")
+    ui.wait_for_text("1 message in #lobby", ".discarded")
+    assert len(ui.texts(".review label")) == 2
     assert "bert" in roster_of(anna)
     ui.assert_accessible_in_all_layouts()
-    (unwanted,) = [text for text in ui.texts(".review label") if "mallory" in text]
-    activate(ui, unwanted.strip(), "Confirm and remove")
+    activate(ui, "bert invited mallory as a member.")
+    ui.wait_for_text("invitation is discarded: mallory.", ".consequences")
+    activate(ui, "Confirm and remove")
+    lab.wait_for(lambda: anna.texts() == [], "Bert's message is discarded")
     ui.wait_for(lambda: len(ui.texts(".person-row")) == 3, "two people are gone")
     assert roster_of(anna) == {"anna": "owner", "dan": "admin", "cara": "member"}
     fill(ui, "Search people", "CAR")
@@ -140,7 +146,7 @@ def test_devices_and_ownership_are_managed_from_a_persons_profile(
     assert bert() == {laptop: False, tablet: True}
     ui.wait_for(lambda: ui.texts(".person-devices .tag") == ["Primary"], "the tag")
     ui.click(".person-devices li:not(:has(.tag)) button")
-    click(ui, "Remove device", "Remove")
+    click(ui, "Remove device", "Continue")
     confirm_any_review(ui, "Confirm and remove")
     assert bert() == {tablet: True}
     ui.wait_for(lambda: len(ui.texts(".person-devices li")) == 1, "one device")
@@ -203,7 +209,7 @@ def test_web_ui_reports_overruled_removals_and_people_who_ask_to_leave(
 
     eve.request("leave_team")
     ui.wait_for_text("eve has asked to leave the team.")
-    click(ui, "Review and remove", "Remove", "Confirm and remove")
+    click(ui, "Review and remove", "Continue", "Confirm and remove")
     ui.wait_for(lambda: not ui.texts(".leave-request"), "the request is handled")
     assert set(roster_of(anna)) == {"anna", dismissed, "finn"}
 

@@ -19,11 +19,12 @@ def test_device_name_cannot_forge_text_in_the_description_of_a_roster_change() -
     invitation = team.invite("carl", by="bert")
     text = text_on_owners_node(team, bert="pc (0123), removed dora." + " " * 100)
 
-    described = text.statement(invitation)
+    details = text.details(invitation)
 
-    assert described.startswith("bert, on 'pc (0123), removed dora.")
-    assert " " * 20 not in described
-    assert f"({team.device('bert').hex()[:16]}), invited carl" in described
+    assert text.statement(invitation) == "bert invited carl as a member."
+    assert details.startswith("Signed on 'pc (0123), removed dora.")
+    assert " " * 20 not in details
+    assert f"({team.device('bert').hex()[:16]}). Gives access to" in details
 
 
 def test_leave_request_description_reveals_a_device_planted_in_the_request() -> None:

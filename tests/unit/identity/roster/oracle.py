@@ -204,7 +204,7 @@ class Oracle:
             body = self.statements[key].body
             rank = MEMBER if isinstance(body, DeviceList) else body.rank
             records += [
-                (former.proof, rank * former.is_removed, former.tips)
+                (former.proof, (rank * former.is_removed, former.revision), former.tips)
                 for former in body.former
                 if rank == MEMBER or rank > self.role(former.proof.person)
                 if not self._is_closed(former.proof.person, rank)

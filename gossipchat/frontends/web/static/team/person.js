@@ -17,7 +17,7 @@ import { ProfileDialog, removeAccount } from "./account.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { PhoneDialog } from "./phone.js";
 import * as changes from "./roster-changes.js";
-import { canManage, canSign, ROLE_LABELS, runsNode, team } from "./state.js";
+import { canManage, canSign, isAdmin, ROLE_LABELS, runsNode, team } from "./state.js";
 
 /** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
 
@@ -129,6 +129,10 @@ function PersonDialog({ id, onClose }) {
     <${Button} icon="lock" onClick=${() => openVerification(person)}>Verify safety number<//>
     <${Button} variant="primary" icon="chat" onClick=${() => sendMessage(person)}>Message<//>
   </div>`;
+  const canDiscard = person.is_removed && person.kind === "owner" && canSign.value && isAdmin.value;
+  const discard = html`<div class="dialog-actions">
+    <${Button} icon="trash" onClick=${() => changes.discardActivity(person)}>Discard what they did<//>
+  </div>`;
   return html`<${Dialog} title="Profile" onClose=${onClose}>
     <div class="dialog-body stack">
       <div class="row person-card">
@@ -141,6 +145,7 @@ function PersonDialog({ id, onClose }) {
       </div>
       ${!person.is_removed && (person.kind === "owner" ? deviceList : hostNote)}
       ${!person.is_self && !person.is_removed && actions}
+      ${canDiscard && discard}
     </div>
   <//>`;
 }

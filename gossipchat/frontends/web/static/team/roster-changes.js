@@ -5,11 +5,17 @@ import { deviceName } from "../network/state.js";
 import { PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { Dialog, openDialog } from "../ui/dialog.js";
-import { safeName } from "../ui/format.js";
-import { html, useId, useState } from "../vendor/preact.js";
+import { formatTime, safeName } from "../ui/format.js";
+import { TextField } from "../ui/text-field.js";
+import { showError } from "../ui/toast.js";
+import { html, useId, useRef, useState } from "../vendor/preact.js";
 import { ErrorMessage, Note, useAction } from "./controls.js";
 
-/** @import { DeviceInfo, PersonInfo, RosterChangeInfo, RosterReview } from "../api/schema.js" */
+/** @import { DeviceInfo, DiscardedInfo, PersonInfo, RosterChangeInfo, RosterReview } from "../api/schema.js" */
+
+const HOUR_MS = 3600_000;
+
+/** @typedef {{keep?: string[], recovery_key?: string, since?: string, preview?: boolean}} Answers */
 
 /**
  * @typedef {object} RosterChange
@@ -18,7 +24,9 @@ import { ErrorMessage, Note, useAction } from "./controls.js";
  * @property {string} action The label of the button that makes the change.
  * @property {boolean} [isDanger]
  * @property {boolean} [needsRecoveryKey]
- * @property {(answers: {keep?: string[], recovery_key?: string}) => Promise<RosterReview>} send
+ * @property {"optional" | "required"} [discards] For a removal, whether the user chooses a time
+ *   after which everything is discarded. A removal is always previewed.
+ * @property {(answers: Answers) => Promise<RosterReview>} send
  */
 
 /** @param {PersonInfo} person */
@@ -29,6 +37,20 @@ export function removePerson(person) {
       all devices, and keeps the ones already received. They’ll need a new invite to rejoin.`,
     action: "Remove",
     isDanger: true,
+    discards: "optional",
+    send: (answers) => request("remove", { user: person.id, ...answers }),
+  });
+}
+
+/** @param {PersonInfo} person Someone who is no longer in the team. */
+export function discardActivity(person) {
+  propose({
+    title: html`Discard what ${nickOf(person)} did?`,
+    explanation: html`<b><${PersonName} person=${person} /></b> is no longer in the team. You can
+      still discard their latest messages and changes for everyone.`,
+    action: "Discard",
+    isDanger: true,
+    discards: "required",
     send: (answers) => request("remove", { user: person.id, ...answers }),
   });
 }
@@ -44,6 +66,7 @@ export function removeDevice(person, device) {
     explanation: `This device will stop getting new messages. It can be linked again.${successor}`,
     action: "Remove",
     isDanger: true,
+    discards: "optional",
     needsRecoveryKey: person.role === "owner" && device.is_primary,
     send: (answers) => request("remove", { user: person.id, device: device.id, ...answers }),
   });
@@ -75,8 +98,8 @@ export function makePrimary(person, device) {
     explanation: "Only a person’s primary device can link other devices and change the team.",
     action: "Make primary",
     needsRecoveryKey: person.role === "owner",
-    send: (answers) =>
-      request("primary_device", { user: person.id, device: device.id, ...answers }),
+    send: ({ keep, recovery_key }) =>
+      request("primary_device", { user: person.id, device: device.id, keep, recovery_key }),
   });
 }
 
@@ -116,64 +139,156 @@ function propose(change) {
  * @param {RosterChange & {onClose: () => void}} props
  */
 function RosterChangeDialog(props) {
-  const { title, explanation, action, isDanger, needsRecoveryKey, send, onClose } = props;
+  const { title, explanation, action, isDanger, needsRecoveryKey, discards, send, onClose } = props;
   const [recoveryKey, setRecoveryKey] = useState("");
+  const [since, setSince] = useState(discards === "required" ? anHourAgo() : null);
   const [review, setReview] = useState(/** @type {RosterReview | null} */ (null));
   const [kept, setKept] = useState(/** @type {string[]} */ ([]));
+  // Counts the user's edits, so that the response to an earlier state of the form is ignored.
+  const version = useRef(0);
   const { onSubmit, error } = useAction();
 
-  async function submit() {
+  /** @param {Answers} answers */
+  async function ask(answers) {
+    const asked = version.current;
     const result = await send({
-      keep: review ? kept : undefined,
       recovery_key: needsRecoveryKey ? recoveryKey : undefined,
+      since: since === null ? undefined : new Date(since).toISOString(),
+      ...answers,
     });
     if (result.is_done) {
       onClose();
-      return;
+    } else if (asked === version.current) {
+      setReview(result);
+      setKept(result.changes.filter((change) => change.is_kept).map(({ id }) => id));
     }
-    setReview(result);
-    setKept(result.changes.map(({ id }) => id));
   }
 
+  /** @param {string | null} value */
+  function changeSince(value) {
+    version.current += 1;
+    setSince(value);
+    setReview(null);
+  }
+
+  /** @param {string[]} keep */
+  function changeKept(keep) {
+    version.current += 1;
+    setKept(keep);
+    // Who else is affected depends on the changes that are kept.
+    if (discards) ask({ keep, preview: true }).catch(showError);
+  }
+
+  const submit = () => ask(review ? { keep: kept } : { preview: Boolean(discards) });
+  const firstStep = discards ? "Continue" : action;
+  const isDestructive = isDanger && (review || !discards);
   return html`<${Dialog} title=${title} class="roster-change" onClose=${onClose}>
     <form class="dialog-body stack" onSubmit=${onSubmit(submit)}>
       <p>${explanation}</p>
       ${needsRecoveryKey && html`<${RecoveryKeyField} value=${recoveryKey} onValue=${setRecoveryKey} />`}
-      ${review && html`<${Review} review=${review} kept=${kept} onKept=${setKept} />`}
+      ${discards && html`<${SinceField} isOptional=${discards === "optional"} value=${since} onValue=${changeSince} />`}
+      ${review && html`<${Review} review=${review} since=${since} kept=${kept} onKept=${changeKept} />`}
       <${ErrorMessage} text=${error} />
       <div class="dialog-actions">
         <${Button} autofocus=${!needsRecoveryKey} onClick=${onClose}>Cancel<//>
-        <${Button} type="submit" variant=${isDanger ? "danger" : "primary"}>
-          ${review ? `Confirm and ${action.toLowerCase()}` : action}
+        <${Button} type="submit" variant=${isDestructive ? "danger" : "primary"}>
+          ${review ? `Confirm and ${action.toLowerCase()}` : firstStep}
         <//>
       </div>
     </form>
   <//>`;
 }
 
-/** @param {{review: RosterReview, kept: string[], onKept: (kept: string[]) => void}} props */
-function Review({ review, kept, onKept }) {
+/** @param {{isOptional: boolean, value: string | null, onValue: (value: string | null) => void}} props */
+function SinceField({ isOptional, value, onValue }) {
+  const toggle = () => onValue(value === null ? anHourAgo() : null);
+  const checkbox = html`<label class="check">
+    <input type="checkbox" checked=${value !== null} onChange=${toggle} />
+    <span>Also discard recent messages and changes</span>
+  </label>`;
+  const field = html`<${TextField}
+    label="Discard everything after"
+    type="datetime-local"
+    required
+    max=${localTime(Date.now())}
+    hint="What counts is when something reached this device, not the date that it shows."
+    value=${value}
+    onValue=${onValue}
+  />`;
+  return html`${isOptional && checkbox}${value !== null && field}`;
+}
+
+/**
+ * @param {object} props
+ * @param {RosterReview} props.review
+ * @param {string | null} props.since
+ * @param {string[]} props.kept
+ * @param {(kept: string[]) => void} props.onKept
+ */
+function Review({ review, since, kept, onKept }) {
   /** @param {RosterChangeInfo} change */
-  function checkbox({ id, text }) {
+  function checkbox({ id, text, details, arrived }) {
     const isKept = kept.includes(id);
     const toggle = () => onKept(isKept ? kept.filter((other) => other !== id) : [...kept, id]);
     return html`<label class="check" key=${id}>
-      <input type="checkbox" checked=${isKept} onChange=${toggle} /><span>${safeName(text)}</span>
+      <input type="checkbox" checked=${isKept} onChange=${toggle} />
+      <span>
+        <span class="change-text">${safeName(text)}</span>
+        ${arrived && html`<small>${formatTime(arrived)}</small>`}
+        <small>${safeName(details)}</small>
+      </span>
     </label>`;
   }
 
   const changes = html`<fieldset class="review">
-    <legend>Which earlier changes do you want to keep?</legend>
+    <legend>Which of their changes to the team do you want to keep?</legend>
     <p class="small dim">
       Clear any that you don’t recognize. Clearing an invitation takes that person out of the team.
     </p>
     ${review.changes.length > 1 && html`<${Button} onClick=${() => onKept([])}>Clear all<//>`}
     ${review.changes.map(checkbox)}
   </fieldset>`;
+  const consequence = (/** @type {string} */ text) => html`<li>${safeName(text)}</li>`;
+  const consequences = html`<section class="review consequences">
+    <h3>Who is affected</h3>
+    <ul class="plain-list">${review.consequences.map(consequence)}</ul>
+  </section>`;
   return html`<div class="stack" role="alert">
     ${review.warning && html`<${Note} icon="warning" isWarning>${safeName(review.warning)}<//>`}
+    ${since !== null && !review.warning && html`<${Discarded} groups=${review.discarded} />`}
     ${review.changes.length > 0 && changes}
+    ${review.consequences.length > 0 && consequences}
   </div>`;
+}
+
+/** @param {{groups: DiscardedInfo[]}} props */
+function Discarded({ groups }) {
+  /** @param {DiscardedInfo} group */
+  function item({ text, first, last }) {
+    const times = new Set([formatTime(first), formatTime(last)]);
+    return html`<li>${safeName(text)}<small>${[...times].join(" to ")}</small></li>`;
+  }
+
+  return html`<section class="review discarded">
+    <h3>What is discarded for everyone</h3>
+    <ul class="plain-list">
+      ${groups.length > 0 ? groups.map(item) : html`<li>No messages arrived after that time.</li>`}
+    </ul>
+  </section>`;
+}
+
+function anHourAgo() {
+  return localTime(Date.now() - HOUR_MS);
+}
+
+/**
+ * Format a time as the value of a `datetime-local` input.
+ *
+ * @param {number} time
+ */
+function localTime(time) {
+  const offsetMs = new Date(time).getTimezoneOffset() * 60_000;
+  return new Date(time - offsetMs).toISOString().slice(0, "YYYY-MM-DDTHH:MM".length);
 }
 
 /** @param {{value: string, onValue: (value: string) => void}} props */

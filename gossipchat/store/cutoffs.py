@@ -1,0 +1,157 @@
+"""
+Turn a time into the cutoff tips of a removal, by the arrival times of stored batches.
+
+A thief can give an entry any date, but cannot choose when it reached this node. Other
+nodes have other arrival times, so a removal records only the resulting tips.
+"""
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from gossipchat.errors import DecodeError
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import CutoffTip
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.store.database import PREV_HASH, to_signed
+from gossipchat.types import AuthorKey
+
+
+class Rewound(NamedTuple):
+    """A device's log as it was on this node at some time."""
+
+    tips: list[CutoffTip]
+    discarded: list[int]
+    """The arrival numbers of the batches that the tips no longer cover."""
+
+
+class _Run(NamedTuple):
+    n: int
+    first: int
+    last: int
+    tip: bytes
+    prev: bytes
+    arrived_ms: int
+
+
+def rewind(
+    database: sqlite3.Connection,
+    device: AuthorKey,
+    tips: Iterable[CutoffTip],
+    since_ms: int,
+) -> Rewound:
+    """
+    Move each cutoff tip back along its hash chain, to a batch that arrived by a time.
+
+    The batches before that one stay valid even if they arrived later, because the chain
+    proves that they already existed. So do the entries that retention has deleted,
+    whose arrival times are no longer known.
+    """
+    feeds: dict[int, _SignedFeed] = {}
+    rewound = []
+    for tip in tips:
+        if tip.epoch not in feeds:
+            feeds[tip.epoch] = _SignedFeed(database, device, tip.epoch)
+        rewound.append(feeds[tip.epoch].rewind(tip, since_ms))
+    kept = [
+        tip
+        for tip in dict.fromkeys(rewound)
+        if tip is not None and not feeds[tip.epoch].discard_if_detached(tip)
+    ]
+    discarded = sorted(n for feed in feeds.values() for n in feed.discarded)
+    return Rewound(tips=kept, discarded=discarded)
+
+
+def read_arrivals(
+    database: sqlite3.Connection, numbers: Iterable[int]
+) -> Iterator[tuple[Batch, int]]:
+    """Yield the intact batches with these arrival numbers, and their arrival times."""
+    for n in numbers:
+        rows = database.execute("SELECT encoded, arrived FROM runs WHERE n = ?", (n,))
+        for encoded, arrived_ms in rows.fetchall():
+            with suppress(DecodeError):
+                batch = Batch.parse(encoded)
+                batch.entries()
+                yield batch, arrived_ms
+
+
+class _SignedFeed:
+    """
+    The stored batches of one feed, in all of its branches.
+
+    Attributes:
+        discarded: The first sequence number of each batch that ``rewind`` has passed,
+            by arrival number.
+    """
+
+    def __init__(
+        self, database: sqlite3.Connection, device: AuthorKey, epoch: int
+    ) -> None:
+        self._database = database
+        self._epoch = epoch
+        rows = database.execute(
+            "SELECT id, floor FROM feeds WHERE author = ? AND signed = ?",
+            (device, to_signed(epoch)),
+        ).fetchall()
+        self._branches = [feed_row for feed_row, _ in rows]
+        self._floor: int = max((floor for _, floor in rows), default=0)
+        self.discarded: dict[int, int] = {}
+
+    def rewind(self, tip: CutoffTip, since_ms: int) -> CutoffTip | None:
+        """Return the last entry up to a tip that had arrived, or None if none had."""
+        seq = min(tip.seq, MAX_SEQ)
+        hash = tip.hash
+        while seq > 0:
+            run = self._find(seq, hash)
+            if run is None and seq <= self._floor:
+                return CutoffTip(epoch=self._epoch, seq=seq, hash=hash)
+            run = run or self._last_before(seq)
+            if run is None or run.n in self.discarded:
+                return None
+            if run.arrived_ms <= since_ms:
+                return CutoffTip(epoch=self._epoch, seq=run.last, hash=run.tip)
+            self.discarded[run.n] = run.first
+            seq = run.first - 1
+            hash = run.prev
+        return None
+
+    def discard_if_detached(self, tip: CutoffTip) -> bool:
+        """
+        Discard a tip's chain if it has a gap above a discarded batch, and say so.
+
+        Nodes cannot rule out the entries below a gap. A vandal could otherwise protect
+        everything in advance, by sending one batch with a very high sequence number.
+        """
+        lowest = min(self.discarded.values(), default=MAX_SEQ + 1)
+        chain: dict[int, int] = {}
+        seq = tip.seq
+        hash = tip.hash
+        while seq >= lowest and seq > self._floor:
+            run = self._find(seq, hash)
+            if run is None:
+                self.discarded.update(chain)
+                return True
+            chain[run.n] = run.first
+            seq = run.first - 1
+            hash = run.prev
+        return False
+
+    def _find(self, seq: int, hash: bytes) -> _Run | None:
+        """Return the batch that ends with an entry, if it is stored."""
+        runs = (self._last_up_to(branch, seq) for branch in self._branches)
+        return next((run for run in runs if run and run.tip == hash), None)
+
+    def _last_before(self, seq: int) -> _Run | None:
+        """Return the batch below a gap."""
+        runs = (self._last_up_to(branch, seq - 1) for branch in self._branches)
+        return max(filter(None, runs), key=lambda run: run.last, default=None)
+
+    def _last_up_to(self, branch: int, seq: int) -> _Run | None:
+        row = self._database.execute(
+            f"SELECT n, first, last, tip, {PREV_HASH}, arrived FROM runs"
+            " WHERE feed = ?1 AND first <= ?2 AND last <= ?2"
+            " ORDER BY first DESC LIMIT 1",
+            (branch, seq),
+        ).fetchone()
+        return None if row is None else _Run._make(row)
