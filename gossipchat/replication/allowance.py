@@ -25,8 +25,7 @@ TEN_YEARS = 3650 * 86_400
 
 FEED_COST = 512 * KIB
 """The cost of a feed or branch, which stays in memory for good. The default allowance
-pays for 16,384 of them. Two devices that begin a feed every day for ten years use less
-than half of it."""
+pays for 16,384 of them."""
 
 UPTIME_COUNTER = "uptime"
 """The name under which the node persists its total uptime in seconds."""

@@ -469,6 +469,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
       has been brought up to date.
     - ``suspended``: the IDs of the credentials that came with the copy and may have
       been revoked since, separated by spaces.
+    - ``alarms``: how often a changed marker file has ended the local feed.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unerased``: set while deleted text may still be present in the files.

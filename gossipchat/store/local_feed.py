@@ -27,6 +27,12 @@ from gossipchat.types import FeedId
 
 MARKER_SUFFIX = ".marker"
 
+MAX_ALARMS = 10
+"""Number of changed marker files after which the feed is continued anyway. Hardly
+anyone restores a device that often, but some file systems report a change at every
+start, and each new feed stays in every node's memory. A real restore is then handled
+like that of a snapshot."""
+
 MAX_IDLE_MS = 30 * 86_400_000
 """Age of its last entry beyond which a feed is not continued. A machine that is
 reverted to one snapshot every day could otherwise fork its feed without end."""
@@ -52,19 +58,22 @@ def read_local_end(
     return end if idle_ms <= MAX_IDLE_MS else None
 
 
-def is_marker_intact(database: sqlite3.Connection, path: Path) -> bool:
-    """Return False if the database is new, or may have been copied or restored."""
-    return bool(get_mark(database, "marker") == _identify(_marker_path(path)))
+def may_be_copy(database: sqlite3.Connection, path: Path) -> bool:
+    """Return whether the marker has changed, unless it has done so too often."""
+    is_reliable = get_mark(database, "alarms") < MAX_ALARMS
+    return is_reliable and _has_marker_changed(database, path)
 
 
 def check_marker(database: sqlite3.Connection, path: Path) -> None:
     """Abandon the local feed if the database is a copy, and renew the marker file."""
-    if not is_marker_intact(database, path):
+    if may_be_copy(database, path):
         # This comes first, so that a crash cannot leave the old feed with a new marker.
         set_mark(database, "written", 0)
-        is_new = not get_mark(database, "marker")
-        if not is_new:
-            set_mark(database, "restored", 1)
+        set_mark(database, "alarms", get_mark(database, "alarms") + 1)
+    # Unlike a feed, a revocation has no other defense, so here every alarm counts.
+    is_new = not get_mark(database, "marker")
+    if not is_new and _has_marker_changed(database, path):
+        set_mark(database, "restored", 1)
     renew_marker(database, path)
 
 
@@ -84,6 +93,10 @@ def renew_marker(database: sqlite3.Connection, path: Path) -> None:
     except OSError:
         return
     set_mark(database, "marker", _identify(marker) or 0)
+
+
+def _has_marker_changed(database: sqlite3.Connection, path: Path) -> bool:
+    return bool(get_mark(database, "marker") != _identify(_marker_path(path)))
 
 
 def _marker_path(database_path: Path) -> Path:

@@ -327,7 +327,7 @@ class Store:
     def _load_state(self, wall_ms: int, local_author: AuthorKey | None) -> StoredState:
         connection = self._connection
         database.prepare(connection, self.path)
-        is_copy = not local_feed.is_marker_intact(connection, self.path)
+        is_copy = local_feed.may_be_copy(connection, self.path)
         is_suspect = is_copy or startup.has_lost_wal(connection, self.path)
         repair.check_file(connection, self.path, is_suspect=is_suspect)
         database.upgrade(connection, self.path)

@@ -8,6 +8,7 @@ import pytest
 
 from gossipchat.effects import Rename
 from gossipchat.log.feed import Author, FeedEnd, Segment, branch_of
+from gossipchat.store.local_feed import MAX_ALARMS
 from tests.unit.store.builders import (
     ANN,
     BOB,
@@ -101,6 +102,25 @@ def test_copy_of_a_running_node_begins_a_new_feed_and_the_original_does_not(
         assert copy.texts() == ["hello"]
         assert copy.state.local_end is None
     assert store.restart().local_end == FeedEnd.of(batch)
+
+
+def test_marker_that_changes_between_all_runs_stops_causing_new_feeds(
+    tmp_path: Path,
+) -> None:
+    """Some file systems assign new inode numbers whenever they are mounted."""
+    path = tmp_path / "gossipchat.db"
+    marker = tmp_path / "gossipchat.db.marker"
+    remounted = tmp_path / "remounted"
+    for epoch in range(1, 2 * MAX_ALARMS):
+        with open_store(path) as store:
+            author = Author(ANN, epoch, resume=store.state.local_end)
+            store.write("hello", by=author, is_local=True)
+        remounted.touch()
+        remounted.replace(marker)
+
+    with open_store(path) as store:
+        assert len(store.state.feeds) == MAX_ALARMS
+        assert store.state.local_end is not None
 
 
 def continue_elsewhere(store: BlockingStore) -> None:
