@@ -13,7 +13,6 @@ from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.feed import Segment
-from gossipchat.store.database import fetch_value, to_signed
 
 
 class _BatchRow(NamedTuple):
@@ -43,20 +42,6 @@ def has_other_entry(
         return row.tip != change.first_hash
     batch = row.parse()
     return batch is not None and batch.prev != change.part.prev
-
-
-def move_cost(database: sqlite3.Connection, change: Rename) -> int:
-    """Estimate the bytes that are rewritten when entries move to another feed ID."""
-    cost = fetch_value(
-        database,
-        "SELECT sum(cost) FROM feeds CROSS JOIN runs ON feed = id"
-        " WHERE author = ? AND epoch = ? AND first BETWEEN ? AND ?",
-        change.old.author,
-        to_signed(change.old.epoch),
-        change.part.first,
-        change.part.last,
-    )
-    return cost or 0
 
 
 def move_entries(

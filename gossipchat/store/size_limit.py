@@ -47,10 +47,6 @@ MAX_STALE_FRACTION = 1 / 16
 must be removed before more messages are, or messages would be deleted in their
 place."""
 
-MAX_OVERSHOOT_FRACTION = 1 / 2
-"""Fraction of the size limit that one transaction may add to the WAL if it cannot be
-split. For a larger transaction, the remaining space is freed in advance."""
-
 MAX_OTHER_FILES_FRACTION = 1 / 4
 """The largest part of the limit that other files can take away from the database. A
 backup or a replaced database in the directory must not cause all history to be
@@ -90,8 +86,7 @@ class SizeLimit:
         self.is_exhausted = False
         self.excess_bytes = 0
         self._kept_bytes = 0
-        self._full_capacity = 0
-        self._reserved_bytes = 0
+        self._capacity = 0
         self._used_bytes = 0
         self._free_bytes = 0
         self._is_evicting = False
@@ -102,7 +97,7 @@ class SizeLimit:
         Recompute how large the database may grow, allowing for the files next to it.
         """
         budget = self._retention.budget
-        self._full_capacity = 0
+        self._capacity = 0
         self.excess_bytes = 0
         if not budget.directory:
             return
@@ -116,20 +111,7 @@ class SizeLimit:
 
         largest_wal = budget.wal + budget.transaction
         available = budget.directory - largest_wal - counted
-        self._full_capacity = available + extra_kept
-
-    def reserve(self, transaction_bytes: int) -> bool:
-        """
-        Hold back space for a large transaction. Pass 0 afterward to release it.
-
-        Returns:
-            Whether any space is held back.
-        """
-        allowance = int(self._retention.budget.directory * MAX_OVERSHOOT_FRACTION)
-        # A transaction cannot rewrite more than the whole database.
-        size = min(transaction_bytes, self._full_capacity)
-        self._reserved_bytes = max(size - allowance, 0)
-        return self._reserved_bytes > 0
+        self._capacity = available + extra_kept
 
     def measure(self) -> None:
         """Update the attributes. Call this after every transaction."""
@@ -142,7 +124,7 @@ class SizeLimit:
         ).fetchone()
         self._free_bytes = free_pages * self._page_size
         self._used_bytes = pages * self._page_size - self._free_bytes
-        self.is_nearly_full = self._used_bytes > self._full_capacity * WARNING_FRACTION
+        self.is_nearly_full = self._used_bytes > self._capacity * WARNING_FRACTION
         kept = accounting.read_kept_bytes(self._database)
         if kept != self._kept_bytes:
             self._limit_kept_rows(kept)
@@ -155,8 +137,6 @@ class SizeLimit:
         headroom = self._retention.budget.transaction
         self._tolerated_bytes = min(self._tolerated_bytes, self._used_bytes + headroom)
         self.is_full = self._used_bytes > max(self._capacity, self._tolerated_bytes)
-        if self._reserved_bytes:
-            self.is_full = self.has_work
 
     def free_space(self) -> Step:
         """Free a limited amount of disk space. Call this inside a transaction."""
@@ -175,12 +155,8 @@ class SizeLimit:
         if not step.deleted_bytes and not search.clear_stalest_shard(database):
             # Nothing can be deleted. Accept the size instead of retrying forever.
             self.excess_bytes += needed
-            self._full_capacity += ceil(needed / STOP_FRACTION) + 1
+            self._capacity += ceil(needed / STOP_FRACTION) + 1
         return step
-
-    @property
-    def _capacity(self) -> int:
-        return self._full_capacity - self._reserved_bytes
 
     def _limit_kept_rows(self, total: int) -> None:
         """

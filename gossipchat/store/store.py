@@ -43,7 +43,6 @@ from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import AuthorsPaused, BatchesErased, FloorRaised
 from gossipchat.store import database, local_feed, repair, revocations, search, startup
 from gossipchat.store.accounting import DiskBudget
-from gossipchat.store.branches import move_cost
 from gossipchat.store.checkpoints import Checkpointer
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import (
@@ -451,24 +450,11 @@ class Store:
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""
 
-        def reserve_space() -> None:
-            if not self._budget.directory:
-                return
-            if self._size_limit.reserve(move_cost(self._connection, change)):
-                # End this transaction, so that the space is freed before the move.
-                self._tables.written_bytes += self._budget.transaction
-
-        def move() -> None:
-            self._size_limit.reserve(0)
-            self._tables.rename(change)
-
         def retry_on_failure(error: StoreError | None) -> None:
             if error is not None:
-                self._size_limit.reserve(0)
                 self._pending_renames.append(change)
 
-        self._queue_write(reserve_space)
-        self._queue_write(move, retry_on_failure)
+        self._queue_write(lambda: self._tables.rename(change), retry_on_failure)
 
     def remember(self, facts: Sequence[Fact], done: Callback[None] = _ignore) -> None:
         """

@@ -49,11 +49,7 @@ from gossipchat.store.accounting import (
     Charge,
     charge_batches,
 )
-from gossipchat.store.branches import (
-    has_other_entry,
-    move_cost,
-    move_entries,
-)
+from gossipchat.store.branches import has_other_entry, move_entries
 from gossipchat.store.database import (
     IS_ROOM_KEY,
     fetch_value,
@@ -703,7 +699,6 @@ class LogTables:
             return
         old_row, signed_epoch = row
         new_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
-        self.written_bytes += move_cost(self.database, change)
         moved_batches = move_entries(self.database, old_row, new_row, change.part)
         self.written_bytes += WAL_BYTES_PER_ROW * moved_batches
         self._feed_row.cache_clear()

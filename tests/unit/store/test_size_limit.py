@@ -18,11 +18,10 @@ from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
 from gossipchat.chat.private_rooms import records_in
 from gossipchat.chat.room_roster import RoomChange
-from gossipchat.effects import Rename
 from gossipchat.errors import ConfigError, StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author, Segment
+from gossipchat.log.feed import Author
 from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
@@ -437,25 +436,6 @@ def test_non_database_files_count_toward_max_bytes_but_cannot_evict_all_messages
 
     assert store.raw.excess_bytes > LIMIT
     assert store.texts() == ["honest"]
-
-
-def test_store_frees_space_for_the_wal_before_moving_a_huge_feed_to_a_fork_branch(
-    store: BlockingStore,
-) -> None:
-    """Moving the entries to a branch rewrites all of them in one transaction."""
-    store.enforce(max_bytes=LIMIT)
-    batches = [store.ann.compose([make_entry("x" * 1700)]) for _ in range(600)]
-    for start in range(0, len(batches), 50):
-        store.put(*batches[start : start + 50])
-    part = Segment(first=2, last=600, prev=batches[0].tip, tip=batches[-1].tip)
-    branch = store.ann.feed._replace(epoch=99)
-    assert used_bytes(store) > 0.6 * LIMIT
-
-    store.raw.rename(Rename(old=store.ann.feed, new=branch, part=part))
-    store.flush()
-
-    assert store.path.stat().st_size <= 0.55 * LIMIT
-    assert store.messages()[-1].id.feed == branch
 
 
 def test_large_future_dated_messages_become_visible_a_few_at_a_time(
