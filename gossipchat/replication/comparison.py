@@ -15,7 +15,7 @@ from typing import NamedTuple
 from msgspec import Struct
 
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Feed, Segment, branch_of
+from gossipchat.log.feed import Feed, Root, Segment, branch_of
 from gossipchat.replication.inventory import Inventory
 from gossipchat.types import FeedId
 
@@ -69,28 +69,20 @@ def compare(
         NotCachedError: Read the batch, add it to ``loaded``, and try again.
     """
     feeds = inventory.branches(batch.signed) or [inventory[batch.signed]]
-    root = Segment.of(batch).root
-    # A batch usually continues a segment. No batch is stored twice, so its rivals can
-    # then only be at the start of other segments, and the rest need not be read.
     has_predecessor = batch.first > 1 and any(
         feed.tip_at(batch.first - 1) == batch.prev for feed in feeds
     )
     divergence = None
     for feed in feeds:
         segment = feed.segment_at(batch.first)
-        if segment is None or (has_predecessor and segment.root != root):
+        # A batch usually continues a segment. No batch is stored twice, so its rivals
+        # can then only be at the start of other segments. The rest need not be read.
+        if segment is None or (has_predecessor and not _has_same_root(batch, segment)):
             continue
-        if segment.tip == batch.tip or _starts_branch(batch, feed):
-            return Duplicate(found_in=feed)
-        if _is_named_branch(feed) and feed.root == root:
-            continue
-        stored = loaded.get(feed.id) or _find_batch(inventory, feed, batch.first)
-        if stored.tip == batch.tip:
-            return Duplicate(found_in=feed)
-        prev = segment.prev if stored.first == segment.first else stored.prev
-        if (stored.first, prev) == root:
-            part = Segment(root.first, segment.last, prev=prev, tip=segment.tip)
-            divergence = Divergence(feed, part, first_hash=stored.tip)
+        outcome = _compare_with_segment(inventory, batch, feed, segment, loaded)
+        if isinstance(outcome, Duplicate):
+            return outcome
+        divergence = outcome or divergence
 
     is_attached = has_predecessor or (
         divergence is not None and divergence.feed.holds(batch.first - 1)
@@ -98,6 +90,32 @@ def compare(
     if any(_may_have_deleted(feed, batch, is_attached=is_attached) for feed in feeds):
         return Duplicate(found_in=None)
     return New(divergence)
+
+
+def _compare_with_segment(
+    inventory: Inventory,
+    batch: Batch,
+    feed: Feed,
+    segment: Segment,
+    loaded: Mapping[FeedId, Segment],
+) -> Duplicate | Divergence | None:
+    """Return whether a segment that overlaps a batch has that batch or its rival."""
+    if segment.tip == batch.tip or _starts_branch(batch, feed):
+        return Duplicate(found_in=feed)
+    if _is_named_branch(feed) and _has_same_root(batch, feed):
+        return None  # This rival has a branch of its own already.
+    stored = loaded.get(feed.id) or _find_batch(inventory, feed, batch.first)
+    if stored.tip == batch.tip:
+        return Duplicate(found_in=feed)
+    prev = segment.prev if stored.first == segment.first else stored.prev
+    rest = Segment(first=stored.first, last=segment.last, prev=prev, tip=segment.tip)
+    if not _has_same_root(batch, rest):
+        return None
+    return Divergence(feed, rest, first_hash=stored.tip)
+
+
+def _has_same_root(batch: Batch, stored: Feed | Segment) -> bool:
+    return stored.root == Root(first=batch.first, prev=batch.prev)
 
 
 def _find_batch(inventory: Inventory, feed: Feed, seq: int) -> Segment:
