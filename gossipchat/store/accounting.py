@@ -6,7 +6,7 @@ The ``usage`` table has one row per author, with three estimates in bytes:
 - ``received``: every batch that the node has ever stored. This counts toward the
   allowance (see ``replication.allowance``).
 - ``deletable``: the batches that it still has, with the rows derived from them.
-- ``kept``: the rows in ``KEPT_TABLES``, which retention never deletes.
+- ``permanent``: the rows in ``PERMANENT_TABLES``, which retention never deletes.
 
 The estimates decide only *whose* data is deleted. *How much* is deleted depends on the
 measured size of the file (see ``size_limit``).
@@ -40,7 +40,7 @@ MAX_TRANSACTION_BYTES = 8 << 20
 MAX_MEMBER_BYTES = 8 << 20
 """Maximum total size of the persisted members."""
 
-KEPT_TABLES = {
+PERMANENT_TABLES = {
     "feeds": f"{2 * ROW_BYTES}",
     "deletions": f"{2 * ROW_BYTES}",
     "room_records": f"{3 * ROW_BYTES} + length({{row}}.body)",
@@ -86,12 +86,12 @@ class PersonUsage(Struct):
 
     devices: list[AuthorKey] = []
     deletable: int = 0
-    kept: int = 0
+    permanent: int = 0
 
     @property
     def total(self) -> int:
         """The bytes that the person stores."""
-        return self.deletable + self.kept
+        return self.deletable + self.permanent
 
 
 class Charge(Struct):
@@ -137,9 +137,9 @@ def read_received(database: sqlite3.Connection) -> dict[AuthorKey, int]:
     return dict(database.execute("SELECT author, received FROM usage"))
 
 
-def read_kept_bytes(database: sqlite3.Connection) -> int:
+def read_permanent_bytes(database: sqlite3.Connection) -> int:
     """Return the total size of the rows that retention never deletes."""
-    (size,) = database.execute("SELECT total(kept) FROM usage").fetchone()
+    (size,) = database.execute("SELECT total(permanent) FROM usage").fetchone()
     return int(size)
 
 
@@ -155,12 +155,12 @@ def read_usage(
             person.
     """
     people: dict[AuthorKey | str, PersonUsage] = {}
-    rows = database.execute("SELECT author, deletable, kept FROM usage")
-    for author, deletable, kept in rows:
+    rows = database.execute("SELECT author, deletable, permanent FROM usage")
+    for author, deletable, permanent in rows:
         usage = people.setdefault(owners.get(author, author), PersonUsage())
         usage.devices.append(author)
         usage.deletable += deletable
-        usage.kept += kept
+        usage.permanent += permanent
     return list(people.values())
 
 
@@ -172,20 +172,20 @@ def accounting_schema() -> str:
             author BLOB PRIMARY KEY,
             received INTEGER NOT NULL DEFAULT 0,
             deletable INTEGER NOT NULL DEFAULT 0,
-            kept INTEGER NOT NULL DEFAULT 0
+            permanent INTEGER NOT NULL DEFAULT 0
         ) STRICT, WITHOUT ROWID;
         """
     ]
-    for table, size in KEPT_TABLES.items():
+    for table, size in PERMANENT_TABLES.items():
         statements.append(
             f"""
             CREATE TRIGGER charge_{table} AFTER INSERT ON {table} BEGIN
-                INSERT INTO usage (author, kept)
+                INSERT INTO usage (author, permanent)
                 VALUES (new.author, {size.format(row="new")})
-                ON CONFLICT DO UPDATE SET kept = kept + excluded.kept;
+                ON CONFLICT DO UPDATE SET permanent = permanent + excluded.permanent;
             END;
             CREATE TRIGGER refund_{table} AFTER DELETE ON {table} BEGIN
-                UPDATE usage SET kept = kept - ({size.format(row="old")})
+                UPDATE usage SET permanent = permanent - ({size.format(row="old")})
                 WHERE author = old.author;
             END;
             """

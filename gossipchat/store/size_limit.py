@@ -10,10 +10,10 @@ transaction:
 - Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
   retention.
 
-Retention never deletes room keys and the other *kept* rows (see ``accounting``), so
-those can be limited only by refusing more of them. The node pauses the people who have
-too many. Outside a team, identities can be invented, so as a last resort it refuses
-every remote batch.
+Retention never deletes room keys and the other *permanent* rows (see ``accounting``),
+so those can be limited only by refusing more of them. The node pauses the people who
+have too many. Outside a team, identities can be invented, so as a last resort it
+refuses every remote batch.
 
 Pages that have been freed are reused. They are returned to the file system only if the
 file is larger than the capacity, as it is after the limit has been lowered.
@@ -35,12 +35,12 @@ WARNING_FRACTION = 13 / 16
 START_FRACTION = 15 / 16
 STOP_FRACTION = 14 / 16
 
-SHARED_KEPT_FRACTION = 1 / 4
-"""The part of the size limit that people share for their kept rows."""
+SHARED_PERMANENT_FRACTION = 1 / 4
+"""The part of the size limit that people share for their permanent rows."""
 
-MAX_KEPT_FRACTION = 1 / 2
-"""The part of the size limit that kept rows can take from messages. Beyond it, a node
-outside a team refuses all remote batches."""
+MAX_PERMANENT_FRACTION = 1 / 2
+"""The part of the size limit that permanent rows can take from messages. Beyond it, a
+node outside a team refuses all remote batches."""
 
 MAX_STALE_FRACTION = 1 / 16
 """The part of the capacity that deleted words may take up in the search index. They
@@ -66,8 +66,8 @@ class SizeLimit:
         has_work: Whether ``free_space`` should be called.
         is_full: Whether writes should wait until space has been freed.
         is_nearly_full: Whether messages are being deleted, or soon will be.
-        paused: The devices of the people who have too many kept rows.
-        is_exhausted: Whether kept rows leave no room for any remote batches.
+        paused: The devices of the people who have too many permanent rows.
+        is_exhausted: Whether permanent rows leave no room for any remote batches.
         excess_bytes: The amount by which the directory can exceed the limit, because of
             data that the node does not delete.
     """
@@ -85,7 +85,7 @@ class SizeLimit:
         self.paused: frozenset[AuthorKey] = frozenset()
         self.is_exhausted = False
         self.excess_bytes = 0
-        self._kept_bytes = 0
+        self._permanent_bytes = 0
         self._capacity = 0
         self._used_bytes = 0
         self._free_bytes = 0
@@ -103,15 +103,16 @@ class SizeLimit:
             return
         other_files = other_file_bytes(self._path)
         counted = min(other_files, int(budget.directory * MAX_OTHER_FILES_FRACTION))
-        # If the limit was lowered, kept rows must not displace every message.
-        kept = accounting.read_kept_bytes(self._database)
-        extra_kept = max(kept - int(budget.directory * MAX_KEPT_FRACTION), 0)
-        self.excess_bytes = other_files - counted + extra_kept
-        self._limit_kept_rows(kept)
+        # If the limit was lowered, permanent rows must not displace every message.
+        permanent = accounting.read_permanent_bytes(self._database)
+        max_permanent = int(budget.directory * MAX_PERMANENT_FRACTION)
+        extra_permanent = max(permanent - max_permanent, 0)
+        self.excess_bytes = other_files - counted + extra_permanent
+        self._limit_permanent_rows(permanent)
 
         largest_wal = budget.wal + budget.transaction
         available = budget.directory - largest_wal - counted
-        self._capacity = available + extra_kept
+        self._capacity = available + extra_permanent
 
     def measure(self) -> None:
         """Update the attributes. Call this after every transaction."""
@@ -125,9 +126,9 @@ class SizeLimit:
         self._free_bytes = free_pages * self._page_size
         self._used_bytes = pages * self._page_size - self._free_bytes
         self.is_nearly_full = self._used_bytes > self._capacity * WARNING_FRACTION
-        kept = accounting.read_kept_bytes(self._database)
-        if kept != self._kept_bytes:
-            self._limit_kept_rows(kept)
+        permanent = accounting.read_permanent_bytes(self._database)
+        if permanent != self._permanent_bytes:
+            self._limit_permanent_rows(permanent)
 
         fraction = STOP_FRACTION if self._is_evicting else START_FRACTION
         self._is_evicting = self._used_bytes > self._capacity * fraction
@@ -158,9 +159,9 @@ class SizeLimit:
             self._capacity += ceil(needed / STOP_FRACTION) + 1
         return step
 
-    def _limit_kept_rows(self, total: int) -> None:
+    def _limit_permanent_rows(self, total: int) -> None:
         """
-        Decide whom to pause, given the total size of the kept rows.
+        Decide whom to pause, given the total size of the permanent rows.
 
         A person may have as much as is still free of the shared space (Choudhury and
         Hahne's dynamic threshold). One flooder therefore gets half of that space, while
@@ -169,15 +170,15 @@ class SizeLimit:
         """
         limit = self._retention.budget.directory
         owners = self._retention.owners
-        free = limit * SHARED_KEPT_FRACTION
-        self._kept_bytes = total
-        self.is_exhausted = not owners and total > limit * MAX_KEPT_FRACTION
+        free = limit * SHARED_PERMANENT_FRACTION
+        self._permanent_bytes = total
+        self.is_exhausted = not owners and total > limit * MAX_PERMANENT_FRACTION
         paused: list[AuthorKey] = []
         if total > free / 2:
             people = accounting.read_usage(self._database, owners)
-            people.sort(key=attrgetter("kept"), reverse=True)
-            while people and people[-1].kept <= free / (len(people) + 1):
-                free -= people.pop().kept
+            people.sort(key=attrgetter("permanent"), reverse=True)
+            while people and people[-1].permanent <= free / (len(people) + 1):
+                free -= people.pop().permanent
             paused = [device for person in people for device in person.devices]
         self.paused = frozenset(paused)
 

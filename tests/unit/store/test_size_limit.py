@@ -223,7 +223,7 @@ def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
     store.write("the last entry to be indexed")
     store.wait_for_index()
 
-    charged = store.fetch_value("SELECT sum(deletable + kept) FROM usage")
+    charged = store.fetch_value("SELECT sum(deletable + permanent) FROM usage")
     assert used_bytes(store) - empty < 2 * charged
 
 
@@ -322,7 +322,7 @@ def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) 
     for _ in range(100):
         store.write(raw_entry("x-pad", bytes(31_000)))
 
-    assert store.fetch_value("SELECT max(kept) FROM usage") > LIMIT / 4
+    assert store.fetch_value("SELECT max(permanent) FROM usage") > LIMIT / 4
     assert reports == [AuthorsPaused(frozenset(devices))]
     assert not store.raw.refusal
 
