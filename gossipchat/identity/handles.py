@@ -23,6 +23,10 @@ SUFFIX_SEPARATOR = "~"
 
 ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 
+_PLAIN_HANDLE = re.compile(r"[A-Za-z0-9._-]{1,31}")
+"""Handles that are certainly valid. A start checks the handle of everyone on the
+roster, and the full check is ten times as slow."""
+
 _RESERVED_CHARACTERS = ",!@*?" + SUFFIX_SEPARATOR
 _RESERVED_PREFIXES = "#&:"
 _TILDES = frozenset((SUFFIX_SEPARATOR, "\N{WAVE DASH}"))
@@ -67,6 +71,8 @@ def validate_display_name(name: str) -> str:
 
 def suggest_handle(text: str) -> str:
     """Derive a valid handle from arbitrary text, such as a login name."""
+    if _PLAIN_HANDLE.fullmatch(text):
+        return text
     allowed = "".join(filter(_is_allowed, unicodedata.normalize("NFC", text)))
     handle = allowed.lstrip(_RESERVED_PREFIXES)[:MAX_HANDLE_CHARACTERS]
     return "user" if _problem_with(handle) else handle
@@ -80,7 +86,7 @@ def casefold_handle(handle: str) -> str:
     return unicodedata.normalize("NFC", casefolded)
 
 
-@lru_cache(maxsize=64)
+@lru_cache(maxsize=1024)
 def skeletons(handle: str) -> tuple[bytes, ...]:
     """
     Return one or two *skeletons*, the keys by which look-alike handles are detected.

@@ -16,6 +16,7 @@ names have been scrubbed and synced. Every page of the file is therefore either 
 still named in the WAL, even after a crash, and nothing has to scan the whole file.
 """
 
+import os
 import sqlite3
 from collections.abc import Iterable, Iterator
 from pathlib import Path
@@ -119,7 +120,7 @@ class Checkpointer:
                 return False
             # The WAL has nothing left to copy, so the pin keeps the file unchanged.
             self._begin_pin()
-            self._scrub(range(1, fetch_value(self._pin, "PRAGMA page_count") + 1))
+            self._scrub(range(1, self._page_count() + 1))
             self._pin.rollback()
             return True
 
@@ -171,7 +172,7 @@ class Checkpointer:
 
     def _scrub(self, pages: Iterable[int]) -> None:
         """Zero the unused space in some pages, which are in ascending order."""
-        if fetch_value(self._pin, "PRAGMA page_count") >= _MAX_PAGES:
+        if self._page_count() >= _MAX_PAGES:
             return
         page_size = self._page_size
         has_written = False
@@ -187,6 +188,10 @@ class Checkpointer:
                 has_written = True
         if has_written:
             sync_file(self._file)
+
+    def _page_count(self) -> int:
+        # The pragma would make one more connection parse the schema.
+        return os.fstat(self._file).st_size // self._page_size
 
     def _write(self, data: bytes, offset: int) -> None:
         written = 0
