@@ -454,23 +454,15 @@ def _make_frontends(
     else:
         group = settings.socket_group
         yield SocketFrontend(node, settings.socket, reactor, group=group)
-    take_over = None
     if settings.irc != "none" and node.has_chat:
         from gossipchat.frontends.irc.server import IrcFrontend
 
-        irc = IrcFrontend(node, settings.irc, irc_settings, settings.data, reactor)
-        take_over = irc.take_over
-        yield irc
+        yield IrcFrontend(node, settings.irc, irc_settings, settings.data, reactor)
     if settings.web != "none" and node.has_chat:
         from gossipchat.frontends.web.server import WebFrontend
 
         yield WebFrontend(
-            node,
-            settings.web,
-            settings.data,
-            reactor,
-            irc=take_over,
-            public_url=settings.web_url,
+            node, settings.web, settings.data, reactor, public_url=settings.web_url
         )
     if settings.metrics != "none":
         from gossipchat.frontends.metrics import MetricsFrontend

@@ -30,13 +30,10 @@ from tests.fakes import FakeNode
 from tests.unit.frontends.web.clients import WebSocketClient, fetch
 
 WEBSOCKET_REQUEST = (
-    b"GET /irc HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n"
+    b"GET /socket HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\n"
     b"Connection: Upgrade\r\nSec-WebSocket-Version: 13\r\n"
     b"Sec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
 )
-
-QUIT_FRAME = b"\x81\x84\0\0\0\0QUIT"
-"""A text frame with an all-zero mask."""
 
 
 def read_until_closed(client: socket.socket) -> bytes:
@@ -109,46 +106,26 @@ class IrcOverTlsTests(FrontendTestCase):
         load_tls_options(pem_path)
         return f"ssl:0:privateKey={pem_path}"
 
-    def quit_over_tls(self, frontend: str, *, use_websocket: bool) -> Deferred[bytes]:
+    def quit_over_tls(self) -> Deferred[bytes]:
         """Send QUIT over TLS, and return the server's response to it."""
         context = unverified_context()
 
         def run() -> bytes:
-            with context.wrap_socket(self.connect(frontend)) as client:
-                if use_websocket:
-                    client.sendall(WEBSOCKET_REQUEST)
-                    assert client.recv(4096).startswith(b"HTTP/1.1 101")
-                client.sendall(QUIT_FRAME if use_websocket else b"QUIT\r\n")
+            with context.wrap_socket(self.connect("irc")) as client:
+                client.sendall(b"QUIT\r\n")
                 return read_until_closed(client)
 
         return deferToThread(run)
 
-    async def test_tcp_endpoint_serves_websocket_inside_tls(self) -> None:
+    async def test_tcp_endpoint_serves_irc_inside_tls(self) -> None:
         self.start_irc("tcp:0")
 
-        response = await self.quit_over_tls("irc", use_websocket=True)
-
-        assert response == b"\x81\x0bERROR :Quit"
+        assert await self.quit_over_tls() == b"ERROR :Quit\r\n"
 
     async def test_ssl_endpoint_serves_irc(self) -> None:
         self.start_irc(self.ssl_endpoint())
 
-        response = await self.quit_over_tls("irc", use_websocket=False)
-
-        assert response == b"ERROR :Quit\r\n"
-
-    async def test_web_frontend_on_ssl_endpoint_passes_irc_websockets_to_the_irc_server(
-        self,
-    ) -> None:
-        irc = self.start_irc("tcp:0")
-        endpoint = self.ssl_endpoint()
-        self.start(
-            WebFrontend(self.node, endpoint, self.data_dir, reactor, irc=irc.take_over)
-        )
-
-        response = await self.quit_over_tls("web", use_websocket=True)
-
-        assert response == b"\x81\x0bERROR :Quit"
+        assert await self.quit_over_tls() == b"ERROR :Quit\r\n"
 
     async def test_remote_client_on_ssl_endpoint_is_offered_sasl(self) -> None:
         address = self.external_address()
@@ -165,7 +142,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
     async def test_web_ui_on_ssl_endpoint_accepts_its_own_https_origin(self) -> None:
         self.start(WebFrontend(self.node, self.ssl_endpoint(), self.data_dir, reactor))
-        request = WEBSOCKET_REQUEST.replace(b"/irc", b"/socket").replace(
+        request = WEBSOCKET_REQUEST.replace(
             b"Upgrade: ", b"Origin: https://localhost\r\nUpgrade: "
         )
 

@@ -16,5 +16,5 @@ The modules are listed here from the bottom up. Each imports only earlier ones.
 - ``event_pump``: the pacing of those events.
 - ``network``: all of the above, assembled for one node.
 - ``call``, ``replay``, ``commands`` and ``dispatcher``: the handling of commands.
-- ``websocket``, ``connection`` and ``server``: the Twisted protocols and the service.
+- ``connection`` and ``server``: the Twisted protocols and the service.
 """

@@ -49,7 +49,7 @@ MAX_REASON_CHARACTERS = 150
 
 
 class ClientTransport(LineWriter, Protocol):
-    """The connection to a client, which may use plain TCP, TLS or WebSocket."""
+    """The connection to a client, which may use plain TCP or TLS."""
 
     slot: Slot
     """The connection's place among the anonymous or the authenticated connections."""

@@ -24,8 +24,6 @@ class IrcSettings(Struct, frozen=True, forbid_unknown_fields=True):
     """The password of each IRC operator, by name (``OPER``)."""
     registration: str = "off"
     """``open`` if guests may create their own accounts (``REGISTER``), or ``off``."""
-    origins: tuple[str, ...] = ()
-    """The origins of the websites that may connect over WebSocket."""
     motd: str = ""
     """The message of the day."""
 

@@ -140,21 +140,6 @@ class IrcFrontend(Service):
         self._port = None
         return stopping.addCallback(lambda _: None)
 
-    def take_over(self, transport: Any, received: bytes) -> Protocol:
-        """
-        Serve a client that connected to another frontend's port.
-
-        Args:
-            transport: The client's connection.
-            received: The bytes that have already been read from it.
-
-        Returns:
-            A protocol to which the caller must forward the connection's events.
-        """
-        protocol = _PendingConnection(self._admit, received)
-        protocol.makeConnection(transport)  # type: ignore[no-untyped-call]
-        return protocol
-
     def _prepare_certificate(self) -> None:
         """Create the certificate now, so that people can be shown its fingerprint."""
         try:
@@ -236,17 +221,14 @@ class _PendingConnection(Protocol):
     Args:
         admit: Called when the connection is made. It must set ``slot``, and lead to a
             call to ``start``.
-        received: Bytes that have already been read from the connection.
     """
 
     transport: Any
     slot: Slot
 
-    def __init__(
-        self, admit: Callable[[_PendingConnection], None], received: bytes = b""
-    ) -> None:
+    def __init__(self, admit: Callable[[_PendingConnection], None]) -> None:
         self._admit = admit
-        self._received = received
+        self._received = b""
         self._protocol: Protocol | None = None
 
     def start(self, protocol: Protocol) -> None:

@@ -81,10 +81,6 @@ is its WebSocket. A connection that only fetches a file remains anonymous."""
 SHUTDOWN_GRACE_PERIOD = 1.0
 """Seconds that the service waits at shutdown for browsers to read buffered output."""
 
-IrcHandoff = Callable[[Any, bytes], Protocol]
-"""Takes over a transport, given the bytes already read from it, and returns the
-protocol that receives the connection's further events."""
-
 
 class WebFrontend(Service):
     """
@@ -99,8 +95,6 @@ class WebFrontend(Service):
         reactor: The reactor.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         static: The directory with the web UI's files. Defaults to the packaged one.
-        irc: Takes over requests for ``/irc``. Browsers refuse to connect to port 6667,
-            so IRC clients that run in a browser use this port instead.
         public_url: The address of a reverse proxy in front of the web UI, if any.
     """
 
@@ -112,7 +106,6 @@ class WebFrontend(Service):
         reactor: Any,
         wall_ms: Callable[[], int] = wall_ms,
         static: Path | None = None,
-        irc: IrcHandoff | None = None,
         public_url: str | None = None,
     ) -> None:
         self._node = node
@@ -127,7 +120,7 @@ class WebFrontend(Service):
         self._default_url = ""
         self.is_fixed = False
         self.factory = BrowserFactory(
-            self._load_site, irc, ConnectionSlots(WEB_LIMITS, reactor)
+            self._load_site, ConnectionSlots(WEB_LIMITS, reactor)
         )
 
     def startService(self) -> None:
@@ -305,7 +298,6 @@ class BrowserFactory(FrontendFactory):
 
     Args:
         load_site: Creates the site that handles the requests.
-        irc: Takes over requests for ``/irc``, or None if IRC is disabled.
         slots: Limits the connections.
 
     Attributes:
@@ -315,12 +307,10 @@ class BrowserFactory(FrontendFactory):
     def __init__(
         self,
         load_site: Callable[[], Deferred[WebSite]],
-        irc: IrcHandoff | None,
         slots: ConnectionSlots,
     ) -> None:
         self.slots = slots
         self._load_site = load_site
-        self.irc = irc
         self.tls: CertificateOptions | None = None
         self.connections: set[BrowserConnection] = set()
         self._site: WebSite | None = None
@@ -350,7 +340,7 @@ class BrowserFactory(FrontendFactory):
             )
 
     def remove(self, connection: BrowserConnection) -> None:
-        """Stop tracking a connection that has been closed or handed off."""
+        """Stop tracking a connection that has been closed."""
         self.connections.discard(connection)
         if self._all_closed is not None and not self.connections:
             all_closed = self._all_closed
@@ -399,7 +389,7 @@ class BrowserConnection(Protocol):
     def __init__(self, factory: BrowserFactory) -> None:
         self._factory = factory
         self._protocol: Any = None
-        self._dispatcher: _Dispatcher | None = None
+        self._http: Any = None
 
     def start(self, site: WebSite) -> None:
         """Start reading from the browser, now that the site has been loaded."""
@@ -408,7 +398,7 @@ class BrowserConnection(Protocol):
 
     def close(self) -> None:
         """Close the connection after flushing the buffered output."""
-        transport = (self._dispatcher or self).transport
+        transport = (self._http or self).transport
         transport.unregisterProducer()
         transport.loseConnection()
 
@@ -430,61 +420,22 @@ class BrowserConnection(Protocol):
         """
         if self._protocol is not None:
             self._protocol.connectionLost(reason)
-        self._release()
+        self._slot.release()
+        self._factory.remove(self)
 
     def _connect_protocol(self, *, wants_tls: bool) -> None:
-        dispatcher = _Dispatcher(
-            http=self._site.create_protocol(self._slot),
-            irc=self._factory.irc,
-            on_handoff=self._release,
-        )
-        self._dispatcher = dispatcher
-        self._protocol = dispatcher
+        http = self._site.create_protocol(self._slot)
+        self._http = http
+        self._protocol = http
         if wants_tls and self._factory.tls is not None:
             tls_factory = TLSMemoryBIOFactory(
                 self._factory.tls,
                 isClient=False,
-                wrappedFactory=Factory.forProtocol(lambda: dispatcher),
+                wrappedFactory=Factory.forProtocol(lambda: http),
                 clock=self._factory.slots.clock,
             )
             self._protocol = tls_factory.buildProtocol(self.transport.getPeer())
         self._protocol.makeConnection(self.transport)
-
-    def _release(self) -> None:
-        self._slot.release()
-        self._factory.remove(self)
-
-
-class _Dispatcher(Protocol):
-    """Forward a connection to the site, or to IRC if its request is for ``/irc``."""
-
-    transport: Any
-
-    def __init__(
-        self, http: Protocol, irc: IrcHandoff | None, on_handoff: Callable[[], None]
-    ) -> None:
-        self._protocol = http
-        self._irc = irc
-        self._on_handoff = on_handoff
-        self._has_received_data = False
-
-    def connectionMade(self) -> None:
-        self._protocol.makeConnection(self.transport)
-
-    def dataReceived(self, data: bytes) -> None:
-        is_for_irc = not self._has_received_data and data.startswith(b"GET /irc ")
-        self._has_received_data = True
-        if is_for_irc and self._irc is not None:
-            # From the site's point of view, the connection ends here.
-            self.connectionLost()
-            self._on_handoff()
-            self.transport.unregisterProducer()
-            self._protocol = self._irc(self.transport, data)
-        else:
-            self._protocol.dataReceived(data)
-
-    def connectionLost(self, reason: Failure = connectionDone) -> None:
-        self._protocol.connectionLost(reason)
 
 
 def _load_certificate(path: Path) -> CertificateOptions:

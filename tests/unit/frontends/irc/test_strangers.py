@@ -22,6 +22,7 @@ def run_for(server: Server, seconds: int) -> None:
 @pytest.mark.parametrize(
     "first_line",
     [
+        pytest.param(b"GET /irc HTTP/1.1", id="get"),
         pytest.param(b"POST / HTTP/1.1", id="post"),
         pytest.param(b"POST /" + b"a" * 600 + b" HTTP/1.1", id="long-path"),
         pytest.param(b"POST /" + b"a" * 20_000 + b" HTTP/1.1", id="very-long-path"),

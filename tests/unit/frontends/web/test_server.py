@@ -17,13 +17,12 @@ import pytest
 import pytest_twisted
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
-from twisted.internet.protocol import Protocol
 from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.errors import RefusedError
-from gossipchat.frontends.web.server import WEB_LIMITS, IrcHandoff, WebFrontend
+from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.frontends.web.site import INVALID_ORIGIN, load_static_files
 from gossipchat.frontends.web.user_agent import describe_browser
 from gossipchat.frontends.web.websocket import MAX_TABS_PER_ACCOUNT
@@ -51,7 +50,6 @@ class WebServer:
     def make_frontend(
         self,
         endpoint: str | None,
-        irc: IrcHandoff | None = None,
         public_url: str | None = None,
     ) -> WebFrontend:
         """Create an additional frontend for the node, without starting it."""
@@ -62,7 +60,6 @@ class WebServer:
             reactor=reactor,
             wall_ms=lambda: self.node.wall_ms,
             static=self._static_dir,
-            irc=irc,
             public_url=public_url,
         )
 
@@ -607,30 +604,6 @@ async def test_tab_beyond_the_connection_limit_is_told_to_close_another_tab(
 
     assert all(greeting["name"] == "alice" for greeting in greetings)
     assert refusal == {"refused": "too_many_tabs"}
-
-
-async def test_irc_path_request_is_handed_to_the_irc_server_with_the_bytes_already_read(
-    web: WebServer,
-) -> None:
-    handed_off: list[bytes] = []
-
-    def take_over(transport: Any, received: bytes) -> Protocol:
-        handed_off.append(received)
-        transport.write(b"taken")
-        transport.loseConnection()
-        return Protocol()
-
-    def request_irc() -> bytes:
-        with socket.create_connection(("127.0.0.1", web.port), timeout=20) as client:
-            client.sendall(b"GET /irc HTTP/1.1\r\n")
-            return client.recv(9)
-
-    frontend = web.make_frontend("tcp:0", irc=take_over)
-    frontend.startService()
-
-    assert await deferToThread(request_irc) == b"taken"
-    assert handed_off == [b"GET /irc HTTP/1.1\r\n"]
-    await frontend.stopService()
 
 
 # --- Startup --------------------------------------------------------------------------
