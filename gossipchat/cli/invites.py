@@ -100,21 +100,31 @@ def accept_invite(
     request: schema.AcceptRequest,
     *,
     stop_when_idle: bool,
+    assume_yes: bool,
 ) -> BackgroundNode | None:
     """
-    Join a team with an invite code, and wait for the node to restart as a member.
+    Say what an invite code does, use it, and wait for the node to restart as a member.
+
+    The user is asked to agree only if standard input is a terminal.
 
     Returns:
         The node that was started for this, or None if one was already running.
     """
     session = _connect_or_start(data_dir, node_options, stop_when_idle=stop_when_idle)
     with session as (client, started_node):
+        preview = _follow(client, replace(request, preview=True))
+        _tell(preview.text)
+        if not assume_yes and sys.stdin.isatty():
+            default = not preview.is_for_device
+            click.confirm("Continue?", default=default, abort=True, err=True)
+        request = replace(request, expect=preview.text, leave_team=assume_yes)
         try:
-            _join(client, request)
+            joined = _follow(client, request)
         except ConfirmationNeededError as exc:
             reason = str(exc)
             _confirm(f"{reason[:1].upper()}{reason[1:]}.", "gossipchat accept --yes")
-            _join(client, replace(request, leave_team=True))
+            joined = _follow(client, replace(request, leave_team=True))
+        _tell(joined.text)
         _wait_for_restart(client)
     return started_node
 
@@ -132,13 +142,13 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
     return result
 
 
-def _join(client: Client, request: schema.AcceptRequest) -> None:
+def _follow(client: Client, request: schema.AcceptRequest) -> schema.JoinProgress:
+    """Report the progress of a preview or a join, and return its outcome."""
     for progress in client.stream(request):
         if progress.stage is schema.JoinStage.WAITING:
             _tell(f"{progress.text} Press Ctrl-C to cancel.")
-        elif progress.stage is schema.JoinStage.JOINED:
-            _tell(progress.text)
-            return
+        elif progress.stage is not schema.JoinStage.CONNECTING:
+            return progress
     raise RefusedError(
         "the node stopped before joining the team; try again with the same invite code"
     )

@@ -62,6 +62,7 @@ from gossipchat.node.data_dir import read_json as read_json
 from gossipchat.node.data_dir import replace_file as replace_file
 from gossipchat.node.data_dir import write_json as write_json
 from gossipchat.node.enrollment import Enrollment as Enrollment
+from gossipchat.node.enrollment import InviteEffect as InviteEffect
 from gossipchat.node.event_handlers import MEMBER_EVENTS as MEMBER_EVENTS
 from gossipchat.node.file_links import FileLink as FileLink
 from gossipchat.node.file_service import FileState as FileState

@@ -68,12 +68,11 @@ from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (
     JoinApproval,
-    JoinInquiry,
     JoinOffer,
     derive_device_key,
     derive_encryption_key,
 )
-from gossipchat.team.joiner import apply_to_join, found_team, verify_approval
+from gossipchat.team.joiner import apply_to_join, found_team, inquire, verify_approval
 from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
 
 SHARED_KEY_CLUSTER = (
@@ -97,6 +96,13 @@ class OwnerServices(NamedTuple):
     people: PeopleService
     accounts: Accounts
     team_admin: TeamAdmin | None
+
+
+class InviteEffect(NamedTuple):
+    """What accepting an invite code would do."""
+
+    is_for_device: bool
+    description: str
 
 
 class Departure(NamedTuple):
@@ -187,6 +193,27 @@ class Enrollment:
         return name
 
     @deferred
+    async def preview(
+        self, text: str, *, on_waiting: Callable[[str], None]
+    ) -> InviteEffect:
+        """
+        Ask the inviter what a code is for, without using it up. See ``join``.
+
+        Raises:
+            RefusedError: The code is not valid, or the node cannot join a team.
+        """
+        code = JoinCode.parse(text)
+        self._require_free_to_join(code, may_leave=True)
+        transport = self._node.transport
+        key = derive_device_key(transport.identity, code)
+        client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
+        with self._exclusively():
+            offer = await client.request(partial(inquire, key), JoinOffer)
+        return InviteEffect(
+            is_for_device=code.is_for_device, description=_describe(offer)
+        )
+
+    @deferred
     async def join(
         self,
         text: str,
@@ -194,6 +221,7 @@ class Enrollment:
         handle: str | None,
         may_leave: bool,
         on_waiting: Callable[[str], None],
+        expected: str | None = None,
     ) -> str:
         """
         Join a team with an invite code, and restart. This waits for the inviter.
@@ -204,13 +232,15 @@ class Enrollment:
             may_leave: Whether to leave the current team first. This is possible only if
                 this device is its only device, or has been removed from it.
             on_waiting: Called with an explanation while the inviter does not respond.
+            expected: The description from ``preview`` that the user has agreed to.
 
         Returns:
             A sentence that describes the result.
 
         Raises:
             ConfirmationNeededError: The node can join only if ``may_leave`` is set.
-            RefusedError: The code is not valid, or the node cannot join a team.
+            RefusedError: The code is not valid or would not do what is ``expected``,
+                or the node cannot join a team.
         """
         code = JoinCode.parse(text)
         handle = validate_handle(handle or self._owner_name().handle)
@@ -223,8 +253,12 @@ class Enrollment:
         client = JoinClient(net=transport, code=code, on_waiting=on_waiting)
 
         with self._exclusively():
-            inquiry = JoinInquiry(device=public_key_of(key))
-            offer = await client.request(lambda _: inquiry, JoinOffer)
+            offer = await client.request(partial(inquire, key), JoinOffer)
+            if expected not in (None, _describe(offer)):
+                raise RefusedError(
+                    "this code would no longer do what you agreed to, so it was not"
+                    " used; enter it again to see what it does now"
+                )
             # Someone may have joined this node's own team during the wait.
             self._require_free_to_join(code, may_leave=may_leave)
             application = partial(apply_to_join, offer, key, encryption_key, handle)
@@ -384,6 +418,22 @@ class Enrollment:
             write_listen_address(
                 staging, Address(wildcard, port or DEFAULT_PORT), sync=True
             )
+
+
+def _describe(offer: JoinOffer) -> str:
+    """Tell the user what accepting an offer does."""
+    team = escape_invisible(offer.team_name)
+    inviter = suggest_handle(offer.inviter_handle)
+    if offer.person is None:
+        return (
+            f'This code from {inviter} adds you to the team "{team}" as a new person.'
+        )
+    # The warning comes first, where a misleading team name cannot precede it.
+    return (
+        f"This code makes this computer one of {inviter}'s devices. Everything that you"
+        f" write here is sent as {inviter}, who can read it on their other devices. Use"
+        f' it only if you are {inviter} in the team "{team}".'
+    )
 
 
 def _contacts(client: JoinClient, approval: JoinApproval) -> list[Address]:

@@ -26,7 +26,7 @@ from gossipchat.errors import (
     RefusedError,
     StoreError,
 )
-from gossipchat.identity.person import Person
+from gossipchat.identity.person import Person, PersonId
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.membership.events import Status
 from gossipchat.net.addresses import choose_advertise_address
@@ -255,14 +255,15 @@ class InviteManager:
         reason = inviter.check(invite, message.device, wall_ms())
         if reason is not None:
             return JoinDenial(reason=reason)
+        if not inviter.is_authentic(message, request.header):
+            return JoinDenial(reason=DenialReason.INVALID)
         if isinstance(message, JoinInquiry):
             return JoinOffer(
                 recovery_public_key=next(iter(inviter.roster.team.root_keys)),
                 team_name=inviter.roster.name,
                 person=inviter.person if invite.is_for_device else None,
+                inviter_handle=self._handle_of(inviter.person),
             )
-        if not inviter.is_authentic(message, request.header):
-            return JoinDenial(reason=DenialReason.INVALID)
         return await self._handle_application(invite, message)
 
     async def _handle_application(
@@ -321,14 +322,19 @@ class InviteManager:
         if person is None:
             # The device has been removed since it used the invite.
             return JoinDenial(reason=DenialReason.USED)
-        handles = {known.id: known.handle for known in self._known_people()}
         return JoinApproval(
             statements=team.evidence_for(device),
-            handle=handles.get(person, team.roster.people[person].handle),
+            handle=self._handle_of(person),
             addresses=tuple(map(str, self._addresses())),
         )
 
     # --- Helpers ----------------------------------------------------------------------
+
+    def _handle_of(self, person: PersonId) -> str:
+        handles = {known.id: known.handle for known in self._known_people()}
+        # The inviter of a repeated join may have been removed since.
+        listed = self._member.team.roster.people.get(person)
+        return handles.get(person, listed.handle if listed else "")
 
     def _inviter(self) -> Inviter:
         team = self._member.team

@@ -28,7 +28,9 @@ from gossipchat.log.batch import is_valid_signature
 from gossipchat.team.join_messages import (
     DenialReason,
     JoinApplication,
+    JoinerMessage,
     application_claim,
+    inquiry_claim,
     invite_id,
 )
 from gossipchat.types import AuthorKey
@@ -127,12 +129,13 @@ class Inviter(Struct, frozen=True, kw_only=True):
             return DenialReason.NO_AUTHORITY
         return None
 
-    def is_authentic(self, application: JoinApplication, header: bytes) -> bool:
-        """
-        Return whether a request to join is signed by the device that wants to join.
-        """
-        claim = application_claim(self.roster.team, header, application.handle)
-        return is_valid_signature(application.device, application.signature, claim)
+    def is_authentic(self, message: JoinerMessage, header: bytes) -> bool:
+        """Return whether a request is signed by the device that wants to join."""
+        if isinstance(message, JoinApplication):
+            claim = application_claim(self.roster.team, header, message.handle)
+        else:
+            claim = inquiry_claim(header)
+        return is_valid_signature(message.device, message.signature, claim)
 
     def admit(
         self,

@@ -55,6 +55,7 @@ _ID_DOMAIN = b"gossipchat join id 1\0"
 _DEVICE_DOMAIN = b"gossipchat join device 1\0"
 _REQUEST_DOMAIN = b"gossipchat join request 1\0"
 _RESPONSE_DOMAIN = b"gossipchat join response 1\0"
+_INQUIRY_DOMAIN = b"gossipchat join inquiry 1\0"
 _APPLICATION_DOMAIN = b"gossipchat join application 1\0"
 _INVITER_DOMAIN = b"gossipchat join inviter 1\0"
 
@@ -93,6 +94,9 @@ class JoinInquiry(_Message, frozen=True, kw_only=True, tag=1):
     """
 
     device: Key
+    signature: _Signature
+    """The device's signature on ``inquiry_claim``. A used invite still answers the
+    device that used it, whose public key is no secret."""
 
 
 class JoinApplication(_Message, frozen=True, kw_only=True, tag=2):
@@ -113,6 +117,7 @@ class JoinOffer(_Message, frozen=True, kw_only=True, tag=3):
     team_name: _Name
     person: CheckedPersonId | None
     """The person whom the device would be linked to, or None for a new person."""
+    inviter_handle: _Name
 
 
 class JoinApproval(_Message, frozen=True, kw_only=True, tag=4):
@@ -168,6 +173,11 @@ def derive_encryption_key(
     """Derive a node's new encryption key, in the same way as its new identity key."""
     seed = _derive_for_team(current.private_bytes_raw(), code)
     return X25519PrivateKey.from_private_bytes(seed)
+
+
+def inquiry_claim(header: bytes) -> bytes:
+    """Return the bytes that a joining device signs to prove that it sent an inquiry."""
+    return _INQUIRY_DOMAIN + header
 
 
 def application_claim(team: Team, header: bytes, handle: str) -> bytes:

@@ -18,8 +18,10 @@ from gossipchat.identity.roster.statements import (
 from gossipchat.team.join_messages import (
     JoinApplication,
     JoinApproval,
+    JoinInquiry,
     JoinOffer,
     application_claim,
+    inquiry_claim,
 )
 from gossipchat.team.stored import StoredTeam
 
@@ -52,6 +54,12 @@ def found_team(
         person=proof.person,
         statements=(grant.encoded,),
     )
+
+
+def inquire(key: Ed25519PrivateKey, header: bytes) -> JoinInquiry:
+    """Build a device's signed question about an invite, for the request ``header``."""
+    signature = key.sign(inquiry_claim(header))
+    return JoinInquiry(device=public_key_of(key), signature=signature)
 
 
 def apply_to_join(

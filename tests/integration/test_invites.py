@@ -1,14 +1,18 @@
 """Tests for invites between nodes that run in this process, on real sockets."""
 
+import os
 import shutil
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
 from gossipchat.errors import RefusedError
+from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.net.joins import send_invite_query
 from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
@@ -17,7 +21,13 @@ from gossipchat.node.join_relay import JoinRelay, RequestLimiter
 from gossipchat.node.service import NodeService
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode
-from gossipchat.team.join_messages import invite_id
+from gossipchat.team.join_messages import (
+    JoinDenial,
+    JoinExchange,
+    derive_device_key,
+    invite_id,
+)
+from gossipchat.team.joiner import inquire
 from gossipchat.wire.frames import InviteDelivery, InviteQuery
 from tests.integration.nodes import (
     NodeTestCase,
@@ -59,6 +69,43 @@ class InviteTests(NodeTestCase):
         with self.assertRaises(RefusedError) as caught:
             await request
         self.assertIn(text, str(caught.exception))
+
+    async def test_code_is_used_only_if_it_does_what_its_preview_said(self) -> None:
+        anna = await self.start_device(TeamBuilder(), "anna")
+        bert = await self.start_service("bert")
+        enrollment = bert.node.enrollment
+        for_person = (await new_code(anna.node)).format()
+        _, code = await anna.node.invites.create(seconds=600, is_for_device=True)
+        for_device = code.format()
+        accept = partial(
+            enrollment.join, handle=None, may_leave=False, on_waiting=print
+        )
+
+        as_person = await enrollment.preview(for_person, on_waiting=print)
+        as_device = await enrollment.preview(for_device, on_waiting=print)
+
+        self.assertIn('the team "Lab" as a new person', as_person.description)
+        self.assertIn("one of anna's devices", as_device.description)
+        swapped = accept(for_device, expected=as_person.description)
+        await self.assert_refused(swapped, "would no longer do what you agreed to")
+        self.assertEqual(len(anna.node.invites.open_invites()), 2)
+        joined = await accept(for_person, expected=as_person.description)
+        self.assertEqual(joined, "Joined Lab as bert.")
+
+    async def test_used_code_tells_a_stranger_nothing_about_the_team(self) -> None:
+        """The stranger asks in the name of the device that used the code."""
+        anna = await self.start_device(TeamBuilder(), "anna")
+        bert = await self.start_service("bert")
+        code = await new_code(anna.node)
+        used_by = public_key_of(derive_device_key(bert.node.transport.identity, code))
+        await join(bert.node, code)
+
+        exchange = JoinExchange(code, os.urandom)
+        inquiry = inquire(Ed25519PrivateKey.generate(), exchange.header)
+        request = exchange.encrypt(replace(inquiry, device=used_by))
+        response = await anna.node.invites.respond(request)
+
+        self.assertIsInstance(exchange.decrypt(response), JoinDenial)
 
     async def test_bad_invite_codes_are_refused_and_the_right_one_works_afterward(
         self,

@@ -3,7 +3,7 @@
 from collections import deque
 from functools import partial
 
-from twisted.internet.defer import CancelledError, Deferred
+from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from gossipchat.api import schema
@@ -12,7 +12,12 @@ from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
 from gossipchat.errors import RefusedError
-from gossipchat.node.api import Enrollment, IssuedInvite, recovery_key_path
+from gossipchat.node.api import (
+    Enrollment,
+    InviteEffect,
+    IssuedInvite,
+    recovery_key_path,
+)
 
 MAX_QUEUED_UPDATES = 16
 
@@ -102,14 +107,22 @@ class _JoinStream(ItemStream):
         return self._updates.popleft() if self._updates else None
 
     def _start(self) -> None:
-        joining: Deferred[str] = self._enrollment.join(
-            self._request.code,
-            handle=self._request.nick,
-            may_leave=self._request.leave_team,
-            on_waiting=partial(self._report, schema.JoinStage.WAITING),
-        )
-        self._unsubscribe = joining.cancel
-        joining.addCallbacks(self._handle_joined, self._handle_failure)
+        request = self._request
+        on_waiting = partial(self._report, schema.JoinStage.WAITING)
+        if request.preview:
+            preview = self._enrollment.preview(request.code, on_waiting=on_waiting)
+            attempt = preview.addCallback(self._handle_previewed)
+        else:
+            joining = self._enrollment.join(
+                request.code,
+                handle=request.nick,
+                may_leave=request.leave_team,
+                on_waiting=on_waiting,
+                expected=request.expect,
+            )
+            attempt = joining.addCallback(self._handle_joined)
+        self._unsubscribe = attempt.cancel
+        attempt.addErrback(self._handle_failure)
         if not self.finished and not self._last_text:
             self._report(schema.JoinStage.CONNECTING, "Contacting the inviter.")
 
@@ -118,6 +131,17 @@ class _JoinStream(ItemStream):
             self._last_text = text
             self._updates.append(schema.JoinProgress(stage=stage, text=text))
             self._wake()
+
+    def _handle_previewed(self, effect: InviteEffect) -> None:
+        self.finished = True
+        self._updates.append(
+            schema.JoinProgress(
+                stage=schema.JoinStage.PREVIEW,
+                text=effect.description,
+                is_for_device=effect.is_for_device,
+            )
+        )
+        self._wake()
 
     def _handle_joined(self, text: str) -> None:
         self.finished = True

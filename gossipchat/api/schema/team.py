@@ -128,6 +128,8 @@ class JoinStage(StrEnum):
     CONNECTING = "connecting"
     WAITING = "waiting"
     """No member responds, or the inviter is offline. The node keeps trying."""
+    PREVIEW = "preview"
+    """This is the last item of a preview. Its text says what the code would do."""
     JOINED = "joined"
     """This is the last item. The node restarts right afterward."""
 
@@ -137,6 +139,8 @@ class JoinProgress(Result, frozen=True, kw_only=True):
 
     stage: JoinStage
     text: str
+    is_for_device: bool = False
+    """In a preview, whether the code links this device to an existing person."""
 
 
 class TeamLeft(Result, frozen=True, kw_only=True):
@@ -183,6 +187,10 @@ class AcceptRequest(
     nick: str | None = None
     """The nick to have in the team. The default is your current one."""
     leave_team: bool = False
+    preview: bool = False
+    """Only say what the code would do, without using it."""
+    expect: str | None = None
+    """The text of the preview. The node refuses a code that would do anything else."""
 
 
 class LeaveTeamRequest(

@@ -122,7 +122,7 @@ def invites(session: NodeSession, revoke: str | None) -> None:
 @click.option(
     "--yes",
     is_flag=True,
-    help="Leave a team that you are alone in, or were removed from, without asking.",
+    help="Do not ask, even before leaving a team that this device is alone in.",
 )
 @node_options_argument
 def accept(
@@ -136,8 +136,9 @@ def accept(
     """
     Join a team with an invite code and start chatting.
 
-    The code is read from standard input. If the inviter is offline, this waits for
-    them. Next time, you only need to run `gossipchat chat`.
+    The code is read from standard input. The command first says whether it adds you as
+    a new person, or makes this computer someone's device. If the inviter is offline,
+    this waits for them. Next time, you only need to run `gossipchat chat`.
     """
     from gossipchat.cli.invites import accept_invite
     from gossipchat.tui.main import run_chat
@@ -149,8 +150,10 @@ def accept(
             "do not pass the invite code as an argument; run the command without it,"
             " and then paste the code"
         )
-    request = schema.AcceptRequest(code=_read_code(), nick=nick, leave_team=yes)
-    node = accept_invite(data_dir, node_options, request, stop_when_idle=not no_open)
+    request = schema.AcceptRequest(code=_read_code(), nick=nick)
+    node = accept_invite(
+        data_dir, node_options, request, stop_when_idle=not no_open, assume_yes=yes
+    )
     if not no_open:
         run_chat(data_dir, (), plain=plain, started_node=node)
 

@@ -8,6 +8,8 @@ of the same host. The site defends against both:
 - A request from another device must use HTTPS.
 - A plain request from this host must have a local name or the reverse proxy's name in
   ``Host``. An attacker's domain could otherwise point at 127.0.0.1 (DNS rebinding).
+- The page is not served under the name ``localhost``, which has two addresses. Another
+  user could listen on the second one, and read the session that the browser has stored.
 - The WebSocket requires an ``Origin`` that matches the web UI itself.
 - The static files contain no secrets, and fetching them has no side effects.
 - Uploads and attachments have unguessable URLs (see ``attachments``).
@@ -103,6 +105,7 @@ INVALID_HOST = (
     " --web-url if it is behind a reverse proxy."
 )
 HTTPS_REQUIRED = "Other devices must use HTTPS."
+ADDRESS_REQUIRED = "Use this computer's loopback address instead of localhost."
 INVALID_ORIGIN = "Cross-origin WebSocket connections are not allowed."
 METHOD_NOT_ALLOWED = "Only GET and HEAD requests are supported."
 NOT_FOUND = "Not found."
@@ -169,9 +172,23 @@ class WebSite:
         elif request.path.startswith(FILE_PREFIX):
             self._attachments.serve(request, connection.slot)
         elif request.path in self._files:
-            self._files[request.path].serve(request)
+            self._serve_static(connection, request, host)
         else:
             send_text(request, 404, NOT_FOUND)
+
+    def _serve_static(
+        self, connection: _HttpConnection, request: Any, host: str
+    ) -> None:
+        name, colon, port = host.partition(":")
+        # A reverse proxy may send "localhost" in place of the name that browsers use.
+        is_direct = self._public_host is None and not uses_tls(connection.transport)
+        if name == "localhost" and is_direct:
+            is_ipv6 = connection.transport.getHost().host == "::1"
+            address = "[::1]" if is_ipv6 else "127.0.0.1"
+            request.setHeader(b"location", f"http://{address}{colon}{port}/".encode())
+            send_text(request, 307, ADDRESS_REQUIRED)
+        else:
+            self._files[request.path].serve(request)
 
     def _is_ours(self, host: str) -> bool:
         return is_local_host(host) or host == self._public_host

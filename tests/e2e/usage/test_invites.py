@@ -94,6 +94,9 @@ def test_chat_opened_by_the_accept_command_restarts_its_node_after_a_crash(
     with closing(PtyProcess(wired, *command)) as terminal:
         terminal.wait_for("Invite code:")
         terminal.type(code)
+        terminal.wait_for("as a new person.")
+        terminal.wait_for("Continue?")
+        terminal.type("y")
         anna.output("say", "lobby", "welcome")
         terminal.wait_for("welcome")
         (node_pid,) = child_pids(terminal.process.pid)

@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from gossipchat.chat.bodies import Say
+from gossipchat.chat.conversation import DirectConversation
 from simulator.cluster import SimulatedCluster
 from simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
 from simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
@@ -113,6 +115,23 @@ def test_scenario_replays_identically_with_different_python_hash_seeds() -> None
     assert first == second
     for expected in (" partition ", " heal", "-> suspect", "delivery"):
         assert expected in first
+
+
+def test_direct_message_has_the_same_ciphertext_when_a_seed_is_replayed() -> None:
+    def run() -> set[bytes]:
+        cluster = SimulatedCluster(5)
+        names = cluster.start_converged(2)
+        for name in names:
+            cluster.say(name, "hello")
+        cluster.run(5)
+        sender, recipient = cluster.running_nodes
+        people = (node.running_peer.chat.people.owner for node in (sender, recipient))
+        sender.send(DirectConversation.between(*people), Say(text="psst"), request_id=1)
+        cluster.run(1)
+        assert "psst" in [message.text for message in recipient.disk.messages]
+        return {feed.end.prev for feed in recipient.disk.feeds().values()}
+
+    assert run() == run()
 
 
 def test_trace_script_draws_a_labeled_svg_timeline(tmp_path: Path) -> None:

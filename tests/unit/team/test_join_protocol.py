@@ -22,11 +22,10 @@ from gossipchat.team.join_messages import (
     JoinApproval,
     JoinDenial,
     JoinExchange,
-    JoinInquiry,
     JoinOffer,
     derive_device_key,
 )
-from gossipchat.team.joiner import apply_to_join, verify_approval
+from gossipchat.team.joiner import apply_to_join, inquire, verify_approval
 from gossipchat.types import Address
 from tests.teams import TeamBuilder
 
@@ -44,7 +43,7 @@ CODE = JoinCode(
     secret=random_bytes(16),
     addresses=(Address("203.0.113.1", 7946),),
 )
-INQUIRY = JoinInquiry(device=public_key_of(new_key()))
+INQUIRY = inquire(new_key(), b"header")
 DENIAL = JoinDenial(reason=DenialReason.USED)
 INVITE = IssuedInvite(
     secret=CODE.secret, is_for_device=False, created_ms=0, expires_ms=1000
@@ -117,6 +116,7 @@ def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -
         recovery_public_key=public_key_of(team.recovery_key),
         team_name="Lab",
         person=team.person("anna"),
+        inviter_handle="anna",
     )
     exchange = JoinExchange(CODE, random_bytes)
     request = EncryptedJoinRequest.parse(exchange.encrypt(INQUIRY))
@@ -183,7 +183,9 @@ def inviter_in(team: TeamBuilder, name: str) -> Inviter:
 
 def offer_of(team: TeamBuilder) -> JoinOffer:
     key = public_key_of(team.recovery_key)
-    return JoinOffer(recovery_public_key=key, team_name="Lab", person=None)
+    return JoinOffer(
+        recovery_public_key=key, team_name="Lab", person=None, inviter_handle="anna"
+    )
 
 
 def admit(

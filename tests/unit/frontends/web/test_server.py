@@ -106,7 +106,7 @@ async def test_non_local_host_header_is_rejected_on_every_path(
         assert response.status == 403
 
 
-@pytest.mark.parametrize("host", ["localhost", "127.0.0.1:1234", "[::1]", "[::1]:80"])
+@pytest.mark.parametrize("host", ["127.0.0.1:1234", "[::1]", "[::1]:80"])
 async def test_local_host_header_is_accepted_with_any_port(
     web: WebServer, host: str
 ) -> None:
@@ -114,6 +114,15 @@ async def test_local_host_header_is_accepted_with_any_port(
     response, _ = await fetch(web.port, host=host)
 
     assert response.status == 200
+
+
+async def test_page_is_not_served_under_the_name_localhost(web: WebServer) -> None:
+    """Another user who listens on [::1] would share that origin, and its session."""
+    for path in ("/", "/index.html"):
+        response, _ = await fetch(web.port, path, host="localhost:1234")
+
+        assert response.status == 307
+        assert response.getheader("location") == "http://127.0.0.1:1234/"
 
 
 async def test_websocket_requires_an_origin_that_matches_the_host(

@@ -15,9 +15,9 @@ import { teamName } from "./state.js";
 /**
  * The form for an invite code. On success the node restarts, and the page reloads by itself.
  *
- * @param {{action: string, cancelLabel: string, onCancel: () => void}} props
+ * @param {{cancelLabel: string, onCancel: () => void}} props
  */
-export function JoinForm({ action, cancelLabel, onCancel }) {
+export function JoinForm({ cancelLabel, onCancel }) {
   const [code, setCode] = useState("");
   const [progress, setProgress] = useState(/** @type {JoinProgress | null} */ (null));
   const [error, setError] = useState(/** @type {string | null} */ (null));
@@ -26,32 +26,47 @@ export function JoinForm({ action, cancelLabel, onCancel }) {
 
   useEffect(() => () => stopJoining.current(), []);
 
-  /** @param {boolean} mayLeaveTeam */
-  async function join(mayLeaveTeam) {
+  /** Ask the inviter what the code does, and use it only if the user agrees to that. */
+  async function preview() {
+    const effect = await accept({ preview: true });
+    if (effect?.stage !== "preview") return;
+    setProgress(null);
+    if (await confirmEffect(effect)) accept({ expect: effect.text });
+  }
+
+  /**
+   * Send the code to the node and show its progress. Return the last update, or null on failure.
+   *
+   * @param {{preview?: boolean, expect?: string, leave_team?: boolean}} options
+   * @returns {Promise<JoinProgress | null>}
+   */
+  async function accept(options) {
     setError(null);
-    setProgress({ stage: "connecting", text: "Connecting…" });
-    let hasJoined = false;
-    const stream = follow("accept", { code, leave_team: mayLeaveTeam }, (update) => {
-      hasJoined = update.stage === "joined";
-      setProgress(update);
+    setProgress({ stage: "connecting", text: "Connecting…", is_for_device: false });
+    let last = /** @type {JoinProgress | null} */ (null);
+    const stream = follow("accept", { code, ...options }, (update) => {
+      last = update;
+      if (update.stage !== "preview") setProgress(update);
     });
     stopJoining.current = stream.stop;
     try {
       await stream.done;
+      return last;
     } catch (failure) {
-      if (hasJoined) return; // The restart has closed the connection.
+      if (last?.stage === "joined") return last; // The restart has closed the connection.
       setProgress(null);
       const needsConfirmation =
         failure instanceof RequestError && failure.kind === "confirmation_needed";
       if (!needsConfirmation) setError(errorText(failure));
-      else if (await confirmLeaving()) join(true);
+      else if (await confirmLeaving()) return accept({ ...options, leave_team: true });
+      return null;
     }
   }
 
   /** @param {Event} event */
   function submit(event) {
     event.preventDefault();
-    if (!progress) join(false);
+    if (!progress) preview();
   }
 
   function cancel() {
@@ -77,7 +92,7 @@ export function JoinForm({ action, cancelLabel, onCancel }) {
       <${Button} disabled=${progress?.stage === "joined"} onClick=${cancel}>
         ${progress ? "Cancel" : cancelLabel}
       <//>
-      <${Button} type="submit" variant="primary" aria-disabled=${progress !== null}>${action}<//>
+      <${Button} type="submit" variant="primary" aria-disabled=${progress !== null}>Continue<//>
     </div>
   </form>`;
 }
@@ -86,7 +101,7 @@ export function JoinForm({ action, cancelLabel, onCancel }) {
 export function JoinDialog({ onClose }) {
   return html`<${Dialog} title="Join another team" onClose=${onClose}>
     <div class="dialog-body">
-      <${JoinForm} action="Join" cancelLabel="Cancel" onCancel=${onClose} />
+      <${JoinForm} cancelLabel="Cancel" onCancel=${onClose} />
     </div>
   <//>`;
 }
@@ -100,6 +115,16 @@ export function Progress({ text }) {
   return html`<p class="progress" role="status">
     ${text && html`<span class="spinner" /><span>${text}</span>`}
   </p>`;
+}
+
+/** @param {JoinProgress} effect */
+function confirmEffect({ text, is_for_device: isForDevice }) {
+  return confirmAction({
+    title: isForDevice ? "Link this device?" : "Join as a new person?",
+    body: text,
+    action: isForDevice ? "Link device" : "Join team",
+    variant: isForDevice ? "danger" : "primary",
+  });
 }
 
 function confirmLeaving() {

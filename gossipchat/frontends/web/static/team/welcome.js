@@ -23,12 +23,12 @@ export function Welcome() {
     create: html`<${CreateTeam} onBack=${back} />`,
     join: html`<h1>Join your team</h1>
       <p class="lead">An admin can create a code for you under <b>People</b>.</p>
-      <${JoinForm} action="Join team" cancelLabel="Back" onCancel=${back} />`,
+      <${JoinForm} cancelLabel="Back" onCancel=${back} />`,
     link: html`<h1>Link this device</h1>
       <p class="lead">
         On your other computer, open <b>People</b> and choose <b>Link another device</b>.
       </p>
-      <${JoinForm} action="Link device" cancelLabel="Back" onCancel=${back} />`,
+      <${JoinForm} cancelLabel="Back" onCancel=${back} />`,
   };
   const alternatives = html`<p>
       Already using gossipchat on another computer?${" "}

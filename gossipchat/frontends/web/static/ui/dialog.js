@@ -28,9 +28,9 @@ export function closeAllDialogs() {
 }
 
 /**
- * Ask the user to confirm a destructive action.
+ * Ask the user to confirm an action, which is shown as destructive unless `variant` says otherwise.
  *
- * @param {{title: unknown, body: unknown, action: string}} question
+ * @param {{title: unknown, body: unknown, action: string, variant?: "danger" | "primary"}} question
  * @returns {Promise<boolean>}
  */
 export function confirmAction(question) {
@@ -118,8 +118,8 @@ function recoverFocus() {
   return topmost !== undefined;
 }
 
-/** @param {{title: unknown, body: unknown, action: string, resolve: (answer: boolean) => void, onClose: () => void}} props */
-function Confirmation({ title, body, action, resolve, onClose }) {
+/** @param {{title: unknown, body: unknown, action: string, variant?: "danger" | "primary", resolve: (answer: boolean) => void, onClose: () => void}} props */
+function Confirmation({ title, body, action, variant = "danger", resolve, onClose }) {
   /** @param {boolean} isConfirmed */
   function answer(isConfirmed) {
     resolve(isConfirmed);
@@ -131,7 +131,7 @@ function Confirmation({ title, body, action, resolve, onClose }) {
       <div>${body}</div>
       <div class="dialog-actions">
         <${Button} autofocus onClick=${() => answer(false)}>Cancel<//>
-        <${Button} variant="danger" onClick=${() => answer(true)}>${action}<//>
+        <${Button} variant=${variant} onClick=${() => answer(true)}>${action}<//>
       </div>
     </div>
   <//>`;
