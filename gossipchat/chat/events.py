@@ -7,7 +7,7 @@ are defined in ``gossipchat.effects``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -21,6 +21,7 @@ from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.room_roster import Standing
+from gossipchat.chat.room_view import PrivateRoomSummary
 from gossipchat.chat.rules import RoomRule, Rules
 from gossipchat.chat.shared_items import HeldItem, SharedItem, SharedRoomKeys
 from gossipchat.identity.person import PersonId
@@ -35,6 +36,10 @@ LATE_MS = 10_000
 """Age on arrival above which a batch counts as history."""
 RECENT_MESSAGES_PER_ROOM = 16
 """Number of recent messages per room from which the heads are rebuilt at startup."""
+
+NO_GRANT = b""
+"""The grant under which ``RoomSource`` files the statements that found a room, and the
+snapshots that this node can decrypt. Their publisher counts as their creator."""
 
 # --- Values that frontends show -------------------------------------------------------
 
@@ -176,14 +181,77 @@ class StoredName(NamedTuple):
     statement: NameStatement
 
 
-class StoredRoom(NamedTuple):
-    """A private room for which this node has received an invitation."""
+class StoredRecord(NamedTuple):
+    """A private room's record, as read from disk."""
+
+    position: int
+    """Orders the records by arrival."""
+    record: RoomRecord
+    secret: bytes
+    """The key that another node has shared for the record, if any."""
+
+
+class ChangedRoom(NamedTuple):
+    """A change to a private room for which this node has been sent a snapshot."""
 
     id: bytes
-    inviter: AuthorKey
-    """The node that published the room's first record or snapshot seen by this node."""
-    is_joined: bool
-    """Whether this node has published a record in the room."""
+    number: int
+    """Increases with each change to any room."""
+    has_only_keys: bool = False
+
+
+class RoomsChecked(NamedTuple):
+    """How far chat has checked the private rooms. See ``private_rooms``."""
+
+    position: int = 0
+    """The number of the last change whose consequences are on disk."""
+    team: bytes = b""
+    """A hash of the team's roster at the time."""
+
+
+class CheckedRoom(Struct, frozen=True, kw_only=True):
+    """The result of checking a private room, for the store to save."""
+
+    id: bytes
+    summary: PrivateRoomSummary | None
+    owners: Mapping[RoomSender, KeyOwner] = field(default_factory=dict)
+    """The owners of some senders' keys. If one differs from the stored digest, all of
+    that sender's messages are decrypted again."""
+    has_all_senders: bool = False
+    """Whether the senders that are not in ``owners`` have lost their statements."""
+
+
+class RoomSource:
+    """
+    Chat's read-only view of the stored records of private rooms.
+
+    This class stands for a node that has none. ``store.room_records`` has the real
+    queries, which raise ``StoreError`` if the disk cannot be read.
+    """
+
+    def next_change(self, after: int) -> ChangedRoom | None:
+        """Return the room whose latest change is the first with a higher number."""
+        return None
+
+    def creators(
+        self, room: bytes, kind: str, grant: bytes, among: Collection[AuthorKey] | None
+    ) -> Sequence[AuthorKey]:
+        """Return the devices that have made records under a grant, oldest first."""
+        return ()
+
+    def records(
+        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey
+    ) -> Iterable[StoredRecord]:
+        """Return a device's records under a grant, without any keys it has replaced."""
+        return ()
+
+    def statement_records(self, room: bytes, id: bytes) -> Sequence[StoredRecord]:
+        """Return the records that carry a statement, in order of arrival."""
+        return ()
+
+    def has_changes_by(self, device: AuthorKey) -> bool:
+        """Return whether a device has published statements or snapshots for us."""
+        return False
 
 
 class StoredChat(Struct, frozen=True, kw_only=True):
@@ -209,12 +277,9 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """Whether any stored reply is waiting for its parent."""
     rules: Rules = field(default_factory=Rules)
     """The current rules of all rooms. Chat takes this table over."""
-    private_rooms: tuple[StoredRoom, ...] = ()
-    records: tuple[RoomRecord, ...] = ()
-    """The records that ``LoadRoom`` would return, for some of the ``private_rooms``.
-    The other rooms have to be loaded once the node is running."""
-    secrets: Mapping[RoomRecord, bytes] = field(default_factory=dict)
-    """See ``RoomLoaded.secrets``."""
+    private_rooms: tuple[PrivateRoomSummary, ...] = ()
+    room_source: RoomSource = field(default_factory=RoomSource)
+    rooms_checked: RoomsChecked = RoomsChecked()
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
     """The items that the owner's devices share, except the keys of direct messages."""
@@ -361,9 +426,7 @@ class Persisted(Struct, frozen=True):
     messages."""
     has_due_room_messages: bool = False
     """Whether the write has left messages of private rooms for a ``Reread``."""
-    unlocked_rooms: tuple[bytes, ...] = ()
-    """The IDs of the private rooms for which both a snapshot and a shared key that
-    decrypts it are now stored."""
+    changed_rooms: tuple[ChangedRoom, ...] = ()
     held: frozenset[int] = frozenset()
     """The arrival numbers of the replies that must not be shown yet, because their
     parents are not visible. ``Reveal`` later gives them new numbers."""
@@ -402,6 +465,8 @@ class RereadDone(Struct, frozen=True):
     ciphers: tuple[MessageCipher, ...] = ()
     """The keys that the store has used."""
     has_more: bool = False
+    needed_room: bytes | None = None
+    """The room of the next due message, if it was missing from ``Reread.owners``."""
     rules: tuple[tuple[PrivateRoom, Rules], ...] = ()
     """The private rooms in which a rule change turned out to be invalid, each with its
     rules that are still valid."""
@@ -434,20 +499,6 @@ class RemovalApplied(Struct, frozen=True, kw_only=True):
     branch_records: frozenset[bytes] = frozenset()
     """The digests of the device's private room records that remain valid but are stored
     in a branch of a forked feed. Only the last step returns them."""
-    failed: bool = False
-
-
-class RoomLoaded(Struct, frozen=True):
-    """The response to ``LoadRoom``."""
-
-    records: tuple[RoomRecord, ...] = ()
-    secrets: Mapping[RoomRecord, bytes] = field(default_factory=dict)
-    """The keys that other nodes have shared for some of the records."""
-    is_joined: bool = False
-    """Whether the request's ``own_devices`` have published a record in the room. Only
-    the first page says so."""
-    resume_after: int | None = None
-    """The position from which to continue, or None if there are no more records."""
     failed: bool = False
 
 
@@ -501,7 +552,7 @@ _FromUsers = (
     WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
-_FromStore = Persisted | PersistFailed | Revealed | RereadDone | RoomLoaded
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 _AboutRemovals = effects.ValidEntriesChanged | RemovalApplied
@@ -540,14 +591,15 @@ class Reread(Struct, frozen=True, kw_only=True):
     """
     Ask the store to decrypt the next few room messages that may now decode differently.
 
-    The store calls the functions from its own thread, stores the resulting messages and
+    The store first saves the results of checking rooms, which can make messages due.
+    It calls the functions from its own thread, stores the resulting messages and
     responds with ``RereadDone``.
     """
 
-    standings: tuple[tuple[RoomSender, bytes], ...]
-    """The current ``KeyOwner.digest`` of some senders. If one differs from the stored
-    digest, all of that sender's messages are decrypted again."""
-    owner_of: Callable[[RoomSender], KeyOwner | None]
+    checked_rooms: tuple[CheckedRoom, ...]
+    checked: RoomsChecked
+    owners: Mapping[bytes, Callable[[RoomSender], KeyOwner | None]]
+    """``KnownRoom.owner_of`` for each room that is loaded."""
     unwrap: Callable[[AuthorKey, RoomKey], bytes]
     """Returns the key that an author published, or empty bytes if it is not for us."""
     read: Callable[
@@ -578,21 +630,6 @@ class ApplyRemoval(Struct, frozen=True, kw_only=True):
     name_sources: Mapping[AuthorKey, ValidRanges | None] = field(default_factory=dict)
     """The devices whose name statements the store reads in the last step. Each is
     mapped to its valid entries, or to None if all of its entries are valid."""
-
-
-class LoadRoom(Struct, frozen=True):
-    """
-    Read the next few stored records of a private room, in order of arrival.
-
-    Of the room's keys, only the latest of each sender is included.
-
-    The store responds with ``RoomLoaded`` after it has completed all earlier writes.
-    """
-
-    room: bytes
-    after: int
-    """0 at the start, and then the ``resume_after`` of the previous response."""
-    own_devices: frozenset[AuthorKey] = frozenset()
 
 
 class KeyRecipient(Struct, frozen=True, kw_only=True):
@@ -716,7 +753,6 @@ _ToStore = (
     | ApplyRemoval
     | Reread
     | RememberRoom
-    | LoadRoom
     | FindRoomKeys
     | FindUnsharedKeys
     | OpenMessages

@@ -89,6 +89,14 @@ class HiddenEntries:
         """
         if device in self._reported:
             return self._reported[device]
+        return self._ranges_in_roster(device)
+
+    def follows_from_roster(self, device: AuthorKey) -> bool:
+        """Return whether the roster alone shows a device's valid entries."""
+        is_as_assumed = self.valid_ranges(device) == self._ranges_in_roster(device)
+        return is_as_assumed and device not in self._branch_records
+
+    def _ranges_in_roster(self, device: AuthorKey) -> ValidRanges | None:
         if self._limits is None or not self._limits.restricts(device):
             return None
         tips = self._limits.tips.get(device)

@@ -346,15 +346,14 @@ def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> Incomi
     """
     Prepare a remote batch for the causal buffer, noting whether it is recent.
 
-    Any membership changes and keys of private rooms in the batch are added to
-    ``rooms``.
+    Any keys of private rooms in the batch are added to ``rooms``.
     """
     newest_ms = milliseconds(state.clock.highest_seen)
     behind_ms = newest_ms - milliseconds(batch.entries()[-1].hlc)
     return IncomingBatch(
         batch=batch,
         is_recent=behind_ms < LATE_MS or _arrived_out_of_order(state.log, batch),
-        records=rooms.add_records(records_in(batch)),
+        records=rooms.receive(records_in(batch)),
     )
 
 

@@ -36,6 +36,7 @@ from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.heads import position_of
 from gossipchat.chat.hiding import Hiding
+from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
 from gossipchat.chat.names import Names
@@ -51,7 +52,7 @@ from gossipchat.chat.shared_items import read_room_keys
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.typing_hints import TypingHints
 from gossipchat.effects import Moment, Notify, RequestRejected
-from gossipchat.errors import RateLimitError, UsageError
+from gossipchat.errors import RateLimitError, StoreError, UsageError
 from gossipchat.identity.encryption_keys import Seal, SignedEncryptionKey, seal
 from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -59,7 +60,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author, Segment
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, RoomName
+from gossipchat.types import AuthorKey, BoundedDict, EntryId
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
@@ -87,7 +88,7 @@ RULE_ENTRIES_PER_TURN = 8
 in which rules are applied does not affect the result."""
 
 REREAD_RETRY_DELAY = 5.0
-"""Seconds before a reread is retried after a disk error."""
+"""Seconds before a reread or the check of a room is retried after a disk error."""
 
 REVEAL_RETRY_DELAY = 5.0
 """Seconds before a ``Reveal`` is retried after a disk error."""
@@ -147,7 +148,9 @@ class Chat:
         self.handovers = Handovers(
             state, cipher, stored.shared, self._append_entries, self._has_sent_room_keys
         )
-        self.private_rooms = PrivateRooms(state, cipher, stored)
+        self.private_rooms = PrivateRooms(
+            state, cipher, stored, self._handle_room_checked
+        )
         self._room_sharing = RoomSharing(
             state, self.private_rooms, self.handovers, self._append_entries
         )
@@ -247,8 +250,7 @@ class Chat:
             events.Revealed: self._handle_revealed,
             events.RemovalApplied: self._handle_removal_applied,
             events.RereadDone: self._handle_reread_done,
-            events.RoomLoaded: self._handle_room_loaded,
-            events.RoomKeysFound: self._room_sharing.handle_keys_found,
+            events.RoomKeysFound: self._handle_room_keys_found,
             events.UnsharedKeysFound: self.handovers.handle_keys_found,
             events.MessagesOpened: self._handle_messages_opened,
             # From membership and replication
@@ -268,10 +270,6 @@ class Chat:
         self._local_feed.start()
         if self._had_held_replies:
             self._reply_wait.extend(BACKFILL_WAIT)
-        sharing: list[Effect] = []
-        for name in self.private_rooms.by_name:
-            self._enqueue_automatic_changes(name)
-            sharing += self._room_sharing.check(name)
         return [
             # The names come first, so that they are signed with the introduction.
             *self._names.start(),
@@ -279,10 +277,8 @@ class Chat:
             *self._sign(),
             *self._hiding.start(),
             *self._reveal_later(),
-            *self.private_rooms.unpersisted_names,
             *self._continue_room_changes(),
             *self.handovers.start(),
-            *sharing,
         ]
 
     def _handle_leave(self, _: effects.LeaveRequest) -> list[Effect]:
@@ -299,7 +295,7 @@ class Chat:
         self.people.follow(change.roster)
         self._hiding.follow(change.roster)
         self.receipts.forget_removed()
-        self.private_rooms.handle_signers_changed()
+        self.private_rooms.handle_roster_changed()
         handovers = self.handovers.handle_roster_changed()
         return handovers + self._continue_room_changes()
 
@@ -336,9 +332,8 @@ class Chat:
         """
         result = self._names.flush()
         if any(map(self._is_local_removal, result)):
-            for name in self.private_rooms.by_name:
-                self._enqueue_automatic_changes(name)
-            result += self._sign()
+            self.private_rooms.handle_account_removed()
+            result += self._continue_room_changes()
         return result
 
     def _is_local_removal(self, effect: Effect) -> bool:
@@ -387,9 +382,7 @@ class Chat:
         if stored is None:
             return [*rejections]
         if stored.records:
-            stored = replace(
-                stored, records=self.private_rooms.to_store(stored.records)
-            )
+            stored = replace(stored, records=self.private_rooms.receive(stored.records))
         if shared := self.handovers.items_in(stored.batch):
             stored = replace(stored, shared=shared)
         stored = self._with_sent_room_keys(stored)
@@ -416,9 +409,6 @@ class Chat:
         result: list[Effect] = [effects.Publish(stored.batch)]
         result += self._local_feed.handle_write_done(stored.batch)
         result += shown
-        if stored.records:
-            self.private_rooms.add_records(stored.records, is_local=True)
-            result += self._apply_room_changes()
         result += self._sign()
         last_entries = list(_last_entry_by_audience(stored).items())
         for room, id in last_entries[-MAX_TALLIES:]:
@@ -443,7 +433,6 @@ class Chat:
                 result.append(Notify(effects.HandlingFailed(batch, exc)))
             else:
                 arrivals.append(arrival)
-        result += self._apply_room_changes_and_sign()
         if self.private_rooms.by_name:
             for arrival in arrivals:
                 result += self.private_rooms.keys.request_missing(arrival.batch)
@@ -486,7 +475,7 @@ class Chat:
         return stored if batch is stored.batch else replace(stored, batch=batch)
 
     def _finish_remote_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
-        """Acknowledge persisted batches, and add their private room records."""
+        """Acknowledge and show persisted batches."""
         feeds = dict.fromkeys(
             stored.batch.feed
             for stored in write.batches
@@ -504,7 +493,6 @@ class Chat:
         else:
             result.append(persisted)
         result += shown
-        result += self._add_persisted_records(write)
         if self.people.roster is not None:
             batches = map(self._log.with_current_feed, _batches_of(write))
             result += self._hide_stragglers(
@@ -518,7 +506,7 @@ class Chat:
         """
         Update private rooms after the set of a device's hidden entries has changed.
         """
-        self.private_rooms.handle_signers_changed(device)
+        self.private_rooms.handle_hidden_entries_changed(device)
         return self._continue_room_changes()
 
     def _handle_removal_applied(self, applied: events.RemovalApplied) -> list[Effect]:
@@ -547,58 +535,40 @@ class Chat:
 
     # --- Private rooms ----------------------------------------------------------------
 
-    def _apply_room_changes(self) -> list[Effect]:
-        """
-        Apply new private room records, and queue any automatic changes they trigger.
-        """
-        room_effects = self.private_rooms.apply_changes()
-        for effect in tuple(room_effects):
-            match effect:
-                case Notify(events.PrivateRoomChanged(name)):
-                    self._enqueue_automatic_changes(name)
-                    room_effects += self._room_sharing.check(name)
-        if self.private_rooms.has_changes:
-            room_effects += self._state.call_later(0, self._continue_room_changes)
-        return room_effects
-
     def _continue_room_changes(self) -> list[Effect]:
-        return [*self._apply_room_changes(), *self._sign(), *self._reread()]
+        """Check the private rooms that have changed, and act on the results."""
+        state = self._state
+        rooms = self.private_rooms
+        try:
+            result = rooms.continue_checks()
+        except StoreError:
+            return state.call_later(REREAD_RETRY_DELAY, self._retry_room_changes)
+        if rooms.can_continue:
+            result += state.call_later(0, self._continue_room_changes)
+        return [*result, *self._sign(), *self._reread()]
 
-    def _apply_room_changes_and_sign(self) -> list[Effect]:
-        room_effects = self._apply_room_changes()
-        return room_effects + self._sign() if room_effects else []
+    def _retry_room_changes(self) -> list[Effect]:
+        return self._continue_room_changes()
 
-    def _enqueue_automatic_changes(self, name: RoomName) -> None:
-        changes = self.room_actions.automatic_changes(PrivateRoom(name))
-        self._local_feed.enqueue_entries(changes)
+    def _handle_room_checked(self, room: KnownRoom) -> list[Effect]:
+        self._local_feed.enqueue_entries(self.room_actions.automatic_changes(room))
+        return self._room_sharing.check(room)
+
+    def _handle_room_keys_found(self, found: events.RoomKeysFound) -> list[Effect]:
+        return self._room_sharing.handle_keys_found(found) + self._reread()
 
     def _reread(self) -> list[Effect]:
-        """Ask the store for the next records and messages that private rooms need."""
+        """Ask the store to save the checks of private rooms and decrypt messages."""
         # The first part of a half-decoded batch may predate its sender's removal. A
         # reread that started before the batch is written would miss it.
         if self._decoder.is_mid_batch or self._state.is_scheduled(self._reread):
             return []
-        rooms = self.private_rooms
-        return [step for step in (rooms.next_load(), rooms.next_reread()) if step]
-
-    def _handle_room_loaded(self, loaded: events.RoomLoaded) -> list[Effect]:
-        self.private_rooms.handle_room_loaded(loaded)
-        if loaded.failed:
-            return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
-        return self._continue_room_changes()
-
-    def _add_persisted_records(self, write: Persist) -> list[Effect]:
-        """
-        Add the private room records that were not yet on disk when a room was loaded.
-        """
-        records = [record for stored in write.batches for record in stored.records]
-        if not records:
-            return []
-        self.private_rooms.add_stored(records)
-        return self._apply_room_changes_and_sign()
+        is_idle = self._local_feed.is_idle and self._room_sharing.is_idle
+        request = self.private_rooms.next_reread(is_idle=is_idle)
+        return [] if request is None else [request]
 
     def _handle_reread_done(self, done: events.RereadDone) -> list[Effect]:
-        self.private_rooms.keys.handle_reread_done(done)
+        self.private_rooms.handle_reread_done(done)
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
@@ -615,7 +585,7 @@ class Chat:
             self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
         if done.has_held_replies:
             self._reply_wait.extend()
-        return [*shown, *self._reveal(), *self._reread()]
+        return [*shown, *self._reveal(), *self._continue_room_changes()]
 
     # --- Linked devices ---------------------------------------------------------------
 
@@ -673,12 +643,16 @@ class Chat:
         if done.has_due_replies:
             self._next_due_ms = 0
         shown = self._index_and_deliver(write, done)
-        self.private_rooms.handle_persisted(done)
+        self.private_rooms.handle_persisted(write, done)
         shown += self._room_sharing.handle_persisted(write)
         shown += self._apply_handovers(write, done)
-        if write.is_local:
-            return self._finish_local_write(write, shown) + self._reread()
-        return self._finish_remote_write(write, shown) + self._reread()
+        finish = (
+            self._finish_local_write if write.is_local else self._finish_remote_write
+        )
+        result = finish(write, shown)
+        if done.changed_rooms:
+            return result + self._continue_room_changes()
+        return result + self._reread()
 
     def _index_and_deliver(
         self, write: Persist, done: events.Persisted
@@ -739,6 +713,7 @@ class Chat:
         batches = _batches_of(write)
         if write.is_local:
             self._names.handle_local_write_failed(batches[0])
+            self.private_rooms.repeat_checks()
             rejected = self._local_feed.handle_write_failed(batches[0], failure.reason)
             return [
                 *rejected,

@@ -79,7 +79,7 @@ MAX_HOLD_AFTER_START = 5.0
 
 UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest | RevokeRequest
 """The requests that ``say_rate`` does not apply to. Recreating a room invites all of
-its members in one burst, and membership changes have a quota of their own."""
+its members in one burst, and a room limits its membership changes itself."""
 
 
 class _NextBatch(Struct):
@@ -171,6 +171,11 @@ class LocalFeed:
         """
         if self._author.next_seq > 1:
             self._hold_until = self._state.now + MAX_HOLD_AFTER_START
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every queued entry is on disk."""
+        return not self._waiting and not self._writing
 
     def is_holding_back(self) -> bool:
         """Return whether the queued entries wait for a neighbor. See ``start``."""

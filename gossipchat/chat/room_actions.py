@@ -26,17 +26,20 @@ from gossipchat.chat.events import (
     SendRequest,
 )
 from gossipchat.chat.known_room import (
+    MAX_SNAPSHOT_RULES,
+    MAX_STATEMENT_BYTES,
     MAX_VOUCHED,
     VOUCHED_BYTES,
     KnownRoom,
     RoomSnapshot,
 )
 from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.room_access import MAX_SNAPSHOT_RULES, RoomAccess
+from gossipchat.chat.room_access import RoomAccess
 from gossipchat.chat.room_roster import (
-    MAX_CONTINUATIONS,
     MAX_MEMBERS,
     MAX_READERS,
+    MAX_TIP_CONTINUATIONS,
+    RATIFIED_PER_STATEMENT,
     AccountHost,
     RoomChange,
     RoomStatement,
@@ -49,35 +52,22 @@ from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.identity.roster.changes import sign_grant, statements_to_review
 from gossipchat.identity.roster.evaluation import evaluate
 from gossipchat.identity.roster.statements import (
+    MAX_RATIFIED,
     RosterGrant,
     RosterStatement,
     StatementId,
     TeamRank,
 )
 from gossipchat.log.chains import CutoffTip, TipsByDevice, cutoff_tips
-from gossipchat.memory import MIB
+from gossipchat.memory import KIB, Key, MemoryCap
 from gossipchat.types import EntryId, FeedId, batched, new_private_room_name
 
-MAX_LOCAL_CHANGE_BYTES = 8 * MIB
-"""Total size of the room statements that this node has signed, above which only its
-owner can sign more. Other accounts could otherwise fill the node's memory with
-rooms."""
+REMOVAL_RESERVE_BYTES = MAX_STATEMENT_BYTES // 8
+"""The part of a room's memory that an operator's additions must leave unused, so that
+someone who can no longer add members can still remove them."""
 
-ADDITION_SHARE = 0.85
-"""Fraction of a limit on membership changes above which no more members can be
-added."""
-
-REMOVAL_SHARE = 0.98
-"""Fraction of such a limit above which removals are refused. It exceeds
-``ADDITION_SHARE``, so that someone who can no longer add members can still remove them.
-The rest is for the changes that the signer's other devices make concurrently."""
-
-MAX_OPERATOR_CHANGES = 1200
-"""Maximum number of membership changes that an operator signs in one room. The
-statement that removes the operator lists them all, and must fit in one log entry."""
-
-MAX_FOUNDER_CHANGES = 2000
-"""The same limit for the founder, whose changes never have to be listed."""
+ROOM_RESERVE_BYTES = 64 * KIB
+"""The memory for summaries that must be free before an account can create a room."""
 
 MAX_REMOVAL_BYTES = 46_000
 """Maximum size of the ratified changes and the cutoff tips in a removal."""
@@ -147,11 +137,8 @@ class RoomActions:
     def new_key(self, room: PrivateRoom, sender: PersonId, id: EntryId) -> EntryDraft:
         """Create a member's next key, which is to be published as entry ``id``."""
         known, grant = self.access.require_member(room, sender)
-        if len(known.roster.readers) > MAX_READERS:
-            raise RefusedError(
-                f"the members of {room.name} have more than {MAX_READERS} devices; no"
-                " messages can be sent until an operator removes some members"
-            )
+        if problem := self._encryption_problem(known):
+            raise RefusedError(problem)
         readers = known.roster.encryption_keys()
         secret, envelope = self.cipher.make_envelope(known.id, readers, b"")
         room_key = RoomKey(
@@ -170,6 +157,23 @@ class RoomActions:
         """
         self._keys.clear()
         self._queued.clear()
+
+    def _encryption_problem(self, known: KnownRoom) -> str:
+        """Return why no key can be made for a room, or an empty string if one can."""
+        if len(known.roster.readers) > MAX_READERS:
+            return (
+                f"the members of {known.name} have more than {MAX_READERS} devices; no"
+                " messages can be sent until an operator removes some members"
+            )
+        if known.overflowing_operators:
+            # One of the statements that were not loaded could be a removal.
+            nick = self._nick(known.overflowing_operators[0])
+            return (
+                f"{nick} has made more membership changes than {known.name} can hold;"
+                f" no messages can be sent until {nick} is removed, or the members move"
+                " to a new room"
+            )
+        return ""
 
     def _reopen_key(self, known: KnownRoom, grant: RoomStatement) -> None:
         """Recover the key that a local member last published, as after a restart."""
@@ -192,6 +196,7 @@ class RoomActions:
         key = self._keys.get((known.id, sender))
         return (
             key is not None
+            and not known.overflowing_operators
             and key.audience == known.roster.audience
             and key.id.entry.feed == feed
             and not self._is_trimmed(key.id.entry)
@@ -285,7 +290,11 @@ class RoomActions:
     def _create(self, request: CreateRoomRequest) -> list[Step]:
         creator = request.sender
         self.access.require_account(creator)
-        self._check_quota(creator, ADDITION_SHARE)
+        # An account could otherwise fill the node's memory with rooms.
+        if creator != self._people.owner and not _has_space(
+            self._rooms.memory, self._local_key, ROOM_RESERVE_BYTES
+        ):
+            raise RefusedError("this node's accounts have created too many rooms")
         snapshot = RoomSnapshot(name=new_private_room_name(request.name))
         nonce = self.cipher.random_bytes(16)
         room = replace(
@@ -334,7 +343,7 @@ class RoomActions:
             shares_history=invitation.shares_history,
             snapshots=tuple(sha256(envelope.box).digest() for envelope in envelopes),
         )
-        grant = self._sign(known, inviter, invitee, TeamRank.MEMBER, terms)
+        (grant,) = self._sign(known, inviter, invitee, TeamRank.MEMBER, terms)
         return [
             *self._copies(known, copied),
             _change_entry(grant),
@@ -444,7 +453,7 @@ class RoomActions:
         removed = [person, *(id for id in hosted if roster.outranks(remover, id))]
         # Send the message first, so that the removed member can read the reason. A room
         # that is over its limit cannot have messages, but must allow removals.
-        steps: list[Step] = [message] if len(roster.readers) <= MAX_READERS else []
+        steps: list[Step] = [] if self._encryption_problem(known) else [message]
         for id in removed:
             steps += self._removal(known, remover, id, is_requested=True)
         return steps
@@ -487,9 +496,8 @@ class RoomActions:
                 raise RefusedError(f"the founder of {room.name} is always an operator")
             if person != founder and grant.grant.role is not role:
                 terms = self._continued_terms(known, grant)
-                steps.append(
-                    _change_entry(self._sign(known, founder, person, role, terms))
-                )
+                signed = self._sign(known, founder, person, role, terms)
+                steps += map(_change_entry, signed)
         return [*steps, message]
 
     def _leave(self, request: LeaveRoomRequest) -> list[Step]:
@@ -498,16 +506,12 @@ class RoomActions:
 
     # --- Automatic changes ------------------------------------------------------------
 
-    def automatic_changes(self, room: PrivateRoom) -> Iterator[EntryDraft]:
-        """
-        Yield the changes that this node makes in a room without being asked.
-
-        Call this at startup, when the room changes and when a local account is removed.
-        """
-        known = self.access.known(room)
-        # A stranger must not be able to use up the quota by inviting us.
-        if not known.is_joined or not self._rooms.is_settled(known):
+    def automatic_changes(self, known: KnownRoom) -> Iterator[EntryDraft]:
+        """Yield the changes that this node makes by itself when a room has changed."""
+        # A stranger must not be able to make us write entries by inviting us.
+        if known.name is None or not known.is_joined or known.is_stale:
             return
+        room = PrivateRoom(known.name)
         for person, grant in known.roster.local_grants.items():
             if person not in known.roster.members:
                 continue
@@ -652,28 +656,48 @@ class RoomActions:
         person: PersonId,
         role: TeamRank | None,
         terms: RoomTerms,
-    ) -> RosterStatement:
+    ) -> list[RosterStatement]:
         """
         Sign a statement that gives a person a role in a room, or removes them.
 
         The new statement lists the known statements that ``person`` has signed, so that
-        those remain valid. The change is refused if it exceeds the signer's memory
-        budget.
+        those remain valid. It is followed by the continuations that the list needs.
         """
+        is_addition = (role or 0) > (known.roster.role_of(person) or 0)
+        if is_addition and not _has_space(known.memory, signer, REMOVAL_RESERVE_BYTES):
+            raise RefusedError(
+                f"you have reached the limit on membership changes in {known.name};"
+                " move to a new room"
+            )
+        terms = replace(terms, hlc=self._state.clock.value)
+        ratified = self._grants_to_ratify(known, signer, person)
+        rest = batched(ratified[RATIFIED_PER_STATEMENT:], RATIFIED_PER_STATEMENT)
+        body = _removal_body(known, signer, person)
+        continuations = [
+            self._sign_continuation(known, replace(body, ratified=part), RoomTerms())
+            for part in rest
+        ]
+        ids = (*terms.continuations, *(each.id for each in continuations))
         statement = sign_grant(
             known.roster.roster,
             self._author.signing_key,
             signer=signer,
             person=person,
             role=role,
-            keep=self._grants_to_ratify(known, signer, person),
-            terms=msgpack.encode(replace(terms, hlc=self._state.clock.value)),
+            keep=ratified[:RATIFIED_PER_STATEMENT],
+            terms=msgpack.encode(replace(terms, continuations=ids)),
         )
-        # A demotion takes authority away, so it is as urgent as a removal.
-        is_reduction = (role or 0) < (known.roster.role_of(person) or 0)
-        share = REMOVAL_SHARE if is_reduction else ADDITION_SHARE
-        self._check_space(known, signer, statement, share)
-        return statement
+        return [statement, *continuations]
+
+    def _sign_continuation(
+        self, known: KnownRoom, body: RosterGrant, terms: RoomTerms
+    ) -> RosterStatement:
+        encoded = msgpack.encode(replace(terms, is_continuation=True))
+        return RosterStatement.sign(
+            known.roster.roster.team,
+            self._author.signing_key,
+            replace(body, terms=encoded),
+        )
 
     def _grants_to_ratify(
         self, known: KnownRoom, signer: PersonId, person: PersonId
@@ -683,13 +707,13 @@ class RoomActions:
         review = statements_to_review(roster.roster, person, rank)
         candidates = {statement.id for statement in review}
         if lapsed := roster.lapsed_removal_of(person):
-            candidates.intersection_update(lapsed.grant.ratified)
+            candidates.intersection_update(lapsed.ratified(known.statements))
         # Prefer the grants that are in force and arrived first, which a flood cannot
         # displace.
         in_force = {decision.id for decision in roster.decisions.values()}
         by_arrival = [StatementId(id) for id in known.statements if id in candidates]
         by_arrival.sort(key=lambda id: id not in in_force)
-        return by_arrival[:MAX_OPERATOR_CHANGES]
+        return by_arrival[:MAX_RATIFIED]
 
     def _removal(
         self,
@@ -703,20 +727,18 @@ class RoomActions:
         grant = roster.decisions[person]
         lapsed = roster.lapsed_removal_of(person)
         tips = roster.tips_in(lapsed) if lapsed else self._cutoff_tips(known, grant)
-        signer = roster.roster.people[remover]
         ratified = self._grants_to_ratify(known, remover, person)
+        ratified_bytes = len(msgpack.encode(ratified[:RATIFIED_PER_STATEMENT]))
         terms, continuations = self._add_cutoffs(
             known,
-            RosterGrant(
-                authority=signer.grant, rank=signer.role, person=person, role=None
-            ),
+            _removal_body(known, remover, person),
             self._continued_terms(known, grant),
             tips,
-            free_bytes=MAX_REMOVAL_BYTES - len(msgpack.encode(ratified)),
+            free_bytes=MAX_REMOVAL_BYTES - ratified_bytes,
             is_requested=is_requested,
         )
         removal = self._sign(known, remover, person, None, terms)
-        return [_change_entry(statement) for statement in (removal, *continuations)]
+        return [_change_entry(statement) for statement in (*removal, *continuations)]
 
     def _leave_entries(
         self, known: KnownRoom, grant: RoomStatement, *, is_requested: bool = False
@@ -751,7 +773,6 @@ class RoomActions:
         body = replace(body, terms=msgpack.encode(terms))
         roster = known.roster.roster
         leave = RosterStatement.sign(roster.team, self._author.signing_key, body)
-        self._check_space(known, grant.person, leave, REMOVAL_SHARE)
         copies = [
             _change_entry(statement, is_copy=True)
             for statement in roster.counting.values()
@@ -759,34 +780,6 @@ class RoomActions:
             and statement.body.authority == grant.id
         ]
         return [*copies, _change_entry(leave), *map(_change_entry, continuations)]
-
-    def _check_space(
-        self, known: KnownRoom, signer: PersonId, signed: RosterStatement, share: float
-    ) -> None:
-        """
-        Raise ``RefusedError`` if a membership statement would exceed a size limit.
-
-        One limit is the quota of this node's accounts for all rooms. The others apply
-        to the signer in this room, and nodes would ignore statements beyond them.
-        """
-        self._check_quota(signer, share)
-        change = RoomChange(room=known.id, statement=signed.encoded)
-        statement = RoomStatement.parse(change)
-        is_founder = known.roster.role_of(signer) is TeamRank.OWNER
-        limit = MAX_FOUNDER_CHANGES if is_founder else MAX_OPERATOR_CHANGES
-        fits = statement is not None and known.has_space_for(statement, share)
-        if not fits or known.count_signed_by(signer) >= share * limit:
-            raise RefusedError(
-                f"you have reached the limit on membership changes in {known.name};"
-                " ask another operator, or recreate the room"
-            )
-
-    def _check_quota(self, person: PersonId, share: float) -> None:
-        is_used_up = self._rooms.local_change_bytes > share * MAX_LOCAL_CHANGE_BYTES
-        if is_used_up and person != self._people.owner:
-            raise RefusedError(
-                "this node has reached its limit on membership changes in private rooms"
-            )
 
     def _continued_terms(self, known: KnownRoom, grant: RoomStatement) -> RoomTerms:
         """
@@ -826,16 +819,10 @@ class RoomActions:
                 request succeeds, so that nobody can prevent their own removal.
         """
         first, *rest = _split_tips(tips, free_bytes)
-        team = known.roster.roster.team
-        candidates = []
-        for cutoffs in rest[:MAX_CONTINUATIONS]:
-            continued = replace(terms, cutoffs=cutoffs, is_continuation=True)
-            grant = replace(body, terms=msgpack.encode(continued))
-            signed = RosterStatement.sign(team, self._author.signing_key, grant)
-            candidates.append(
-                RoomStatement(signed=signed, grant=grant, terms=continued)
-            )
-        continuations = [item.signed for item in known.take_fitting(candidates)]
+        continuations = [
+            self._sign_continuation(known, body, replace(terms, cutoffs=cutoffs))
+            for cutoffs in rest[:MAX_TIP_CONTINUATIONS]
+        ]
 
         lost = rest[len(continuations) :]
         warning = ("lost cutoffs", known.id, body.person, terms.invitation)
@@ -865,6 +852,18 @@ class RoomActions:
                 found.insert(0, CutoffTip(author.feed.epoch, last, author.tip))
             tips[device] = list(dict.fromkeys([*found, *of_leave.get(device, ())]))
         return tips
+
+
+def _has_space(memory: MemoryCap[Key], payer: Key, reserve: int) -> bool:
+    """Return what ``admits_from`` would, without counting a refusal."""
+    return memory.size_of(payer) + reserve <= memory.limit - memory.used
+
+
+def _removal_body(known: KnownRoom, remover: PersonId, person: PersonId) -> RosterGrant:
+    signer = known.roster.roster.people[remover]
+    return RosterGrant(
+        authority=signer.grant, rank=signer.role, person=person, role=None
+    )
 
 
 def _split_tips(

@@ -8,13 +8,11 @@ arrives after the message, or if the sender's standing in the room changes.
 """
 
 from collections.abc import Callable
-from functools import partial
-from itertools import islice
 
 from gossipchat.chat.encryption import KeyId, MessageCipher, NodeCipher, RoomKey
-from gossipchat.chat.events import KeyOwner, Reread, RereadDone, RoomSender
+from gossipchat.chat.events import KeyOwner, RoomSender
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_decryption import decrypt_entry, decrypt_stored, key_id_of
+from gossipchat.chat.room_decryption import decrypt_entry, key_id_of
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.log.batch import Batch
@@ -27,9 +25,6 @@ MAX_CACHE_BYTES = 6 * MIB
 CACHED_KEY_BYTES = 1500
 """Approximate memory for a cached key."""
 
-STANDINGS_PER_STEP = 128
-"""Maximum number of senders whose standing is reported in one ``Reread``."""
-
 MAX_BACKFILLED_KEYS = 16
 """Maximum number of keys per feed that are being fetched ahead of the surrounding
 entries at one time. Any others are requested when more of their messages arrive."""
@@ -37,14 +32,12 @@ entries at one time. Any others are requested when more of their messages arrive
 
 class RoomKeys:
     """
-    The cache of room keys, and the requests for messages that need a key from disk.
+    The cache of room keys, and the requests for keys that have not arrived.
 
     Args:
         state: The shared chat state.
         cipher: This node's cipher.
-        owner_of: Returns whose keys a sender publishes, or None if that is unknown. It
-            must be thread-safe.
-        has_due_messages: Whether the store has messages to reread from an earlier run.
+        owner_of: Returns whose keys a sender publishes, or None if that is unknown.
     """
 
     def __init__(
@@ -52,8 +45,6 @@ class RoomKeys:
         state: ChatState,
         cipher: NodeCipher,
         owner_of: Callable[[RoomSender], KeyOwner | None],
-        *,
-        has_due_messages: bool,
     ) -> None:
         self._state = state
         self._cipher = cipher
@@ -62,21 +53,12 @@ class RoomKeys:
             "room_keys", MAX_CACHE_BYTES
         )
         """The recent keys. Each is unwrapped when the first message needs it."""
-        self.has_due_messages = has_due_messages
-        """Whether the store may have messages to reread."""
-        self._unreported: dict[RoomSender, None] = {}
-        """The senders whose standing the store has yet to be told."""
-        self._in_progress: Reread | None = None
         self._requested = BoundedDict[FeedId, list[int]]()
 
-    # --- New messages -----------------------------------------------------------------
-
-    def add(self, id: EntryId, room_key: RoomKey, secret: bytes = b"") -> None:
-        """Cache a published key, with its ``secret`` if another node has shared it."""
+    def add(self, id: EntryId, room_key: RoomKey) -> None:
+        """Cache a published key, if it is addressed to this node."""
         key_id = KeyId(entry=id, tag=room_key.tag)
-        if secret:
-            self._cache_cipher(MessageCipher(secret, id, room_key))
-        elif self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
+        if self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
             self.cache.put(key_id, room_key, CACHED_KEY_BYTES)
 
     def decrypt(self, batch: Batch, seq: int) -> ChatMessage | None:
@@ -103,10 +85,11 @@ class RoomKeys:
             self.cache.pop(key_id)
             return None
         cipher = MessageCipher(secret, key_id.entry, cached)
-        self._cache_cipher(cipher)
+        self.add_cipher(cipher)
         return cipher
 
-    def _cache_cipher(self, cipher: MessageCipher) -> None:
+    def add_cipher(self, cipher: MessageCipher) -> None:
+        """Cache a key that has been unwrapped."""
         self.cache.put(cipher.id, cipher, CACHED_KEY_BYTES)
 
     def request_missing(self, batch: Batch) -> list[BackfillRequest]:
@@ -131,45 +114,3 @@ class RoomKeys:
                 gap = Gap(feed=batch.feed, first=seq, last=seq)
                 requests.append(BackfillRequest((gap,)))
         return requests
-
-    # --- Stored messages --------------------------------------------------------------
-
-    def report(self, sender: RoomSender) -> None:
-        """Tell the store a sender's standing, which is new or has changed."""
-        self._unreported[sender] = None
-
-    def forget(self, sender: RoomSender) -> None:
-        """Cancel the report about a sender whose room is no longer in memory."""
-        self._unreported.pop(sender, None)
-
-    def next_reread(self) -> Reread | None:
-        """Return the next request to decrypt stored messages, unless one is running."""
-        has_work = self.has_due_messages or self._unreported
-        if self._in_progress is not None or not has_work:
-            return None
-        standings = []
-        for sender in list(islice(self._unreported, STANDINGS_PER_STEP)):
-            del self._unreported[sender]
-            owner = self._owner_of(sender)
-            if owner is not None:
-                standings.append((sender, owner.digest()))
-        state = self._state
-        self.has_due_messages = False
-        self._in_progress = Reread(
-            standings=tuple(standings),
-            owner_of=self._owner_of,
-            unwrap=self._cipher.unwrap_room_key,
-            read=partial(decrypt_stored, state.people, state.reference_ms),
-            wall_ms=state.wall_ms,
-        )
-        return self._in_progress
-
-    def handle_reread_done(self, done: RereadDone) -> None:
-        """Handle the store's response to a ``Reread``."""
-        if done.failed and self._in_progress is not None:
-            for sender, _ in self._in_progress.standings:
-                self.report(sender)
-        self._in_progress = None
-        self.has_due_messages |= done.has_more or done.failed
-        for cipher in done.ciphers:
-            self._cache_cipher(cipher)

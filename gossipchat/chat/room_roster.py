@@ -11,7 +11,8 @@ A *leave* is a removal that a person signs for themselves. It gives nobody any a
 and takes none away, so it is not passed to ``evaluate``. The person stops being a
 member, but stays on the roster, where someone of higher rank can still remove them.
 
-A removal or a leave lists cutoff tips. Those that do not fit in it go in
+A removal or a leave lists cutoff tips, and an operator's removal or demotion lists the
+operator's changes that stay valid. What does not fit in the statement goes in
 *continuations*, which it names by hash, and which have no other effect.
 
 A statement *lapses* if its device is removed from the team and the removal does not
@@ -22,11 +23,12 @@ membership that it ended stays ended.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct, field, msgpack
+from msgspec.structs import replace
 
 from gossipchat.chat.encryption import RoomId
 from gossipchat.chat.entries import Bytes32, Unsigned, try_decode
@@ -36,8 +38,10 @@ from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate_in_steps
 from gossipchat.identity.roster.statements import (
+    MAX_RATIFIED,
     RosterGrant,
     RosterStatement,
+    StatementId,
     Team,
     TeamRank,
 )
@@ -55,9 +59,14 @@ MAX_CHANGE_BYTES = 47_000
 """Maximum size of an encoded membership statement. It is below the entry size limit, so
 that any member can republish the statement in an entry of their own."""
 
-MAX_CONTINUATIONS = 6
-"""Maximum number of continuations of a removal or a leave. Each holds about 1,000
-cutoff tips, so they cover two devices that begin a new feed every day for ten years."""
+MAX_TIP_CONTINUATIONS = 6
+"""Maximum number of continuations with cutoff tips. Each holds about 1,000 tips, so
+they cover two devices that begin a new feed every day for ten years."""
+
+RATIFIED_PER_STATEMENT = 1000
+"""Maximum number of an operator's changes that one statement declares valid."""
+
+MAX_CONTINUATIONS = MAX_TIP_CONTINUATIONS + MAX_RATIFIED // RATIFIED_PER_STATEMENT
 
 _UNKNOWN_CUTOFF = (Anchor(seq=MAX_SEQ, hash=b""),)
 """A cutoff that leaves every entry of a feed undecided."""
@@ -128,7 +137,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     continuations: Annotated[
         tuple[Bytes32, ...], Meta(max_length=MAX_CONTINUATIONS)
     ] = ()
-    """The IDs of the statements that hold the rest of the cutoff tips."""
+    """The IDs of the statements with the rest of the cutoff tips and ratified IDs."""
     is_leave: bool = False
     is_continuation: bool = False
 
@@ -136,11 +145,6 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     def is_grant(self) -> bool:
         """Whether the statement takes part in deciding who has which role."""
         return not self.is_leave and not self.is_continuation
-
-    @property
-    def tip_count(self) -> int:
-        """The number of tips in ``cutoffs``. A device without tips counts as one."""
-        return sum(len(tips) or 1 for tips in self.cutoffs.values())
 
 
 class RoomStatement(Struct, frozen=True, kw_only=True):
@@ -158,13 +162,22 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
     @classmethod
     def parse(cls, change: RoomChange) -> RoomStatement | None:
         """Decode a statement and verify its signature. Return None if it is invalid."""
+        return cls._decode(change, RosterStatement.parse)
+
+    @classmethod
+    def load(cls, change: RoomChange) -> RoomStatement | None:
+        """Decode a statement that this node verified before it stored it."""
+        return cls._decode(change, RosterStatement.load)
+
+    @classmethod
+    def _decode(
+        cls, change: RoomChange, decode: Callable[[Team, bytes], RosterStatement]
+    ) -> RoomStatement | None:
         if len(change.statement) > MAX_CHANGE_BYTES:
             return None
+        room = Team(id=change.room, root_keys=frozenset(), signers={})
         try:
-            signed = RosterStatement.parse(
-                Team(id=change.room, root_keys=frozenset(), signers={}),
-                change.statement,
-            )
+            signed = decode(room, change.statement)
         except DecodeError:
             return None
         grant = signed.body
@@ -184,6 +197,11 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
     def person(self) -> PersonId:
         """The person whom the statement is about."""
         return self.grant.person
+
+    @property
+    def gives_role(self) -> bool:
+        """Whether the statement invites a person or changes their role."""
+        return self.terms.is_grant and self.grant.role is not None
 
     @property
     def invitation(self) -> bytes:
@@ -238,6 +256,18 @@ class RoomStatement(Struct, frozen=True, kw_only=True):
             _SHARED_KEY_CLUSTER.room(self.person, nonce, signers={}),
         )
         return any(room.id == room_id for room in candidates)
+
+    def with_continuations(
+        self, statements: Mapping[bytes, RoomStatement]
+    ) -> list[RoomStatement]:
+        """Return this statement, followed by its continuations that have arrived."""
+        ids = self.terms.continuations
+        return [self, *(statements[id] for id in ids if id in statements)]
+
+    def ratified(self, statements: Mapping[bytes, RoomStatement]) -> list[StatementId]:
+        """Return the IDs that this statement and its continuations declare valid."""
+        parts = self.with_continuations(statements)
+        return [id for part in parts for id in part.grant.ratified]
 
     def _is_on_team_roster(self, people: People) -> bool:
         host = self.terms.host
@@ -295,7 +325,17 @@ def evaluate_room(
         if item.grant.rank is TeamRank.ROOT:
             root_keys = devices
     room = Team(id=room_id, root_keys=frozenset(root_keys), signers=signers)
-    return evaluate_in_steps(room, (item.signed for item in grants))
+    return evaluate_in_steps(room, (_completed(item, statements) for item in grants))
+
+
+def _completed(
+    grant: RoomStatement, statements: Mapping[bytes, RoomStatement]
+) -> RosterStatement:
+    """Return a grant as if it listed the IDs that its continuations ratify."""
+    if not grant.terms.continuations:
+        return grant.signed
+    body = replace(grant.grant, ratified=tuple(grant.ratified(statements)))
+    return replace(grant.signed, body=body)
 
 
 class RoomRoster:
@@ -308,7 +348,7 @@ class RoomRoster:
 
     Args:
         roster: The last value that ``evaluate_room`` yields for the statements.
-        statements: The statements that ``KnownRoom.admit`` has accepted, by ID.
+        statements: The valid statements by ID, in order of arrival.
         people: Supplies the devices.
         local_key: The key of this node.
         with_lapsed: The members as computed with the statements of devices since
@@ -322,7 +362,6 @@ class RoomRoster:
             removed from the team, the statement that ended it.
         members: The grant of each person who has not left and still has a device.
         readers: The devices of the members.
-        admin_devices: The devices of the owner and of the admins, unless they left.
         local_grants: The latest grant of each local person who was ever invited.
         local_invitations_with_history: The invitations with history that this node has
             signed, and whose invitees and inviters have been members ever since.
@@ -337,65 +376,31 @@ class RoomRoster:
         local_key: AuthorKey,
         with_lapsed: RoomRoster | None = None,
     ) -> None:
+        self.roster = roster
         self.statements = statements
         self._people = people
-        self._with_lapsed = (
-            statements if with_lapsed is None else with_lapsed.statements
-        )
-        grants = [item for item in statements.values() if item.terms.is_grant]
-        self.leaves = {
-            item.membership: item
-            for item in statements.values()
-            if item.terms.is_leave and not item.terms.is_continuation
-        }
-        self.roster = roster
-        signers = roster.team.signers or {}
+        self._with_lapsed = (with_lapsed or self).statements
+        self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
+        self._cutoffs: dict[bytes, dict[FeedId, tuple[Anchor, ...]]] = {}
+        self.leaves = _first_leaves(statements.values())
         self.decisions = {
             person: statements[in_force[-1].id]
-            for person, in_force in self.roster.in_force.items()
+            for person, in_force in roster.in_force.items()
         }
         self.lapsed_endings: dict[MembershipId, RoomStatement] = {}
         if with_lapsed is not None:
             self._keep_ended(with_lapsed)
         self.members: dict[PersonId, RoomStatement] = {}
         self.readers: set[AuthorKey] = set()
-        self.admin_devices: set[AuthorKey] = set()
-        for person, grant in self.decisions.items():
-            devices = () if self._ending_of(grant) else grant.devices(people)
-            if devices:
-                self.members[person] = grant
-                self.readers.update(devices)
-            if grant.grant.role is not TeamRank.MEMBER:
-                self.admin_devices.update(devices)
-        self._removals: dict[PersonId, dict[MembershipId, RoomStatement]] = {}
-        self._cutoffs: dict[bytes, dict[FeedId, tuple[Anchor, ...]]] = {}
-        self._past_admins = {
-            item.person
-            for item in grants
-            if (item.grant.role or TeamRank.MEMBER) >= TeamRank.ADMIN
-        }
+        self._find_members()
+        self._past_admins = _past_admins(statements.values())
 
-        local = [
-            item
-            for item in grants
-            if item.grant.role is not None and local_key in signers.get(item.person, ())
-        ]
-        local.sort(key=lambda item: (item.terms.hlc, item.id))
+        local = self._grants_for(local_key)
         self.local_grants = {
             item.person: self.members.get(item.person, item) for item in local
         }
         self._earliest_starts = _earliest_starts(local)
-        invitations = (
-            statements.get(grant.invitation, grant) for grant in self.members.values()
-        )
-        self.local_invitations_with_history = [
-            item
-            for item in invitations
-            if item.terms.shares_history
-            and item.signed.signer == local_key
-            and item.person in self.members
-            and self._is_current(self._authority_of(item))
-        ]
+        self.local_invitations_with_history = self._invitations_with_history(local_key)
         self.audience = self._hash_audience(with_lapsed or self)
 
     def role_of(self, person: PersonId) -> TeamRank | None:
@@ -498,7 +503,7 @@ class RoomRoster:
     def tips_in(self, ending: RoomStatement) -> dict[AuthorKey, list[CutoffTip]]:
         """Return the cutoff tips in a removal or a leave, and in its continuations."""
         tips: dict[AuthorKey, list[CutoffTip]] = {}
-        for part in (ending, *self._continuations_of(ending)):
+        for part in ending.with_continuations(self._with_lapsed):
             for device, listed in part.terms.cutoffs.items():
                 tips.setdefault(AuthorKey(device), []).extend(listed)
         return tips
@@ -518,12 +523,38 @@ class RoomRoster:
         """Yield the statements that another node needs to rebuild this member list."""
         counting = (self.statements[id] for id in self.roster.counting)
         for statement in (*counting, *self.leaves.values()):
-            yield statement
-            yield from self._continuations_of(statement)
+            yield from statement.with_continuations(self._with_lapsed)
 
-    def _continuations_of(self, ending: RoomStatement) -> list[RoomStatement]:
-        known = self._with_lapsed
-        return [known[id] for id in ending.terms.continuations if id in known]
+    def _find_members(self) -> None:
+        for person, grant in self.decisions.items():
+            devices = () if self._ending_of(grant) else grant.devices(self._people)
+            if devices:
+                self.members[person] = grant
+                self.readers.update(devices)
+
+    def _grants_for(self, device: AuthorKey) -> list[RoomStatement]:
+        """Return the grants of roles to the people on a device, oldest first."""
+        signers = self.roster.team.signers or {}
+        grants = [
+            item
+            for item in self.statements.values()
+            if item.gives_role and device in signers.get(item.person, ())
+        ]
+        return sorted(grants, key=lambda item: (item.terms.hlc, item.id))
+
+    def _invitations_with_history(self, signer: AuthorKey) -> list[RoomStatement]:
+        invitations = (
+            self.statements.get(grant.invitation, grant)
+            for grant in self.members.values()
+        )
+        return [
+            item
+            for item in invitations
+            if item.terms.shares_history
+            and item.signed.signer == signer
+            and item.person in self.members
+            and self._is_current(self._authority_of(item))
+        ]
 
     def _cutoffs_of(self, ending: RoomStatement) -> dict[FeedId, tuple[Anchor, ...]]:
         if ending.id not in self._cutoffs:
@@ -620,6 +651,25 @@ class RoomRoster:
                     seen.add(id)
                     pending.append(self.statements[id])
         return removals
+
+
+def _first_leaves(
+    statements: Iterable[RoomStatement],
+) -> dict[MembershipId, RoomStatement]:
+    """Return each membership's first leave. A later one could list later messages."""
+    leaves: dict[MembershipId, RoomStatement] = {}
+    for item in statements:
+        if item.terms.is_leave and not item.terms.is_continuation:
+            leaves.setdefault(item.membership, item)
+    return leaves
+
+
+def _past_admins(statements: Iterable[RoomStatement]) -> set[PersonId]:
+    return {
+        item.person
+        for item in statements
+        if item.gives_role and item.grant.role is not TeamRank.MEMBER
+    }
 
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:

@@ -30,8 +30,8 @@ from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.shared_items import write_room_keys
 from gossipchat.chat.state import ChatState
+from gossipchat.errors import RefusedError
 from gossipchat.identity.encryption_keys import Readers
-from gossipchat.types import RoomName
 
 
 class RoomSharing:
@@ -66,24 +66,26 @@ class RoomSharing:
     def is_idle(self) -> bool:
         """Whether every key on disk has been sent to all who need it."""
         is_busy = self._request is not None or self._unchecked
-        return not (is_busy or self._rooms.is_loading or self._rooms.has_changes)
+        return not is_busy and not self._rooms.is_checking
 
-    def check(self, name: RoomName) -> list[Effect]:
+    def check(self, room: KnownRoom) -> list[Effect]:
         """Look for keys to send in a room. Call this whenever the room changes."""
-        room = self._rooms.by_name.get(name)
-        return [] if room is None else self._check_later(room)
+        if next(self._unserved(room), None) is None:
+            return []
+        self._unchecked[room.id] = None
+        return self._state.call_later(SEND_DELAY, self._advance)
 
     def handle_persisted(self, write: Persist) -> list[Effect]:
-        """Look for recipients of the keys in a write, and continue after our own."""
+        """Note who may need the keys in a write, and continue after our own write."""
         result: list[Effect] = []
         for stored in write.batches:
             for record in stored.records:
                 if record.kind == EntryKind.ROOM_KEY:
                     room_key = msgpack.decode(record.body, type=RoomKey)
-                    result += self._notice_key(room_key.room, room_key.hlc)
+                    self._notice_key(room_key.room, room_key.hlc)
             if not write.is_local:
                 for shared in stored.room_keys:
-                    result += self._notice_key(shared.room, hlc=0)
+                    self._notice_key(shared.room, hlc=0)
             elif any(e.kind == EntryKind.ROOM_HISTORY for e in stored.batch.entries()):
                 result += self._continue(after=self._resume_after)
         return result
@@ -111,24 +113,23 @@ class RoomSharing:
         ]
         return self._append([*copies, entry])
 
-    def _notice_key(self, room_id: bytes, hlc: int) -> list[Effect]:
-        room = self._rooms.get(room_id)
-        if room is None:
-            return []
-        room.served = {each for each in room.served if not each.needs_late_key(hlc)}
-        return self._check_later(room)
+    def _notice_key(self, room_id: bytes, hlc: int) -> None:
+        room = self._rooms.cache.get(room_id)
+        if room is not None:
+            room.served = {each for each in room.served if not each.needs_late_key(hlc)}
 
-    def _check_later(self, room: KnownRoom) -> list[Effect]:
-        if next(self._unserved(room), None) is None:
-            return []
-        self._unchecked[room.id] = None
-        return self._state.call_later(SEND_DELAY, self._advance)
+    def _load(self, room_id: bytes) -> KnownRoom | None:
+        try:
+            return self._rooms.get(room_id)
+        except RefusedError:
+            self._rooms.repeat_checks()
+            return None
 
     def _advance(self) -> list[Effect]:
         """Start the next transfer, unless one is in progress."""
         while self._request is None and self._unchecked:
             room_id = next(iter(self._unchecked))
-            room = self._rooms.get(room_id)
+            room = self._load(room_id)
             recipient = None if room is None else next(self._unserved(room), None)
             del self._unchecked[room_id]
             if room is not None and recipient is not None:
@@ -163,10 +164,9 @@ class RoomSharing:
 
     def _is_still_wanted(self, request: FindRoomKeys) -> bool:
         """Return whether the recipient is unchanged since the store began its step."""
-        room = self._rooms.get(request.room)
+        room = self._load(request.room)
         if room is None:
             return False
-        self._rooms.refresh(room)
         if request.recipient in self._recipients(room):
             return True
         room.served.discard(request.recipient)
@@ -187,8 +187,8 @@ class RoomSharing:
         return (each for each in self._recipients(room) if each not in room.served)
 
     def _recipients(self, room: KnownRoom) -> Iterator[KeyRecipient]:
-        if room.is_loading:
-            return  # A removal may still be on disk only.
+        if room.overflowing_operators:
+            return  # A removal may be among the statements that were not loaded.
         yield from self._own_devices(room)
         yield from self._invitees(room)
 

@@ -188,12 +188,9 @@ class TypingHints:
         if hint.recipient is not None:
             return DirectConversation.between(hint.person, hint.recipient)
         if hint.private_room is not None:
-            for name, known in self._rooms.by_name.items():
-                if known.id == hint.private_room:
-                    # Room membership is not checked here. ``PersonView`` checks it for
-                    # each reader.
-                    return PrivateRoom(name)
-            return None
+            # ``PersonView`` checks room membership for each reader.
+            summary = self._rooms.summary_of(hint.private_room)
+            return None if summary is None else PrivateRoom(summary.name)
         presence = self._presence.get(hint.person)
         for name in presence.rooms if presence else ():
             if name == hint.public_room:

@@ -321,7 +321,6 @@ class Driver:
             chat.Reveal: self._reveal,
             chat.ApplyRemoval: self._apply_removal,
             chat.Reread: self._reread,
-            chat.LoadRoom: self._load_room,
             chat.FindRoomKeys: self._find_room_keys,
             chat.FindUnsharedKeys: self._find_unshared_keys,
             chat.OpenMessages: self._open_messages,
@@ -499,10 +498,6 @@ class Driver:
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), failed=True)
         self._store.reread(request, partial(self._feed_result, on_error=failed))
-
-    def _load_room(self, request: chat.LoadRoom) -> None:
-        failed = chat.RoomLoaded(failed=True)
-        self._store.load_room(request, partial(self._feed_result, on_error=failed))
 
     def _find_room_keys(self, request: chat.FindRoomKeys) -> None:
         failed = chat.RoomKeysFound(failed=True)

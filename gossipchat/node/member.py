@@ -944,11 +944,6 @@ class RunningMember:
             )
         if self.store.refusal:
             yield f"incoming messages are paused, because {self.store.refusal}"
-        if self.peer.chat.private_rooms.unloaded:
-            yield (
-                "a private room has had too many membership changes to fit in memory,"
-                " so its messages cannot be read or sent; recreate the room"
-            )
         yield from refusal_warnings(
             self._refused_authors(is_admitted=True), self._name_author
         )

@@ -155,8 +155,8 @@ class RoomService:
         counts: dict[Room, int] = {
             PublicRoom(name): size for name, size in chat.presence.room_sizes().items()
         }
-        for name, known in chat.private_rooms.by_name.items():
-            counts[PrivateRoom(name)] = len(known.roster.members)
+        for name, summary in chat.private_rooms.by_name.items():
+            counts[PrivateRoom(name)] = len(summary.members)
         return counts
 
     # --- Changing private rooms -------------------------------------------------------
@@ -183,8 +183,8 @@ class RoomService:
                 f"you already have a room named {namesake.room.name}; choose a"
                 " different name"
             )
-        known_rooms = self._member.peer.chat.private_rooms.by_name
-        if not allow_suffix and new_private_room_name(name) in known_rooms:
+        rooms = self._member.peer.chat.private_rooms
+        if not allow_suffix and rooms.is_name_taken(new_private_room_name(name)):
             raise RefusedError(
                 f"the name {name} is taken; ask for an invite, or choose another name"
             )
@@ -250,7 +250,8 @@ class RoomService:
         request = events.CreateRoomRequest(
             request_id=object(), sender=person, name=name
         )
-        return self._access.room_created_by(await self._member.driver.request(request))
+        first_entry = await self._member.driver.request(request)
+        return self._member.peer.chat.private_rooms.room_created_by(first_entry)
 
     def _check_movable(
         self, person: PersonId, room: PrivateRoom, invitees: Iterable[PersonId]

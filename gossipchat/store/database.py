@@ -98,6 +98,9 @@ IS_ROOM_KEY = f"kind = '{EntryKind.ROOM_KEY}'"
 """An SQL condition on ``room_records`` for the keys with which messages are
 encrypted."""
 
+AFFECTS_MEMBERS = "tag IS NULL AND grant_id IS NOT NULL"
+"""An SQL condition on ``room_records`` for statements and for readable snapshots."""
+
 _DEVICE_BYTES = 32
 
 # Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
@@ -304,24 +307,35 @@ SCHEMA = f"""
         epoch INTEGER NOT NULL,  -- the signed epoch, even in a branch
         seq INTEGER NOT NULL,
         kind TEXT NOT NULL,
-        room BLOB,
-        grant_id BLOB,  -- the `by` of a key or a snapshot
-        key_hash BLOB,  -- the `sum` of its envelope
+        room BLOB NOT NULL,
+        -- The `by` of a key, the authority of a statement, or NO_GRANT. It is NULL for
+        -- a snapshot that this node cannot decrypt.
+        grant_id BLOB,
+        key_hash BLOB NOT NULL,  -- the `sum` of an envelope, or the ID of a statement
         tag BLOB,  -- of a key
-        creator BLOB,  -- the device that created a key
+        creator BLOB NOT NULL,  -- the device that created a key or signed a statement
         is_copy INTEGER NOT NULL DEFAULT 0,  -- whether a key has `copy_of`
         is_replaced INTEGER NOT NULL DEFAULT 0,  -- whether its creator has a later key
         body BLOB NOT NULL
     ) STRICT;
     CREATE INDEX records_by_room ON room_records (room);
-    CREATE INDEX current_records ON room_records (room) WHERE NOT is_replaced;
-    CREATE INDEX snapshots ON room_records (room)
-        WHERE kind = '{EntryKind.ROOM_SNAPSHOT}';
+    CREATE INDEX current_records ON room_records (room, kind, grant_id, creator)
+        WHERE NOT is_replaced;
+    CREATE INDEX changes_by_author ON room_records (author, room)
+        WHERE {AFFECTS_MEMBERS};
     CREATE INDEX keys_by_sender ON room_records (room, grant_id, creator, is_replaced)
         WHERE {IS_ROOM_KEY};
     CREATE INDEX keys_by_tag ON room_records (tag, creator, is_copy)
         WHERE tag IS NOT NULL;
-    CREATE INDEX keys_by_hash ON room_records (key_hash) WHERE key_hash IS NOT NULL;
+    CREATE INDEX keys_by_hash ON room_records (key_hash);
+
+    -- The private rooms for which this node has been sent a snapshot.
+    CREATE TABLE private_rooms (
+        id BLOB NOT NULL UNIQUE,
+        changed INTEGER NOT NULL UNIQUE,  -- the number of the room's latest change
+        summary BLOB  -- as MessagePack, or NULL if no local person may read the room
+    ) STRICT;
+    CREATE INDEX readable_rooms ON private_rooms (id) WHERE summary IS NOT NULL;
 
     -- One row per encrypted message of a private room. For this table and the next
     -- three, see room_keys.
@@ -470,6 +484,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``suspended``: the IDs of the credentials that came with the copy and may have
       been revoked since, separated by spaces.
     - ``alarms``: how often a changed marker file has ended the local feed.
+    - ``rooms``: how far chat has checked the private rooms, as MessagePack.
     - ``damaged``: set when corruption is found, so that the next start repairs it.
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unerased``: set while deleted text may still be present in the files.

@@ -21,9 +21,8 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
-from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.private_rooms import RECORD_KINDS
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.platforms import move_file
@@ -39,6 +38,7 @@ from gossipchat.store.database import (
     set_mark,
 )
 from gossipchat.store.erasure import read_deletions, write_deletions
+from gossipchat.store.room_records import read_room_records
 from gossipchat.types import AuthorKey
 
 SALVAGE_STEP_BYTES = 32 * 1024
@@ -236,20 +236,16 @@ def _recover_room_records(old: sqlite3.Connection) -> Iterator[RoomRecord]:
 
     These records must be restored before the batches are salvaged. Retention may have
     deleted their batches, and until a removal is restored, the node would encrypt
-    messages for the removed member. A membership change is checked against its
+    messages for the removed member. Storing a membership change checks its
     signature. A key needs no check, because a corrupt key simply fails to decrypt
     anything.
     """
-    for record in tables.read_room_records(old):
+    for record in read_room_records(old):
         author, epoch, seq = record.id
         column_types = [type(value) for value in (author, epoch, seq, record.body)]
         if column_types != [bytes, int, int, bytes] or seq < 1:
             continue
-        if record.kind == EntryKind.ROOM_CHANGE:
-            change = try_decode(record.body, RoomChange)
-            if change is not None and RoomStatement.parse(change) is not None:
-                yield record
-        elif record.kind in (EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT):
+        if record.kind in RECORD_KINDS:
             yield record
 
 

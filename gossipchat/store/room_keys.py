@@ -11,7 +11,7 @@ All functions must be called inside a transaction.
 """
 
 import sqlite3
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from functools import cache, lru_cache, partial
 from typing import NamedTuple
@@ -21,6 +21,9 @@ from msgspec import msgpack
 from gossipchat.chat.encryption import KeyId, MessageCipher, RoomKey
 from gossipchat.chat.entries import EntryKind, try_decode
 from gossipchat.chat.events import (
+    NO_GRANT,
+    ChangedRoom,
+    CheckedRoom,
     FindRoomKeys,
     KeyOwner,
     Reread,
@@ -38,12 +41,15 @@ from gossipchat.log.chains import Anchor, ChainTrace, trace_chains
 from gossipchat.store.database import (
     IS_ROOM_KEY,
     fetch_value,
+    get_mark,
     pack_devices,
+    set_mark,
     to_signed,
     to_unsigned,
     unpack_devices,
 )
 from gossipchat.store.feeds import read_batch, read_branches, read_tip
+from gossipchat.store.room_records import add_room, is_addressed_to_us, number_change
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 MAX_REREAD_MESSAGES = 256
@@ -82,6 +88,14 @@ class RereadStep(NamedTuple):
     """The messages, each with the row ID of its feed."""
     ciphers: tuple[MessageCipher, ...]
     has_more: bool
+    needed_room: bytes | None
+
+
+class _RoomNotLoadedError(Exception):
+    """A due message belongs to a room that chat has to load first."""
+
+    def __init__(self, room: bytes) -> None:
+        self.room = room
 
 
 class _OpenKey(NamedTuple):
@@ -105,37 +119,59 @@ class RoomKeyTables:
 
     def add(
         self, batches: Sequence[NewBatch], *, is_local: bool
-    ) -> tuple[bool, tuple[bytes, ...]]:
+    ) -> tuple[bool, tuple[ChangedRoom, ...]]:
         """
         Index the encrypted messages of new batches, and store the keys that they share.
 
         The batches and their room records must have been written already.
 
         Returns:
-            Whether any message has become due, and the IDs of the rooms that have a
-            snapshot which a shared key has made readable.
+            Whether any message has become due, and the rooms that chat has to check.
         """
         due_count = self._index_messages(batches) + self._retry_unproven(batches)
-        unlocked = []
+        with_keys: list[bytes] = []
+        with_changes: list[bytes | None] = []
         for stored, _ in batches:
             for record in stored.records:
-                if record.kind == EntryKind.ROOM_CHANGE:
-                    if is_local:
-                        self._notice_invitation(record)
+                if record.kind != EntryKind.ROOM_KEY:
+                    with_changes.append(self._add_change(record, is_local=is_local))
                     continue
                 room_key = msgpack.decode(record.body, type=RoomKey)
-                if record.kind == EntryKind.ROOM_KEY:
-                    due_count += self._retry_waiting(room_key.tag)
-                elif self._secret(room_key.room, room_key.envelope.sum)[0]:
-                    unlocked.append(room_key.room)
+                due_count += self._retry_waiting(room_key.tag)
+                with_keys.append(room_key.room)
             for shared in stored.room_keys:
                 new = self._add_secrets(stored.batch.feed.author, shared)
                 # This node could already use the keys that it has sent itself.
                 for key_hash in () if is_local else new:
                     due_count += self._apply_secret(shared.room, key_hash)
-                    if self._opens_snapshot(shared.room, key_hash):
-                        unlocked.append(shared.room)
-        return due_count > 0, tuple(dict.fromkeys(unlocked))
+                    with_keys.append(shared.room)
+                    if self._unlock_snapshot(shared.room, key_hash):
+                        with_changes.append(shared.room)
+        has_only_keys = dict.fromkeys(with_keys, True)
+        has_only_keys |= dict.fromkeys(filter(None, with_changes), False)
+        return due_count > 0, tuple(self._number_changes(has_only_keys))
+
+    def _add_change(self, record: RoomRecord, *, is_local: bool) -> bytes | None:
+        """Return the room whose members a statement or snapshot may affect, if any."""
+        if record.kind == EntryKind.ROOM_CHANGE:
+            change = try_decode(record.body, RoomChange)
+            if change is not None and is_local:
+                self._notice_invitation(change)
+            return None if change is None else change.room
+        snapshot = msgpack.decode(record.body, type=RoomKey)
+        room = snapshot.room
+        key_hash = snapshot.envelope.sum
+        if is_addressed_to_us(snapshot):
+            add_room(self._database, room)
+            return room
+        secret, _ = self._secret(room, key_hash)
+        return room if secret and self._unlock_snapshot(room, key_hash) else None
+
+    def _number_changes(self, rooms: dict[bytes, bool]) -> Iterator[ChangedRoom]:
+        for id, has_only_keys in rooms.items():
+            number = number_change(self._database, id)
+            if number is not None:
+                yield ChangedRoom(id=id, number=number, has_only_keys=has_only_keys)
 
     def retry_batch(self, n: int, count: int) -> None:
         """Mark the undecoded messages of a batch that has been repaired as due."""
@@ -266,19 +302,26 @@ class RoomKeyTables:
         )
         return sum(self._retry_waiting(tag) for _, tag in rows)
 
-    def _opens_snapshot(self, room: bytes, key_hash: bytes) -> bool:
-        query = (
-            "SELECT 1 FROM room_records WHERE key_hash = ? AND +room = ?"
-            f" AND +kind = '{EntryKind.ROOM_SNAPSHOT}'"
+    def _unlock_snapshot(self, room: bytes, key_hash: bytes) -> bool:
+        """Mark the snapshot that a shared key opens as readable, if there is one."""
+        unlocked = self._database.execute(
+            "UPDATE room_records SET grant_id = ? WHERE key_hash = ? AND +room = ?"
+            f" AND +kind = '{EntryKind.ROOM_SNAPSHOT}' AND grant_id IS NULL",
+            (NO_GRANT, key_hash, room),
         )
-        return bool(fetch_value(self._database, query, key_hash, room))
+        if unlocked.rowcount:
+            add_room(self._database, room)
+        return unlocked.rowcount > 0
 
     # --- Decrypting stored messages ---------------------------------------------------
 
     def reread(self, request: Reread) -> RereadStep:
-        """Record the senders' standings, and decrypt the next few due messages."""
-        for sender, digest in request.standings:
-            self._set_standing(sender, digest)
+        """Save the results of checking rooms, and decrypt the next due messages."""
+        for room in request.checked_rooms:
+            self._save_check(room)
+        checked = msgpack.encode(request.checked)
+        if checked != get_mark(self._database, "rooms"):
+            set_mark(self._database, "rooms", checked)
         due = self._database.execute(
             f"SELECT n FROM room_messages WHERE state = {_State.DUE}"
             " ORDER BY n LIMIT ?",
@@ -288,8 +331,13 @@ class RoomKeyTables:
         messages = []
         states = []
         size = 0
+        needed_room = None
         for (n,) in due[:MAX_REREAD_MESSAGES]:
-            found = reader.read(n)
+            try:
+                found = reader.read(n)
+            except _RoomNotLoadedError as exc:
+                needed_room = exc.room
+                break
             states.append((int(_State.DECODED if found else _State.WAITING), n))
             if found:
                 messages.append(found)
@@ -300,8 +348,27 @@ class RoomKeyTables:
             "UPDATE room_messages SET state = ? WHERE n = ?", states
         )
         return RereadStep(
-            messages=messages, ciphers=reader.ciphers, has_more=len(states) < len(due)
+            messages=messages,
+            ciphers=reader.ciphers,
+            has_more=len(states) < len(due),
+            needed_room=needed_room,
         )
+
+    def _save_check(self, room: CheckedRoom) -> None:
+        summary = None if room.summary is None else msgpack.encode(room.summary)
+        self._database.execute(
+            "UPDATE private_rooms SET summary = ?1 WHERE id = ?2 AND summary IS NOT ?1",
+            (summary, room.id),
+        )
+        for sender, owner in room.owners.items():
+            self._set_standing(sender, owner.digest())
+        if not room.has_all_senders:
+            return
+        query = "SELECT room, grant_id, author FROM room_senders WHERE room = ?"
+        for row in self._database.execute(query, (room.id,)).fetchall():
+            sender = RoomSender._make(row)
+            if sender not in room.owners:
+                self._set_standing(sender, digest=b"")
 
     def _set_standing(self, sender: RoomSender, digest: bytes) -> None:
         changed = self._database.execute(
@@ -327,7 +394,9 @@ class RoomKeyTables:
         if room_key is None:
             return None
         sender = RoomSender(room=room_key.room, grant=room_key.by, author=author)
-        owner = request.owner_of(sender)
+        if sender.room not in request.owners:
+            raise _RoomNotLoadedError(sender.room)
+        owner = request.owners[sender.room](sender)
         if owner is None:
             # Without its row, the sender's messages become due when chat next reports
             # a standing, even if that is the same as before.
@@ -384,15 +453,14 @@ class RoomKeyTables:
             is_finished=not keys and count < MAX_SCANNED_RECORDS,
         )
 
-    def _notice_invitation(self, record: RoomRecord) -> None:
+    def _notice_invitation(self, change: RoomChange) -> None:
         """
         Begin a transfer if a local record is an invitation with history.
 
         No transfer begins for an invitation that this node only fetches, as it does
         after a reinstall. It may not have fetched the invitee's removal yet.
         """
-        change = msgpack.decode(record.body, type=RoomChange)
-        statement = None if change.is_copy else RoomStatement.parse(change)
+        statement = None if change.is_copy else RoomStatement.load(change)
         if statement is not None and statement.terms.shares_history:
             self._begin_sharing(change.room, statement.id)
 
@@ -447,12 +515,6 @@ class RoomKeyTables:
         )
         query = "SELECT 1 FROM room_messages WHERE tag = ? LIMIT 1"
         return not is_stored and bool(fetch_value(self._database, query, room_key.tag))
-
-
-def has_key(database: sqlite3.Connection, tag: bytes, creator: AuthorKey) -> bool:
-    """Return whether a room key, or a copy of it, is stored."""
-    query = "SELECT 1 FROM room_records WHERE tag = ? AND creator = ? LIMIT 1"
-    return bool(fetch_value(database, query, tag, creator))
 
 
 def has_due_messages(database: sqlite3.Connection) -> bool:

@@ -44,7 +44,11 @@ from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import NEWEST_FIRST
 from gossipchat.store.room_keys import has_due_messages
-from gossipchat.store.room_records import read_private_rooms
+from gossipchat.store.room_records import (
+    RoomRecords,
+    read_rooms_checked,
+    read_summaries,
+)
 from gossipchat.store.rules import read_rules
 from gossipchat.types import AuthorKey, FeedId
 
@@ -114,7 +118,6 @@ def read_state(
     highest_hlc, highest_local_hlc = _highest_hlcs(database, wall_ms, local_author)
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
-    private_rooms, loaded = read_private_rooms(database, local_author)
     feeds = {feed.id: feed for feed in read_feeds(database)}
     return StoredState(
         feeds=feeds,
@@ -133,9 +136,9 @@ def read_state(
         next_due_ms=tables.next_due_ms(database),
         has_held_replies=has_held_replies(database),
         rules=read_rules(database),
-        private_rooms=private_rooms,
-        records=loaded.records,
-        secrets=loaded.secrets,
+        private_rooms=read_summaries(database),
+        room_source=RoomRecords(database),
+        rooms_checked=read_rooms_checked(database),
         room_names=tuple(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),

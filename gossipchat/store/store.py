@@ -54,7 +54,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
-from gossipchat.store.room_records import load_room
+from gossipchat.store.room_records import RoomRecords
 from gossipchat.store.search import INDEX_STEP
 from gossipchat.store.size_limit import SizeLimit
 from gossipchat.store.startup import StoredState
@@ -256,6 +256,7 @@ class Store:
         try:
             state = self._open_or_replace(wall_ms, local_author)
             self.reader = Reader(database.connect(self.path, mode="ro"), self.path)
+            self._chat_connection = database.connect(self.path, mode="ro")
             # Closing this before the connections would release their POSIX locks.
             file = self._open_files.enter_context(self.path.open("r+b", 0))
             self._checkpointer = Checkpointer(self.path, file.fileno())
@@ -271,7 +272,8 @@ class Store:
         self._start_thread("store-writer", self._run_writer)
         self._start_thread("store-reader", self._run_reader)
         self._start_thread("store-checkpointer", self._run_checkpointer)
-        return state
+        rooms = RoomRecords(self._chat_connection, self._diagnose_read_error)
+        return replace(state, room_source=rooms)
 
     def close(self) -> None:
         """Finish all queued jobs, stop the threads and checkpoint. This blocks."""
@@ -292,6 +294,7 @@ class Store:
             if self._checkpointer.truncate(self._connection):
                 startup.record_clean_shutdown(self._connection, self._last_n)
         self.reader.database.close()
+        self._chat_connection.close()
         self._checkpointer.close()
         self._connection.close()
         self._open_files.close()
@@ -418,12 +421,6 @@ class Store:
         See ``LogTables.reread``.
         """
         self._queue_write(lambda: self._tables.reread(request), done)
-
-    def load_room(
-        self, request: events.LoadRoom, done: Callback[events.RoomLoaded]
-    ) -> None:
-        """Read a page of a private room's records, after all earlier writes."""
-        self._queue_write(lambda: load_room(self._connection, request), done)
 
     def find_room_keys(
         self, request: events.FindRoomKeys, done: Callback[events.RoomKeysFound]

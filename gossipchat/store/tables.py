@@ -13,7 +13,6 @@ import sqlite3
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from functools import lru_cache
-from hashlib import sha256
 from itertools import chain
 from typing import NamedTuple, TypeVar
 
@@ -23,8 +22,7 @@ from msgspec.structs import replace
 from gossipchat.chat import events
 from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.deletions import erased_arrivals
-from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.chat.entries import try_decode
 from gossipchat.chat.events import (
     Persist,
     RememberRoom,
@@ -32,8 +30,6 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.private_rooms import room_of
-from gossipchat.chat.room_roster import RoomChange
 from gossipchat.chat.rules import RULE_KINDS, RoomRule
 from gossipchat.chat.spans import Spans, plain_text
 from gossipchat.effects import Rename
@@ -51,7 +47,6 @@ from gossipchat.store.accounting import (
 )
 from gossipchat.store.branches import has_other_entry, move_entries
 from gossipchat.store.database import (
-    IS_ROOM_KEY,
     fetch_value,
     pack_reference,
     set_mark,
@@ -72,14 +67,15 @@ from gossipchat.store.local_feed import record_local_end
 from gossipchat.store.people import write_people
 from gossipchat.store.retention import Retention
 from gossipchat.store.revocations import write_revocations
-from gossipchat.store.room_keys import NewBatch, RoomKeyTables, has_key
+from gossipchat.store.room_keys import NewBatch, RoomKeyTables
+from gossipchat.store.room_records import add_room, write_record
 from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
 )
 from gossipchat.store.rules import hide_old_rules, read_rules
 from gossipchat.store.search import split_words
-from gossipchat.types import AuthorKey, EntryId, FeedId, Reference
+from gossipchat.types import AuthorKey, FeedId, Reference
 
 WAL_BYTES_PER_ROW = 1_500
 """Estimated growth of the write-ahead log (WAL) for each entry that is written."""
@@ -271,7 +267,7 @@ class LogTables:
         has_due_replies = self._wake_replies(chain(shown, placeholders))
         if request.is_local and batches:
             record_local_end(self.database, batches[-1].batch, request.arrived_ms)
-        has_due_room_messages, unlocked_rooms = self.room_keys.add(
+        has_due_room_messages, changed_rooms = self.room_keys.add(
             new_batches, is_local=request.is_local
         )
         return events.Persisted(
@@ -281,7 +277,7 @@ class LogTables:
             erased=erased_arrivals(batches, first_n),
             has_new_keys=has_new_keys,
             has_due_room_messages=has_due_room_messages,
-            unlocked_rooms=unlocked_rooms,
+            changed_rooms=changed_rooms,
             held=held,
             late=late,
             has_due_replies=has_due_replies,
@@ -536,6 +532,7 @@ class LogTables:
             messages=shown,
             ciphers=step.ciphers,
             has_more=step.has_more,
+            needed_room=step.needed_room,
             rules=tuple(
                 (room, read_rules(self.database, [room.name])) for room in rooms
             ),
@@ -843,6 +840,9 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
                 "REPLACE INTO facts VALUES (?, ?, ?)",
                 (FACT_KINDS[type(fact)], column, encoded),
             )
+            if isinstance(fact, RememberRoom):
+                # A repair restores the room's name, but perhaps not its snapshots.
+                add_room(database, fact.id)
         case ForgetMember(name):
             database.execute(
                 "DELETE FROM facts WHERE kind = 'member' AND key = ?", (ascii(name),)
@@ -852,61 +852,7 @@ def write_fact(database: sqlite3.Connection, fact: Fact | RoomRecord) -> None:
         case PersistReplicas() | PersistEviction():
             write_file_fact(database, fact)
         case RoomRecord():
-            _write_room_record(database, fact)
-
-
-def _write_room_record(database: sqlite3.Connection, record: RoomRecord) -> None:
-    author, epoch, seq = record.id
-    is_change = record.kind == EntryKind.ROOM_CHANGE
-    change = try_decode(record.body, RoomChange) if is_change else None
-    # An author republishes a copy of a change whenever retention deletes it, so only
-    # the latest copy is stored. An original is stored under its entry ID, which decides
-    # whether it still counts after its author's removal from the team.
-    place = author.hex() if change and change.is_copy else record.id
-    digest = sha256(f"{place} {record.kind} ".encode() + record.body).digest()
-    room_key = None if is_change else try_decode(record.body, RoomKey)
-    columns = {
-        "hash": digest,
-        "author": author,
-        "epoch": to_signed(epoch),
-        "seq": seq,
-        "kind": record.kind,
-        "room": room_of(record),
-        "grant": None if room_key is None else room_key.by,
-        "key_hash": None if room_key is None else room_key.envelope.sum,
-        "tag": None,
-        "creator": None,
-        "is_copy": False,
-        "body": record.body,
-    }
-    if room_key is not None and record.kind == EntryKind.ROOM_KEY:
-        creator = room_key.creator(author)
-        is_copy = room_key.copy_of is not None
-        if is_copy and has_key(database, room_key.tag, creator):
-            return
-        columns["tag"] = room_key.tag
-        columns["creator"] = creator
-        columns["is_copy"] = is_copy
-        # A copy must not replace an original, which shows that its creator has joined.
-        database.execute(
-            f"UPDATE room_records SET is_replaced = 1 WHERE {IS_ROOM_KEY}"
-            " AND room = :room AND grant_id = :grant AND creator = :creator"
-            " AND is_replaced = 0 AND is_copy >= :is_copy",
-            columns,
-        )
-    database.execute(
-        """
-        INSERT INTO room_records
-            (hash, author, epoch, seq, kind, room, grant_id, key_hash, tag, creator,
-            is_copy, body)
-        VALUES (
-            :hash, :author, :epoch, :seq, :kind, :room, :grant, :key_hash, :tag,
-            :creator, :is_copy, :body
-        )
-        ON CONFLICT DO UPDATE SET epoch = :epoch, seq = :seq, is_replaced = 0
-        """,
-        columns,
-    )
+            write_record(database, fact)
 
 
 def trim_members(database: sqlite3.Connection, max_bytes: int) -> None:
@@ -945,13 +891,3 @@ def read_facts(database: sqlite3.Connection, fact_type: type[FactT]) -> Iterator
     )
     for (encoded,) in rows:
         yield convert(json.loads(encoded), fact_type)
-
-
-def read_room_records(database: sqlite3.Connection) -> Iterator[RoomRecord]:
-    """Yield the membership changes and keys of private rooms in order of arrival."""
-    rows = database.execute(
-        "SELECT author, epoch, seq, kind, body FROM room_records ORDER BY rowid"
-    )
-    for author, epoch, seq, kind, body in rows:
-        entry_id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
-        yield RoomRecord(id=entry_id, kind=kind, body=body)

@@ -16,7 +16,6 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import ParentState
-from gossipchat.chat.room_actions import MAX_LOCAL_CHANGE_BYTES
 from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.api import PersonView
@@ -155,19 +154,17 @@ def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     assert shared.texts_for(shared.eve) == {"new word"}
 
 
-def test_account_cannot_avoid_a_kick_by_using_up_the_nodes_quota_of_room_changes() -> (
-    None
-):
+def test_account_that_has_filled_the_node_with_rooms_cannot_create_more() -> None:
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
     own_room = shared.wait(shared.eve.create_private_room("&mine"))
     # This stands for thousands of rooms that Eve has created and left.
-    shared.node.peer.chat.private_rooms.local_change_bytes = MAX_LOCAL_CHANGE_BYTES
+    memory = shared.node.peer.chat.private_rooms.memory
+    memory.limit = 2 * memory.used
 
-    with pytest.raises(RefusedError, match="limit on membership changes"):
+    with pytest.raises(RefusedError, match="too many rooms"):
         shared.wait(shared.eve.create_private_room("&more"))
-    with pytest.raises(RefusedError, match="limit on membership changes"):
-        shared.wait(shared.eve.leave_private_room(own_room))
+    shared.wait(shared.eve.leave_private_room(own_room))
     shared.wait(shared.alice.send(shared.room, Kick(person=shared.eve.id)))
 
     assert not shared.eve.can_read(shared.room)

@@ -79,7 +79,6 @@ class MockedNode(ChatNode):
             feed_limit_used=0,
             own_allowance_used=0,
         )
-        self.peer.chat.private_rooms.unloaded = ()
         self.peer.membership.state.members.live_count = 1
         self.peer.routing = MagicMock(is_relayed=False, relay_names=tuple)
         self.peer.chat.presence.validate_session = lambda _, session: session

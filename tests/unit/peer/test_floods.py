@@ -10,6 +10,7 @@ before it could exhaust a node's memory. tests/e2e/hostile floods real processes
 import gc
 import multiprocessing
 import os
+import sqlite3
 import tracemalloc
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -60,6 +61,9 @@ from gossipchat.peer import Peer
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkOpened
 from gossipchat.replication.machine import Replication
+from gossipchat.store.database import SCHEMA
+from gossipchat.store.room_keys import NewBatch, RoomKeyTables
+from gossipchat.store.room_records import RoomRecords, write_record
 from gossipchat.types import (
     Address,
     AuthorKey,
@@ -94,11 +98,13 @@ Flood = Callable[["Target", int], Iterator[object]]
 
 
 class Target:
-    """A node whose disk accepts every write at once and retains nothing."""
+    """A node whose disk accepts every write at once, and retains only room records."""
 
     def __init__(self) -> None:
         author = Author(private_key_of(ME), epoch=1)
         self.key = author.feed.author
+        self._database = sqlite3.connect(":memory:")
+        self._database.executescript(SCHEMA)
         rng = Random(1)
         membership = Membership(local_node(), MembershipConfig(), rng)
         replication = Replication(self.key, ReplicationConfig(), rng, {}, author)
@@ -109,7 +115,7 @@ class Target:
                 author,
                 AuthorIntroduction(ME),
                 ChatConfig(),
-                chat.StoredChat(),
+                chat.StoredChat(room_source=RoomRecords(self._database)),
                 os.urandom,
                 log=replication,
                 encryption_key=encryption_key_for(author.signing_key),
@@ -125,16 +131,25 @@ class Target:
         while waiting:
             for effect in self.peer.handle(waiting.popleft(), Moment(1.0, WALL_MS)):
                 match effect:
-                    case chat.Persist(number):
-                        waiting.append(chat.Persisted(number, first_n=1))
-                    case chat.LoadRoom():
-                        waiting.append(chat.RoomLoaded())
+                    case chat.Persist():
+                        waiting.append(self._persist(effect))
                     case chat.Reread():
                         waiting.append(chat.RereadDone(()))
                     case StartTimer(key, 0):
                         waiting.append(TimerFired(key))
                     case Notify(HandlingFailed(exc=exc)):
                         raise exc
+
+    def _persist(self, write: chat.Persist) -> chat.Persisted:
+        with_records = [stored for stored in write.batches if stored.records]
+        for stored in with_records:
+            for record in stored.records:
+                write_record(self._database, record)
+        self._database.execute("DELETE FROM room_messages")
+        _, changed = RoomKeyTables(self._database).add(
+            [NewBatch(stored, n=1) for stored in with_records], is_local=False
+        )
+        return chat.Persisted(write.number, first_n=1, changed_rooms=changed)
 
     def counted_bytes(self) -> int:
         return sum(usage.used for usage in self.peer.memory_usage())

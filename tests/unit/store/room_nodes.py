@@ -49,7 +49,6 @@ from gossipchat.replication.machine import Replication
 from gossipchat.store import startup
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
-from gossipchat.store.room_records import load_room
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, RoomName
 from simulator.encryption import encryption_key_for
@@ -188,8 +187,6 @@ class Node:
         match item:
             case events.Persist() | events.Reread() | events.Reveal():
                 return self._write(item)
-            case events.LoadRoom():
-                return [load_room(self.database, item)]
             case (
                 events.ApplyRemoval()
                 | events.FindUnsharedKeys()

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from gossipchat.chat.events import LoadRoom
+from gossipchat.chat.events import OpenMessages
 from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
 from tests.privileges import requires_other_users
@@ -187,7 +187,8 @@ def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
         store.put(batch)
     assert store.raw.failure == "cannot write the roster"
     assert store.texts() == []
-    call_and_wait(store.raw.load_room, LoadRoom(room=bytes(32), after=0))
+    only_reads = OpenMessages(read=lambda *_: None, wall_ms=0)
+    call_and_wait(store.raw.open_messages, only_reads)
     assert not store.raw.ok
 
     store.raw.before_commit = lambda: None

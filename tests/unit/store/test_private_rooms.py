@@ -21,26 +21,20 @@ from gossipchat.chat.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.encryption import RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
-from gossipchat.chat.known_room import ADMIN_BYTES, RoomSnapshot
-from gossipchat.chat.private_rooms import (
-    CHECKS_PER_ADMIN,
-    CHECKS_PER_TURN,
-    MAX_ROOM_BYTES,
-    records_in,
-)
-from gossipchat.chat.room_actions import MAX_OPERATOR_CHANGES
+from gossipchat.chat.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
 from gossipchat.chat.room_keys import MAX_BACKFILLED_KEYS
 from gossipchat.chat.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
     MAX_READERS,
+    RATIFIED_PER_STATEMENT,
     RoomStatement,
 )
 from gossipchat.chat.room_view import RoomState
 from gossipchat.chat.search_query import Term
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from gossipchat.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import MAX_FUTURE_MS
@@ -601,11 +595,11 @@ def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> Non
 
 
 @pytest.mark.full
-def test_ten_years_of_one_operators_changes_survive_the_operators_removal() -> None:
+def test_twenty_years_of_one_operators_changes_survive_the_operators_removal() -> None:
     """A room of 200 people replaces a fifth of them every year."""
     ann, bob, cat, dan, _ = family("ann mode +o bob; sync")
     holder = grant_of(bob)
-    devices = [AuthorKey(os.urandom(32)) for _ in range(600)]
+    devices = [AuthorKey(os.urandom(32)) for _ in range(1000)]
     invitations = [invite_stranger(bob, device) for device in devices]
     removals = [
         sign_under(
@@ -618,7 +612,7 @@ def test_ten_years_of_one_operators_changes_survive_the_operators_removal() -> N
                 os.urandom(32): (CutoffTip(2**63, 9999, bytes(32)),) for _ in "abcde"
             },
         )
-        for device, invitation in zip(devices[:400], invitations, strict=False)
+        for device, invitation in zip(devices[:800], invitations, strict=False)
     ]
     for part in batched([*invitations, *removals], 200):
         entries = [backdated(entry_of(statement)) for statement in part]
@@ -628,7 +622,7 @@ def test_ten_years_of_one_operators_changes_survive_the_operators_removal() -> N
 
     assert len(member_ids(dan)) == 202
     assert cat.owner not in member_ids(dan)
-    assert dan.access.known(ROOM).size < MAX_ROOM_BYTES / 4
+    assert not dan.view().not_invited
 
 
 # --- People ---------------------------------------------------------------------------
@@ -898,7 +892,7 @@ def test_operator_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> Non
     holder = bob.access.known(ROOM).roster.members[bob.owner]
     for _ in range(7):
         strangers = [
-            AuthorKey(os.urandom(32)) for _ in range(MAX_OPERATOR_CHANGES // 6)
+            AuthorKey(os.urandom(32)) for _ in range(RATIFIED_PER_STATEMENT // 6)
         ]
         junk = [sign_under(bob.signing_key, holder, key, None) for key in strangers]
         ann.receive([bob.forge(*map(entry_of, junk))])
@@ -907,6 +901,7 @@ def test_operator_cannot_avoid_a_kick_by_flooding_the_room_with_changes() -> Non
     cat.receive(reversed(ann.batches()))
 
     assert ann.members() == cat.members() == "ann cat dan"
+    assert not cat.access.known(ROOM).roster.roster.void
 
 
 def test_membership_change_too_large_to_republish_is_ignored() -> None:
@@ -936,14 +931,15 @@ def test_removed_member_cannot_hide_the_removal_from_new_members() -> None:
 
 
 def test_node_writes_nothing_in_a_room_that_it_has_not_joined() -> None:
-    """Strangers must not be able to use up a node's quota of membership changes."""
+    """Strangers must not be able to make a node write entries by inviting it."""
     ann, _, _, dan, _ = family()
     carl = dan.add_account("carl")
     play("sync; ann invite carl; sync", ann, dan)
 
     dan.remove_account(carl)
 
-    assert not dan.chat.private_rooms.local_change_bytes
+    query = "SELECT 1 FROM room_records WHERE author = ?"
+    assert not dan.database.execute(query, (dan.key,)).fetchall()
 
 
 def test_messages_are_not_sent_to_a_strangers_room_with_the_same_name() -> None:
@@ -966,7 +962,7 @@ def test_member_list_survives_a_database_rebuild(
         body = entry_of(invite_stranger(ann)).body
         ann.database.execute(
             "INSERT INTO room_records SELECT randomblob(9), author, epoch, seq, kind,"
-            " room, NULL, NULL, NULL, NULL, 0, 0, ? FROM room_records LIMIT 1",
+            " room, NULL, key_hash, NULL, creator, 0, 0, ? FROM room_records LIMIT 1",
             (body[:100] + bytes(8) + body[108:],),
         )
     with closing(sqlite3.connect(tmp_path / "db")) as file:
@@ -1026,77 +1022,85 @@ def keys_and_cutoffs(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
 
 
 @pytest.mark.parametrize("attack", [roles_and_removals, keys_and_cutoffs])
-def test_startup_work_grows_linearly_with_the_number_of_changes(
+def test_work_of_loading_a_room_grows_linearly_and_that_of_starting_does_not_grow(
     attack: Callable[[Node, Node, int], list[EntryDraft]],
 ) -> None:
     """Anyone can invite a node to a room and then fill it with thousands of changes."""
     ann, bob, *_ = family("bob join")
-    work = []
+    starts = []
+    loads = []
     for half in (range(70), range(70, 140)):
         drafts = [draft for number in half for draft in attack(ann, bob, number)]
         bob.receive([ann.forge(*drafts)])
-        work.append(count_executed_lines(bob.start))
-    assert work[1] < 2.1 * work[0]
+        starts.append(count_executed_lines(bob.start))
+        loads.append(count_executed_lines(lambda: bob.access.known(ROOM)))
+    assert starts[1] < 1.1 * starts[0]
+    assert loads[0] < loads[1] < 2.1 * loads[0]
 
 
-def test_large_batch_of_membership_changes_is_verified_incrementally() -> None:
-    ann, bob, *_ = family("bob join")
-    known = bob.access.known(ROOM)
-    before = len(known.statements)
-    batch = ann.forge(*(entry_of(invite_stranger(ann)) for _ in range(200)))
+def test_restarted_node_lists_its_rooms_without_loading_them() -> None:
+    ann, bob, *_ = family("ann topic lunch; ann mode +mo bob; sync; bob join; sync")
+    before = (bob.view(), bob.access.rules(ROOM).as_changes())
 
-    bob.chat.private_rooms.add_records(records_in(batch))
-    assert len(known.statements) == before + CHECKS_PER_TURN + CHECKS_PER_ADMIN
+    bob.start()
 
-    bob.receive([batch])
-    assert len(known.statements) == before + 200
+    assert (bob.view(), bob.access.rules(ROOM).as_changes()) == before
+    assert not bob.chat.private_rooms.cache
+    play("ann say hello; sync", ann, bob)
+    assert bob.delivered_texts() == ["hello"]
 
 
-def test_large_room_roster_is_updated_incrementally_but_completed_before_sending() -> (
+def test_loading_a_room_verifies_no_signature() -> None:
+    ann, *_ = family("ann kick bob")
+    ann.start()
+    called = set()
+
+    sys.setprofile(lambda frame, *_: called.add(frame.f_code))
+    try:
+        ann.access.known(ROOM)
+    finally:
+        sys.setprofile(None)
+
+    assert RosterStatement.load.__code__ in called
+    assert RosterStatement.parse.__code__ not in called
+
+
+def test_statement_with_a_wrong_signature_is_ignored() -> None:
+    ann, bob, cat, *_ = family()
+    removal = ann.statement(cat, None)
+    encoded = removal.signed.encoded
+    forged = replace(removal.signed, encoded=encoded[:40] + bytes(8) + encoded[48:])
+
+    bob.receive([bob.forge(entry_of(replace(removal, signed=forged)))])
+
+    assert bob.members() == "ann bob cat"
+
+
+def test_large_room_is_loaded_over_several_turns_but_completely_before_sending() -> (
     None
 ):
     ann, bob, cat, *_ = family("bob say hello; sync")
-    strangers = [AuthorKey(os.urandom(32)) for _ in range(400)]
+    strangers = [AuthorKey(os.urandom(32)) for _ in range(200)]
     removals = [
         sign_under(ann.signing_key, grant_of(ann), key, None) for key in strangers
     ]
-    bob.receive(ann.forge(*map(entry_of, part)) for part in batched(removals, 200))
-    rooms = bob.chat.private_rooms
+    bob.receive([ann.forge(*map(entry_of, removals))])
 
-    rooms.add_records(records_in(ann.forge(ann.change(cat, None))))
-    rooms.apply_changes()
-    assert rooms.has_changes
+    (write,) = bob.begin_writes(ann.forge(ann.change(cat, None)))
+    bob.chat.handle(bob.tables.put(write), effects.Moment(1.0, WALL))
     assert bob.members() == "ann bob cat"
 
     key, _ = bob.encrypted("not for cat")
     envelope = msgpack.decode(key.body, type=RoomKey).envelope
-    assert envelope.readers_among([ann.key, bob.key, cat.key]) == {ann.key, bob.key}
-    assert len(envelope.sealed) == 2
-
-
-def test_flood_of_statements_does_not_delay_the_flooders_removal() -> None:
-    ann, bob, cat, *_ = family("ann kick bob")
-    junk = bob.forge(*(entry_of(invite_stranger(bob)) for _ in range(100)))
-    rooms = cat.chat.private_rooms
-
-    # Both batches arrive in one turn, and nothing is read back from disk.
-    for batch in (junk, ann.batches()[-1]):
-        rooms.add_records(records_in(batch))
-    rooms.apply_changes()
-
-    assert cat.members() == "ann cat"
+    assert envelope.is_for(ann.key)
+    assert not envelope.is_for(cat.key)
 
 
 # --- Memory ---------------------------------------------------------------------------
 
 
-def bytes_in_memory(node: Node) -> int:
-    usages = node.chat.private_rooms.memory_usage()
-    return sum(usage.used for usage in usages if not usage.is_cache)
-
-
 def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
-    """Sign a removal from a private room that takes about 200 kB in memory."""
+    """Sign a removal from a private room that takes about 250 kB in memory."""
     cutoffs = {signer.key: (CutoffTip(1, 1, bytes(32)),) * 800}
     stranger = AuthorKey(os.urandom(32))
     return entry_of(
@@ -1105,29 +1109,54 @@ def bulky_change(signer: Node, holder: RoomStatement) -> EntryDraft:
 
 
 def flood(target: Node, signer: Node, holder: RoomStatement, count: int) -> None:
-    target.receive(signer.forge(bulky_change(signer, holder)) for _ in range(count))
+    changes = [bulky_change(signer, holder) for _ in range(count)]
+    forger = Author(signer.signing_key, next(TICKS))
+    target.receive(
+        forger.compose(list(map(backdated, part))) for part in batched(changes, 7)
+    )
 
 
 def grant_of(node: Node, room: PrivateRoom = ROOM) -> RoomStatement:
     return node.access.known(room).roster.members[node.owner]
 
 
-def test_room_without_local_members_is_not_loaded_into_memory_even_at_startup() -> None:
+def test_answers_do_not_depend_on_which_rooms_are_cached() -> None:
+    nodes = family()
+    ann, bob, cat, dan, _ = nodes
+    for node in nodes:
+        node.chat.private_rooms.cache.limit = 0
+    play("ann found; ann invite bob; ann invite cat; sync", *nodes, room=WORK)
+
+    for step in (
+        "bob say one",
+        "ann kick cat",
+        "ann invite dan history",
+        "bob say two",
+    ):
+        for room in (ROOM, WORK):
+            play(step, *nodes, room=room)
+        sync(*nodes)
+
+    for room in (ROOM, WORK):
+        assert ann.texts(room) == dan.texts(room) == ["one", "two"]
+        assert cat.texts(room) == ["one"]
+    assert len(bob.chat.private_rooms.cache) == 1
+
+
+def test_room_without_local_members_is_not_loaded_into_memory() -> None:
     ann, *_, eve = family()
-    before = bytes_in_memory(ann)
+    before = ann.chat.private_rooms.memory_usage()
     creation = create_room(eve.signing_key, b"nonce")
 
     ann.receive([eve.forge(entry_of(creation), bulky_change(eve, creation))])
-    assert bytes_in_memory(ann) == before
 
-    ann.start()
-    assert bytes_in_memory(ann) == before
+    assert ann.chat.private_rooms.memory_usage() == before
 
 
 def test_node_loads_earlier_kicks_from_disk_when_it_is_invited_to_a_room() -> None:
     nodes = family("ann kick bob; sync")
     ann, *_, dan, _ = nodes
-    assert bytes_in_memory(dan) == 0
+    assert not dan.chat.private_rooms.cache
 
     play("ann invite dan; sync", *nodes)
 
@@ -1145,62 +1174,56 @@ def test_flood_in_a_room_does_not_stop_its_operators_from_removing_members(
     nodes = family("ann invite dan; ann mode +oo bob dan; sync; dan join; sync")
     ann, bob, cat, dan, _ = nodes
     (flooder,) = (node for node in nodes if node.handle == attacker)
-    flood(dan, flooder, grant_of(cat if flooder is cat else bob), count=30)
+    flood(dan, flooder, grant_of(cat if flooder is cat else bob), count=72)
 
     play("sync; ann kick bob; dan kick cat; sync; ann say hello; sync", ann, dan)
     dan.start()
 
     assert dan.members() == "ann dan"
     assert dan.texts() == ["hello"]
-    assert bytes_in_memory(dan) < 1.2 * ADMIN_BYTES
+    assert dan.access.known(ROOM).size < 0.55 * MAX_STATEMENT_BYTES
 
 
-def test_flood_of_invitations_displaces_only_the_flooders_rooms() -> None:
+def test_flood_of_invitations_displaces_nobody_elses_invitation() -> None:
     ann, bob, *_, eve = family()
-    for number in range(6):
-        room = PrivateRoom(RoomName(f"&spam{number}"))
-        play("eve found; eve invite bob", eve, room=room)
-        bob.receive(eve.batches())
-        flooder = Node("eve")
-        flood(bob, flooder, grant_of(eve, room), count=12)
+    rooms = bob.chat.private_rooms
+    rooms.memory.limit = 8 * rooms.memory.used
+    for number in range(8):
+        spam = PrivateRoom(RoomName(f"&spam{number}"))
+        play("eve found; eve invite bob", eve, room=spam)
+    bob.receive(eve.batches())
 
-    for _ in range(2):
-        _, invitations, *_ = bob.chat.private_rooms.memory_usage()
-        assert invitations.is_exhausted
-        assert invitations.used <= invitations.limit
-        assert bob.members() == ann.members()
-        bob.start()
+    play("ann found; ann invite bob; sync", ann, bob, room=WORK)
 
-
-def test_room_that_its_founder_makes_too_large_is_unloaded_but_keeps_its_name() -> None:
-    """A partly loaded room could lack a removal, so nothing may be sent to it."""
-    ann, bob, *_, eve = family("bob join; sync")
-    for number in range(5):
-        puppet = Node(f"puppet{number}")
-        promotion = ann.statement(puppet, ADMIN)
-        bob.receive([ann.forge(entry_of(promotion))])
-        flood(bob, puppet, promotion, count=20)
-
-    play("eve found; eve invite bob; sync", bob, eve)
-
-    with pytest.raises(RefusedError, match="not a member of &family; did you mean"):
-        bob.perform("say", "a secret")
-    assert bob.chat.private_rooms.unloaded == {ann.view().id}
+    assert rooms.memory.usage().largest == eve.key
+    assert rooms.memory.used <= rooms.memory.limit
+    listed = bob.access.readable_rooms(bob.owner)
+    assert {ROOM, WORK} < set(listed)
+    bob.start()
+    assert bob.access.readable_rooms(bob.owner) == listed
 
 
-def test_joined_rooms_together_can_use_more_memory_than_the_limit_for_one_room() -> (
-    None
-):
-    ann, bob, *_ = family("bob join; sync")
-    rooms = [ROOM, WORK, *(PrivateRoom(RoomName(name)) for name in ("&a", "&b"))]
-    for room in rooms[1:]:
-        play("ann found; ann invite bob; sync; bob join", ann, bob, room=room)
+def test_nothing_is_sent_while_some_of_an_operators_changes_cannot_be_loaded() -> None:
+    """One of those changes could be a removal."""
+    ann, bob, *_ = family("ann mode +o bob; ann say before; sync")
+    flood(ann, bob, grant_of(bob), count=72)
 
-    for room in rooms:
-        flood(bob, ann, grant_of(ann, room), count=24)
+    with pytest.raises(RefusedError, match="until bob is removed"):
+        ann.perform("say", "a secret")
+    play("ann kick bob; ann say after", ann)
 
-    assert bytes_in_memory(bob) > MAX_ROOM_BYTES
-    assert len(bob.chat.private_rooms.by_name) == 4
+    assert ann.texts() == ["before", "after"]
+
+
+def test_operator_who_can_add_no_more_members_can_still_remove_them() -> None:
+    _, bob, *_ = family("ann mode +o bob; sync")
+    flood(bob, bob, grant_of(bob), count=63)
+
+    with pytest.raises(RefusedError, match="limit on membership changes"):
+        bob.perform("invite", "dan")
+    play("bob kick cat; bob say hello", bob)
+
+    assert bob.members() == "ann bob"
 
 
 def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:

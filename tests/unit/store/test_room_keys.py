@@ -14,16 +14,19 @@ from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.handovers import RETRY_DELAY
+from gossipchat.chat.known_room import MAX_SENDERS
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.statements import MAX_DEVICES, TeamRank
 from gossipchat.log.batch import Batch
+from gossipchat.log.feed import Author
 from gossipchat.store import startup
+from gossipchat.store.room_records import RoomRecords
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId, batched
 from tests.teams import TeamBuilder
 from tests.unit.store.builders import expire_at
-from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
+from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.unit.store.test_private_rooms import family
 from tests.unit.store.test_team_rooms import Office
 
@@ -298,8 +301,9 @@ def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
     ann = office["ann"]
     invent_former_devices(team, "bob", 180)
     ann.follow(team)
-    for _ in range(125):
-        play("ann mode +o bob; ann mode -o bob", ann)
+    grants = [ann.change(office["bob"], TeamRank.MEMBER, hlc=n) for n in range(120)]
+    forger = Author(ann.signing_key, next(TICKS))
+    ann.receive([forger.compose(list(map(backdated, grants)))])
     room = ann.access.known(ROOM)
     envelope = Envelope(sealed={}, sum=bytes(32), box=b"")
     entry = office["dan"].author.feed.entry(1)
@@ -309,10 +313,10 @@ def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
         for device in grant.all_devices(ann.chat.people)
     )
 
-    ann.chat.private_rooms.add_records(
-        RoomRecord(entry, EntryKind.ROOM_KEY, msgpack.encode(copy)) for copy in copies
-    )
+    for copy in copies:
+        room.add_key(RoomRecord(entry, EntryKind.ROOM_KEY, msgpack.encode(copy)), copy)
 
+    assert len(room.senders) == MAX_SENDERS
     play("ann say two", ann)
     assert ann.texts() == ["one", "two"]
 
@@ -420,14 +424,15 @@ def test_new_device_is_not_told_that_it_has_everything_before_the_room_keys() ->
 # --- Keys on disk ---------------------------------------------------------------------
 
 
-def test_startup_reads_one_key_per_sender_however_many_there_are() -> None:
+def test_loading_a_room_reads_one_key_per_sender_however_many_there_are() -> None:
     ann, bob, *_ = family("bob join; sync")
-    before = startup.read_state(ann.database, WALL, 0, ann.key).records
     ann.receive(write_with_new_keys(bob, 50)[0])
+    source = RoomRecords(ann.database)
+    grant = ann.access.known(ROOM).roster.members[bob.owner]
 
-    after = startup.read_state(ann.database, WALL, 0, ann.key).records
+    keys = source.records(ann.view().id, EntryKind.ROOM_KEY, grant.id, bob.key)
 
-    assert len(after) == len(before)
+    assert len(list(keys)) == 1
 
 
 def test_key_that_is_not_in_the_cache_is_read_from_disk() -> None:
@@ -476,9 +481,7 @@ def test_restart_decrypts_no_message_again() -> None:
 
     ann.start()
 
-    steps = [each for each in ann.effects if isinstance(each, events.RereadDone)]
-    assert steps
-    assert not any(step.ciphers for step in steps)
+    assert not any(isinstance(each, events.Reread) for each in ann.effects)
 
 
 def test_removal_voids_messages_even_if_the_node_crashes_before_rereading() -> None:

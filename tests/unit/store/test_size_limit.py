@@ -17,8 +17,10 @@ from gossipchat.chat.encryption import Envelope, RoomKey
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.events import Persist, RememberRoom
 from gossipchat.chat.private_rooms import records_in
-from gossipchat.chat.room_roster import RoomChange
+from gossipchat.chat.room_roster import RoomTerms
 from gossipchat.errors import ConfigError, StoreError
+from gossipchat.identity.person import OWNER, person_id
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -26,9 +28,10 @@ from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import get_mark
+from gossipchat.store.room_records import read_room_records
 from gossipchat.store.rules import read_rules
-from gossipchat.store.tables import read_room_records
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName
+from tests.room_statements import entry_of, sign_statement
 from tests.unit.store.builders import (
     ANN_ID,
     BOB,
@@ -73,9 +76,18 @@ def raw_entry(kind: str, body: bytes) -> Entry:
 
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:
-    """Build a room membership entry with a dummy statement, which the store ignores."""
-    change = RoomChange(room=room, statement=signer.feed.author + bytes(150) + padding)
-    return raw_entry(EntryKind.ROOM_CHANGE, msgpack.encode(change))
+    """Build a room membership entry whose statement is signed without authority."""
+    hashes = (bytes(32),) * (len(padding) // 34)
+    statement = sign_statement(
+        signer.signing_key,
+        room,
+        RoomTerms(snapshots=hashes, nonce=padding[:16]),
+        authority=bytes(32),
+        rank=TeamRank.OWNER,
+        person=person_id(signer.feed.author, OWNER),
+        role=None,
+    )
+    return raw_entry(EntryKind.ROOM_CHANGE, entry_of(statement).body)
 
 
 def words(rng: Random, size: int) -> str:
