@@ -247,6 +247,8 @@ class BatchesArrived(Struct, frozen=True):
     """
 
     batches: tuple[Batch, ...]
+    live: frozenset[bytes] = frozenset()
+    """The tips of the batches that were broadcast, rather than backfilled."""
 
 
 class RegisterChanged(Struct, frozen=True):

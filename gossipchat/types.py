@@ -277,7 +277,7 @@ class Reference(NamedTuple):
     id: EntryId
     """The target's ID on the node that created the reference."""
     hlc: int | None = None
-    """The target's hybrid timestamp, or None if the reference omits it. If the target's
+    """The target's order key, or None if the reference omits it. If the target's
     feed has forked, this distinguishes entries that originally had the same ID."""
 
 

@@ -48,6 +48,7 @@ from gossipchat.files.events import DialTransfer, ReplicasChanged, TransferDialF
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
+from gossipchat.log.entry import clamp_wall_ms
 from gossipchat.log.feed import Author
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
@@ -714,7 +715,8 @@ class SimulatedNode(Process):
     def moment(self) -> Moment:
         """The current time on the host's monotonic clock and wall clock."""
         now = self.cluster.scheduler.now
-        return Moment(now, EPOCH_MS + self.clock_offset_ms + int(now * 1000))
+        wall_ms = EPOCH_MS + self.clock_offset_ms + int(now * 1000)
+        return Moment(now, clamp_wall_ms(wall_ms))
 
     def member(self, name: str) -> membership.Member | None:
         """Look up a member in this node's member list."""
@@ -884,7 +886,7 @@ class SimulatedNode(Process):
             highest_hlc=disk.highest_hlc,
             people=tuple(disk.people.values()),
             restricted_devices=tuple(disk.restricted_devices),
-            next_due_ms=disk.next_due_ms,
+            has_due_messages=bool(disk.due_messages),
             has_held_replies=bool(disk.held_replies),
             rules=Rules(disk.rules),
         )

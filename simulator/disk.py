@@ -16,7 +16,6 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import RuleChange
 from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.decoding import postponed
 from gossipchat.chat.deletions import (
     deletions_in,
     erase_batch,
@@ -69,7 +68,8 @@ class Fingerprint(NamedTuple):
     @classmethod
     def of(cls, message: ChatMessage) -> Fingerprint:
         """Return the fingerprint of a message's entry."""
-        return cls(message.id.author, message.id.seq, message.hlc, message.wall_ms)
+        wall_ms = message.wall_ms if message.claimed_ms is None else message.claimed_ms
+        return cls(message.id.author, message.id.seq, message.hlc, wall_ms)
 
 
 class SimulatedDisk:
@@ -82,14 +82,14 @@ class SimulatedDisk:
             node.
         latency: Seconds that each read or commit takes.
         messages: The visible messages, in order of arrival.
-        future_messages: Messages that are hidden because their timestamps are too far
-            in the future, and replies whose parents have just become visible.
+        due_messages: Restored messages, and replies whose parents have just become
+            visible. The next ``reveal`` shows them.
         held_replies: Replies that are hidden until their parents are visible.
         hidden_messages: Messages that are hidden because their device has left the
             team's roster.
         restricted_devices: The devices whose messages may have been hidden.
         newest: The order keys of each conversation's latest messages, newest first.
-        highest_hlc: The highest hybrid logical clock value of any visible message.
+        highest_hlc: The value from which the order key continues after a restart.
         members: The persisted member list.
         counters: The persisted membership counters, such as the incarnation.
         people: The persisted records of people.
@@ -103,7 +103,7 @@ class SimulatedDisk:
         self.is_failing = False
         self.latency = COMMIT_LATENCY
         self.messages: list[ChatMessage] = []
-        self.future_messages: dict[EntryId, ChatMessage] = {}
+        self.due_messages: dict[EntryId, ChatMessage] = {}
         self.held_replies: dict[EntryId, ChatMessage] = {}
         self.hidden_messages: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
@@ -164,9 +164,10 @@ class SimulatedDisk:
             self._next_arrival_number += batch.count
             for message in stored.messages:
                 entry_id = EntryId(*batch.feed, message.id.seq)
-                if message.due_ms is not None:
-                    self.future_messages[entry_id] = message
+                if message.is_withheld:
+                    self.due_messages[entry_id] = replace(message, is_withheld=False)
 
+        self.highest_hlc = max(self.highest_hlc, request.highest_hlc)
         if request.is_local:
             self._last_written = FeedEnd.of(batches[-1].batch)
         shown, held = self._show_or_hold(arrivals, request)
@@ -193,13 +194,12 @@ class SimulatedDisk:
         """
         Reveal the hidden messages whose waiting time has ended.
 
-        These are future-dated messages, and replies that arrived before their parents.
+        These are restored messages, and replies that arrived before their parents.
         """
         if self.write_error:
-            return Revealed(messages=(), next_due_ms=None, failed=True)
-        table = self.future_messages
-        due = [id for id in table if (table[id].due_ms or 0) <= request.now_ms]
-        due.sort(key=lambda id: table[id].due_ms or 0)
+            return Revealed(messages=(), failed=True)
+        table = self.due_messages
+        due = list(table)
         may_hold = bool(due) or not request.ends_reply_wait
         if not may_hold:
             table = self.held_replies
@@ -221,7 +221,7 @@ class SimulatedDisk:
         self._wake_replies(revealed)
         return Revealed(
             messages=tuple(revealed),
-            next_due_ms=self.next_due_ms,
+            has_due_messages=bool(self.due_messages),
             has_held_replies=bool(self.held_replies),
         )
 
@@ -248,22 +248,19 @@ class SimulatedDisk:
         hidden = [message for message in self.messages if hides(message.id)]
         self.messages = [message for message in self.messages if not hides(message.id)]
         for entry_id in list(filter(hides, self.held_replies)):
-            reply = self.held_replies.pop(entry_id)
-            self.hidden_messages[entry_id] = replace(reply, due_ms=0)
-        unseen = self.hidden_messages | self.future_messages
-        unseen.update((message.id, postponed(message)) for message in hidden)
+            self.hidden_messages[entry_id] = self.held_replies.pop(entry_id)
+        unseen = self.hidden_messages | self.due_messages
+        unseen.update((message.id, message) for message in hidden)
         for entry_id, message in unseen.items():
             if entry_id.author == device:
                 self.hidden_messages.pop(entry_id, None)
-                self.future_messages.pop(entry_id, None)
-                table = (
-                    self.hidden_messages if hides(entry_id) else self.future_messages
-                )
+                self.due_messages.pop(entry_id, None)
+                table = self.hidden_messages if hides(entry_id) else self.due_messages
                 table[entry_id] = message
         rules = [each for each in self.rules if each.conversation.id in request.rooms]
         return RemovalApplied(
             hidden=tuple(message.as_void() for message in hidden),
-            next_due_ms=self.next_due_ms,
+            has_due_messages=bool(self.due_messages),
             rules=tuple(Rules(rules)),
             names=tuple(
                 name
@@ -362,7 +359,7 @@ class SimulatedDisk:
             for message in self.messages
         ]
         for entry_id in erased_ids:
-            self.future_messages.pop(entry_id, None)
+            self.due_messages.pop(entry_id, None)
             self.held_replies.pop(entry_id, None)
             self.hidden_messages.pop(entry_id, None)
 
@@ -412,13 +409,13 @@ class SimulatedDisk:
         The next ``reveal`` makes them visible. Return whether there were any.
         """
         woken = {
-            entry_id: replace(reply, due_ms=0)
+            entry_id: reply
             for entry_id, reply in self.held_replies.items()
             if any(_is_parent(message, reply) for message in shown)
         }
         for entry_id in woken:
             del self.held_replies[entry_id]
-        self.future_messages |= woken
+        self.due_messages |= woken
         return bool(woken)
 
     def _feed_for(self, batch: Batch) -> Feed:
@@ -437,7 +434,6 @@ class SimulatedDisk:
         return feed
 
     def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
-        self.highest_hlc = max(self.highest_hlc, message.hlc)
         conversation = message.conversation.id
         position = position_of(replace(message, id=entry_id))
         keys = sorted([*self.newest.get(conversation, ()), position], reverse=True)
@@ -459,7 +455,7 @@ class SimulatedDisk:
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
-        for table in (self.future_messages, self.held_replies, self.hidden_messages):
+        for table in (self.due_messages, self.held_replies, self.hidden_messages):
             for old_id in list(table):
                 if old_id.feed == request.old and old_id.seq in moved:
                     table[new_id.entry(old_id.seq)] = table.pop(old_id)
@@ -519,6 +515,15 @@ class SimulatedDisk:
             if feed.author == entry.author
         )
 
+    def has_erased(self, entry: Fingerprint) -> bool:
+        """Return whether an entry is stored without its body."""
+        return any(
+            each.is_erased and (seq, each.hlc) == (entry.seq, entry.hlc)
+            for batch in self.batches()
+            if batch.feed.author == entry.author
+            for seq, each in enumerate(batch.entries(), batch.first)
+        )
+
     def batches(self) -> list[Batch]:
         """Return every stored batch that is not corrupt."""
         return [
@@ -541,12 +546,6 @@ class SimulatedDisk:
         )
 
     # --- State that a node loads at startup -------------------------------------------
-
-    @property
-    def next_due_ms(self) -> int | None:
-        """The time at which the next future-dated message becomes visible, if any."""
-        due_times = (message.due_ms or 0 for message in self.future_messages.values())
-        return min(due_times, default=None)
 
     @property
     def rules(self) -> list[ChatMessage]:
@@ -664,7 +663,7 @@ class WriteBackDisk(SimulatedDisk):
         self._journal.append(lambda disk: disk.rename(request))
 
     def reveal(self, request: Reveal) -> Revealed:
-        """Reveal the future-dated messages that are due, and journal the change."""
+        """Reveal the messages that are due, and journal the change."""
         if not self.write_error:
             self._journal.append(lambda disk: disk.reveal(request))
         return super().reveal(request)

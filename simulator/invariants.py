@@ -21,7 +21,7 @@ from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import ForkSeen
 from gossipchat.types import AuthorKey, EntryId, Reference
 from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.disk import Fingerprint
+from simulator.disk import Fingerprint, SimulatedDisk
 
 FORGED_PREFIX = "forged: "
 """The prefix that marks the text of every forged message."""
@@ -254,6 +254,13 @@ class InvariantChecker:
                 self._report(
                     Guarantee.HONEST_STATUS,
                     f"{node.name} wrongly reported that {name} has {entry_id}",
+                )
+            elif entry in self.acknowledged.values() and all(
+                _is_hidden(entry, disk, may_be_held=True) for disk in disks
+            ):
+                self._report(
+                    Guarantee.HONEST_STATUS,
+                    f"{node.name} has a receipt for {entry_id}, which {name} hides",
                 )
 
     def _check_unexplained_link_loss(
@@ -488,6 +495,17 @@ def _missing_messages(
                     f"{sender} acknowledged request {request_id}, but {node.name} does"
                     " not have the message"
                 )
+            elif _is_hidden(entry, node.disk, may_be_held=False):
+                yield f"{node.name} hides request {request_id} of {sender}"
+
+
+def _is_hidden(entry: Fingerprint, disk: SimulatedDisk, *, may_be_held: bool) -> bool:
+    """Return whether a message is not visible, although not deleted or discarded."""
+    accounted_for = [*disk.messages, *disk.hidden_messages.values()]
+    if may_be_held:
+        accounted_for += [*disk.held_replies.values(), *disk.due_messages.values()]
+    is_listed = entry in map(Fingerprint.of, accounted_for)
+    return not is_listed and not disk.has_erased(entry)
 
 
 def _undelivered_messages(

@@ -57,8 +57,13 @@ LOSSY_NETWORK = NetworkConditions(
 UNIQUE_PREFIX = "secret "
 """The start of each text that occurs only once in a scenario."""
 
+YEAR = 31_556_952
+
 MAX_CLOCK_SKEW_MS = 2 * 3600 * 1000
 """Maximum error of a skewed wall clock, in either direction."""
+
+CLOCK_ERRORS = (5, 90, 3 * 3600, 2 * 86_400, 400 * 86_400, 50 * YEAR, 90 * YEAR)
+"""Seconds by which a broken wall clock is ahead or behind."""
 
 MEMBERSHIP_DEADLINE = 5.0
 """Seconds after the repairs within which all member lists must be correct. This allows
@@ -106,6 +111,8 @@ class FaultScenario:
 
     Attributes:
         rng: The source of randomness for actions.
+        clock_rng: A separate source for ``break_clocks``, which leaves the other
+            actions of a seed as they are.
         request_ids: A counter that gives each message a unique request ID.
         backups: The latest backup of each disk, by hostname.
         clone_hostname: The host of the clone, if one has been started. A scenario has
@@ -130,6 +137,7 @@ class FaultScenario:
         self.cluster.observer = self.checker
         # Changing this string would invalidate all of the recorded regression seeds.
         self.rng = Random(f"disaster {seed}")
+        self.clock_rng = Random(f"clocks {seed}")
         self.request_ids = count(1)
         self.backups: dict[str, SimulatedDisk] = {}
         self.clone_hostname: str | None = None
@@ -352,6 +360,28 @@ class RestoreScenario(FaultScenario):
         super().__init__(seed, script=RESTORE_SCRIPT, **settings)
 
 
+class ClockScenario(FaultScenario):
+    """
+    A scenario with many wrong clocks.
+
+    The guarantees must hold while the clocks are still wrong, and again after they have
+    been corrected and every node has answered another one.
+    """
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        super().__init__(seed, script=CLOCK_SCRIPT, **settings)
+
+    def check_recovery(self) -> list[Violation]:
+        """Check the cluster before and after its clocks are corrected."""
+        if violations := super().check_recovery():
+            return violations
+        correct_clocks(self)
+        for node in self.cluster.running_nodes:
+            _answer(self, node, is_threaded=False)
+            self.cluster.run(1)
+        return super().check_recovery()
+
+
 # --- Chat actions ---------------------------------------------------------------------
 
 
@@ -365,16 +395,15 @@ def say(scenario: FaultScenario) -> None:
 
 def reply(scenario: FaultScenario) -> None:
     """Answer the latest message that a node has received from another node."""
-    _answer(scenario, is_threaded=False)
+    _answer(scenario, scenario.random_node(), is_threaded=False)
 
 
 def reply_in_thread(scenario: FaultScenario) -> None:
     """Like ``reply``, but with an explicit reference to the message."""
-    _answer(scenario, is_threaded=True)
+    _answer(scenario, scenario.random_node(), is_threaded=True)
 
 
-def _answer(scenario: FaultScenario, *, is_threaded: bool) -> None:
-    node = scenario.random_node()
+def _answer(scenario: FaultScenario, node: SimulatedNode, *, is_threaded: bool) -> None:
     received = [
         message
         for message in scenario.checker.delivered[node.hostname].values()
@@ -562,9 +591,27 @@ def start_clone(scenario: FaultScenario) -> None:
 
 
 def skew_clock(scenario: FaultScenario) -> None:
-    """Set a host's wall clock up to two hours ahead or behind."""
+    """Set a host's wall clock up to two hours off, and break some clocks too."""
     offset_ms = scenario.rng.randrange(-MAX_CLOCK_SKEW_MS, MAX_CLOCK_SKEW_MS)
     scenario.random_node().clock_offset_ms = offset_ms
+    break_clocks(scenario)
+
+
+def break_clocks(scenario: FaultScenario) -> None:
+    """Make one clock, or a majority, wrong by the same seconds to decades."""
+    rng = scenario.clock_rng
+    nodes = list(scenario.cluster.nodes.values())
+    offset_ms = 1000 * rng.choice(CLOCK_ERRORS) * rng.choice([-1, 1])
+    for node in rng.sample(nodes, rng.choice([1, len(nodes) // 2 + 1])):
+        scenario.cluster.record_action("set clock", node.hostname, str(offset_ms))
+        node.clock_offset_ms = offset_ms
+
+
+def correct_clocks(scenario: FaultScenario) -> None:
+    """Set every host's wall clock to the true time."""
+    scenario.cluster.record_action("correct clocks")
+    for node in scenario.cluster.nodes.values():
+        node.clock_offset_ms = 0
 
 
 # --- Network faults -------------------------------------------------------------------
@@ -721,6 +768,15 @@ RESTORE_SCRIPT: dict[Action, int] = {
 }
 """A script that forks feeds. Its replies name their parents, because an ordinary
 message does not say which side of a fork it follows."""
+
+CLOCK_SCRIPT: dict[Action, int] = {
+    **FOURTH_SCRIPT,
+    reply_in_thread: 6,
+    reboot: 6,
+    break_clocks: 12,
+    correct_clocks: 3,
+}
+"""A script in which clocks jump often, also between the starts of a node."""
 
 PAUSE_SCRIPT: dict[Action, int] = {
     say: 6,

@@ -221,7 +221,6 @@ class FakeNode(ChatNode):
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
             name_of=self.peer.name_of,
-            feed=self.driver.feed,
             on_warning=_ignore,
         )
         self._open_chat(stored)

@@ -122,6 +122,7 @@ class MessageRenderer:
         target = message.target
         reply_to = message.reply_to
         parent = message.parent
+        claimed_ms = message.claimed_ms
         return schema.Message(
             id=str(message.id),
             n=message.n,
@@ -147,6 +148,7 @@ class MessageRenderer:
             reply_to=None if reply_to is None else str(reply_to.id),
             quote=None if parent is None else self._quote(parent, message.conversation),
             target=None if target is None else str(target.id),
+            claimed_time=None if claimed_ms is None else iso_time(claimed_ms),
             late=message.late,
             gap=message.gap,
             fork=message.fork,

@@ -39,6 +39,8 @@ class IncomingBatch(Struct, eq=False):
     """A batch from another node that is waiting to be persisted."""
 
     batch: Batch
+    is_live: bool
+    """Whether the batch was pushed to this node, rather than backfilled."""
     is_recent: bool
     """Whether any missing dependencies are probably in transit, and worth a wait."""
     records: tuple[RoomRecord, ...]

@@ -29,16 +29,11 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.spans import Spans
 from gossipchat.chat.validation import clean_body, is_oversized
 from gossipchat.identity.person import AccountId, PersonId
-from gossipchat.log.clock import MAX_FUTURE_MS, SKEW_MARGIN_MS, milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId, Reference
 
 RoomOnlyBody = Topic | Hide | RuleChange
 """The bodies that have no meaning in a direct conversation."""
-
-MAX_CLOCK_ADVANCE_MS = MAX_FUTURE_MS - SKEW_MARGIN_MS
-"""Maximum milliseconds by which an entry can be dated in the future and still advance
-our hybrid clock. The limit for showing a message is ``MAX_FUTURE_MS``."""
 
 _AUTHOR_KEY_BYTES = 32
 
@@ -124,11 +119,6 @@ def build_direct_message(
     return build_message(
         id, entry, payload, conversation=direct, sender=sender, senders=senders
     )
-
-
-def postponed(message: ChatMessage) -> ChatMessage:
-    """Return a copy of a future-dated message, marked with the time to show it."""
-    return replace(message, due_ms=milliseconds(message.hlc) - MAX_CLOCK_ADVANCE_MS)
 
 
 def formatting_of(body: Body) -> Spans | None:

@@ -116,7 +116,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     room snapshot, it is the ID of the statement that invited the recipient."""
     envelope: Envelope
     hlc: Unsigned = 0
-    """The hybrid timestamp at which a key was created."""
+    """The order key at which a key was created."""
     audience: Annotated[bytes, Meta(max_length=32)] = b""
     """For a key, the ``RoomRoster.audience`` for which it was created."""
     copy_of: Bytes32 | None = None

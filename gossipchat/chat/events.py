@@ -261,18 +261,13 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each conversation, newest
     first. The most recently active conversation comes last."""
     highest_hlc: int = 0
-    """The highest hybrid timestamp among the visible entries, or 0 if there are none.
-    Local entries are left out if the newest of them is dated more than a day ahead."""
-    highest_local_hlc: int = 0
-    """The highest plausible hybrid timestamp among the local entries, if those were
-    left out of ``highest_hlc``."""
+    """The highest ``Persist.highest_hlc`` that has been stored."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     restricted_devices: tuple[AuthorKey, ...] = ()
     """The devices whose stored messages may be hidden because they left the roster."""
-    next_due_ms: int | None = None
-    """The time at which the next future-dated entry is due, or None if there is
-    none."""
+    has_due_messages: bool = False
+    """Whether any restored messages or released replies wait for a ``Reveal``."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
     rules: Rules = field(default_factory=Rules)
@@ -401,14 +396,6 @@ class ReceiptRequest(Struct, frozen=True):
     """The entry's room if it is private. Only its members' nodes are then queried."""
 
 
-class ClocksCompared(Struct, frozen=True):
-    """A new comparison of our wall clock with those of our neighbors."""
-
-    ahead_ms: int
-    """Milliseconds by which the median of our clock and our neighbors' clocks is ahead
-    of our clock."""
-
-
 class Persisted(Struct, frozen=True):
     """The response to ``Persist``: the write with this number is on disk."""
 
@@ -445,13 +432,14 @@ class PersistFailed(Struct, frozen=True):
 
 class Revealed(Struct, frozen=True):
     """
-    The response to ``Reveal``: postponed messages that can now be shown.
+    The response to ``Reveal``: stored messages that have become visible.
 
     The messages have new arrival numbers.
     """
 
     messages: tuple[ChatMessage, ...]
-    next_due_ms: int | None
+    has_due_messages: bool = False
+    """Whether another ``Reveal`` is needed."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
     failed: bool = False
@@ -470,8 +458,8 @@ class RereadDone(Struct, frozen=True):
     rules: tuple[tuple[PrivateRoom, Rules], ...] = ()
     """The private rooms in which a rule change turned out to be invalid, each with its
     rules that are still valid."""
-    next_due_ms: int | None = None
-    """The time at which the next future-dated message is due, if there is one."""
+    has_due_messages: bool = False
+    """Whether any stored message waits for a ``Reveal``."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
     failed: bool = False
@@ -488,8 +476,8 @@ class RemovalApplied(Struct, frozen=True, kw_only=True):
     """The messages that this step has hidden, without their content."""
     resume_from: int | None = None
     """The position for the next step, or None if this step was the last."""
-    next_due_ms: int | None = None
-    """The time at which the next message is due. Restored messages are usually due."""
+    has_due_messages: bool = False
+    """Whether any stored message, such as a restored one, waits for a ``Reveal``."""
     rules: tuple[RoomRule, ...] = ()
     """The current rules of the requested rooms, and of those in which a change has
     become valid again. Only the last step returns them."""
@@ -541,7 +529,8 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
 
     messages: tuple[ChatMessage, ...] = ()
     has_more: bool = False
-    next_due_ms: int | None = None
+    has_due_messages: bool = False
+    """Whether any stored message waits for a ``Reveal``."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
     failed: bool = False
@@ -553,7 +542,7 @@ _FromUsers = (
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
-_FromPeers = effects.MemberIdentified | effects.MemberForgotten | ClocksCompared
+_FromPeers = effects.MemberIdentified | effects.MemberForgotten
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
 _AboutRemovals = effects.ValidEntriesChanged | RemovalApplied
 Event = (
@@ -582,6 +571,8 @@ class Persist(Struct, frozen=True):
     batches: tuple[StoredBatch, ...]
     is_local: bool
     arrived_ms: int
+    highest_hlc: int = 0
+    """The value of the node's ``OrderClock``, from which a restart continues."""
     hidden_parents: frozenset[EntryId] = frozenset()
     """The parents that replies must not wait for, because the removal of their device
     has invalidated them."""
@@ -642,9 +633,9 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
     """The devices for which the keys are encrypted. If this node is one of them, it
     stores which devices have been sent each key."""
     since: int = 0
-    """The hybrid timestamp of the earliest key that the person may have."""
+    """The order key of the earliest key that the person may have."""
     invited_at: int | None = None
-    """The hybrid timestamp of the invitation, or None for the owner's own devices."""
+    """The order key of the invitation, or None for the owner's own devices."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 
@@ -730,15 +721,13 @@ class DeliverBroadcasts(Struct, frozen=True):
 
 class Reveal(Struct, frozen=True):
     """
-    Ask the store for the future-dated messages and held replies that are now due.
+    Ask the store to show the restored messages and held replies that are now due.
 
-    The store responds with ``Revealed``. ``now_ms`` decides which messages are due, and
-    is the median of our clock and our neighbors' clocks. ``wall_ms`` is the local time,
-    recorded as the arrival time.
+    The store responds with ``Revealed``.
     """
 
-    now_ms: int
     wall_ms: int
+    """The time to record as their arrival time."""
     ends_reply_wait: bool = False
     """Whether to also show the replies whose parents are still missing."""
 

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat import events
 from gossipchat.chat.conversation import DirectConversation
-from gossipchat.chat.decoding import Senders, build_direct_message, postponed
+from gossipchat.chat.decoding import Senders, build_direct_message
 from gossipchat.chat.encryption import (
     DIRECT_CONTEXT,
     Envelope,
@@ -51,7 +51,6 @@ from gossipchat.chat.token_bucket import TokenBucket
 from gossipchat.effects import Notify
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.types import AuthorKey
 
 SEND_DELAY = 0.1
@@ -282,7 +281,7 @@ class Handovers:
             latest = self._latest_preference(name)
             if latest is not None and latest.value == value:
                 continue
-            version = max(self._state.wall_ms, latest.version + 1 if latest else 0)
+            version = self._state.clock.tick(above=latest.version if latest else 0)
             if len(self._changed_preferences) < MAX_ITEMS[ItemKind.PREFERENCE]:
                 item = SharedItem(ItemKind.PREFERENCE, name, value, version)
                 self._changed_preferences[name] = item
@@ -376,10 +375,10 @@ class Handovers:
         if not self._sending:
             return ()
         author = batch.feed.author
-        now_ms = max(self._state.wall_ms, self._state.reference_ms)
+        ceiling = self._state.clock.ceiling
         return tuple(
             chain.from_iterable(
-                read_handover(self._people, self._cipher, author, entry, now_ms)
+                read_handover(self._people, self._cipher, author, entry, ceiling)
                 for entry in batch.entries()
                 if entry.kind == EntryKind.HANDOVER
             )
@@ -518,8 +517,7 @@ class Handovers:
         self._is_opening = True
         self._needs_opening = False
         people = self._people
-        reference_ms = self._state.reference_ms
-        read = partial(_read_message, people.owner, people, reference_ms)
+        read = partial(_read_message, people.owner, people, self._state.wall_ms)
         return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
 
 
@@ -539,7 +537,7 @@ def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
 def _read_message(
     owner: PersonId,
     senders: Senders,
-    reference_ms: int,
+    now_ms: int,
     batch: Batch,
     seq: int,
     key: bytes,
@@ -560,5 +558,4 @@ def _read_message(
     ):
         return None
     message = replace(message, fork=batch.feed != batch.signed)
-    is_too_early = milliseconds(message.hlc) - reference_ms > MAX_FUTURE_MS
-    return postponed(message) if is_too_early else message
+    return message.with_displayed_time(now_ms)

@@ -15,7 +15,7 @@ from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId
 
 MAX_ACTIVE_CONVERSATIONS = 1024
 """Number of conversations whose heads are remembered. A message in any other
-conversation is ordered by its hybrid timestamp, which already follows all the messages
+conversation is ordered by its order key, which already follows all the messages
 that its author had received."""
 
 

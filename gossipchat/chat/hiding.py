@@ -6,9 +6,9 @@ entries remain valid. The rest are *hidden*, because a thief may have written th
 ``hidden`` module decides which entries those are. This module updates the stored
 messages, the rules of rooms and the names of people to match, for one device at a time:
 
-1. The store moves the hidden messages to the table of future-dated messages, where no
+1. The store moves the hidden messages to the table of withheld messages, where no
    query sees them. Messages that are no longer hidden are released from there, and are
-   then delivered like future-dated messages that have become due.
+   then delivered like held replies whose parents have arrived.
 2. The store reads the rule changes and name statements that the hidden entries
    overrode, and chat applies them again.
 

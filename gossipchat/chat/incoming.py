@@ -2,8 +2,7 @@
 Decode the batches that arrive from other nodes.
 
 A batch first waits in the ``CausalBuffer`` for the entries that it depends on. The
-``BatchDecoder`` then turns its entries into values for the store, and marks the
-messages that are dated too far ahead to be shown yet.
+``BatchDecoder`` then turns its entries into values for the store.
 """
 
 from collections import deque
@@ -16,11 +15,9 @@ from gossipchat.chat.bodies import MarkedUp, Void, Written, attachment_of
 from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
 from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.decoding import (
-    MAX_CLOCK_ADVANCE_MS,
     build_direct_message,
     build_message,
     decode_payload,
-    postponed,
 )
 from gossipchat.chat.entries import (
     AuthorIntroduction,
@@ -44,7 +41,7 @@ from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import PAGE_ENTRIES
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, room_name
@@ -196,10 +193,6 @@ class BatchDecoder:
         Decode an entry as a message, a broadcast, shared keys or a name statement.
         """
         self._microseconds_left -= ENTRY_MICROSECONDS
-        ahead_ms = milliseconds(entry.hlc) - self._state.reference_ms
-        if ahead_ms <= MAX_CLOCK_ADVANCE_MS:
-            self._state.clock.witness(entry.hlc)
-
         if self._undecoded:
             self._undecoded.pop(id, None)
         if current.incoming.missing:
@@ -210,18 +203,18 @@ class BatchDecoder:
             # Replication rejects hidden entries, but this entry was accepted before the
             # removal. Its message is stored without being shown, in case the removal is
             # invalidated.
-            if message := self._decode_message(current.incoming.batch, id, entry):
+            if message := self._decode_message(current.incoming, id, entry):
                 self._microseconds_left -= _markup_microseconds(message)
-                current.messages.append(postponed(message))
+                current.messages.append(replace(message, is_withheld=True))
         else:
-            self._decode_counting_entry(current, id, entry, ahead_ms)
+            self._decode_counting_entry(current, id, entry)
 
     def _decode_counting_entry(
-        self, current: _PartialBatch, id: EntryId, entry: Entry, ahead_ms: int
+        self, current: _PartialBatch, id: EntryId, entry: Entry
     ) -> None:
-        if message := self._decode_message(current.incoming.batch, id, entry):
+        if message := self._decode_message(current.incoming, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
-            current.messages.append(self._mark(message, ahead_ms))
+            current.messages.append(self._mark(message))
         elif entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
@@ -251,6 +244,17 @@ class BatchDecoder:
             people.name_device(device, introduction.name)
 
     def _decode_message(
+        self, incoming: IncomingBatch, id: EntryId, entry: Entry
+    ) -> ChatMessage | None:
+        message = self._decode_by_kind(incoming.batch, id, entry)
+        if message is None:
+            return None
+        state = self._state
+        # Backfill that arrives after its request has timed out looks live too.
+        is_new = incoming.is_live and state.clock.is_recent(entry.hlc)
+        return message.with_displayed_time(state.wall_ms, is_new=is_new)
+
+    def _decode_by_kind(
         self, batch: Batch, id: EntryId, entry: Entry
     ) -> ChatMessage | None:
         match entry.kind:
@@ -287,17 +291,15 @@ class BatchDecoder:
         state = self._state
         cipher = self._rooms.cipher
         items = read_handover(
-            state.people, cipher, id.author, entry, state.reference_ms
+            state.people, cipher, id.author, entry, state.clock.ceiling
         )
         self._microseconds_left -= ENVELOPE_MICROSECONDS + ITEM_MICROSECONDS * len(
             items
         )
         return items
 
-    def _mark(self, message: ChatMessage, ahead_ms: int) -> ChatMessage:
-        """Mark a message if it is future-dated or missing a dependency."""
-        if ahead_ms > MAX_FUTURE_MS:
-            message = postponed(message)
+    def _mark(self, message: ChatMessage) -> ChatMessage:
+        """Mark a message if it is missing a dependency."""
         if self._unreported and self._report_gap(message):
             message = replace(message, gap=True)
         return message
@@ -342,16 +344,20 @@ class BatchDecoder:
         return bool(missing)
 
 
-def receive_batch(state: ChatState, rooms: PrivateRooms, batch: Batch) -> IncomingBatch:
+def receive_batch(
+    state: ChatState, rooms: PrivateRooms, batch: Batch, *, is_live: bool
+) -> IncomingBatch:
     """
     Prepare a remote batch for the causal buffer, noting whether it is recent.
 
     Any keys of private rooms in the batch are added to ``rooms``.
     """
-    newest_ms = milliseconds(state.clock.highest_seen)
-    behind_ms = newest_ms - milliseconds(batch.entries()[-1].hlc)
+    for entry in batch.entries():
+        state.clock.adopt(entry.hlc)
+    behind_ms = (state.clock.value - batch.entries()[-1].hlc) >> COUNTER_BITS
     return IncomingBatch(
         batch=batch,
+        is_live=is_live,
         is_recent=behind_ms < LATE_MS or _arrived_out_of_order(state.log, batch),
         records=rooms.receive(records_in(batch)),
     )
@@ -365,7 +371,7 @@ def index_batch(state: ChatState, stored: StoredBatch) -> None:
     # only if their references replace the heads of other feeds.
     latest: dict[Conversation, ChatMessage] = {}
     for message in _in_current_feed(stored):
-        if message.due_ms is not None or isinstance(message.body, Void):
+        if message.is_withheld or isinstance(message.body, Void):
             continue
         after = entries[message.id.seq - batch.first].after
         if after:
@@ -385,7 +391,7 @@ def messages_of(
     return [
         message.with_arrival(offset + message.id.seq, arrived_ms)
         for message in _in_current_feed(stored)
-        if message.due_ms is None
+        if not message.is_withheld
     ]
 
 

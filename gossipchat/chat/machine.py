@@ -66,15 +66,11 @@ from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 RECENT_MS = 30_000
 """Messages older than this are acknowledged only if their author asks for a receipt."""
 
-CLOCK_CHECK_INTERVAL = 60.0
-"""Maximum seconds between checks for future-dated messages that are due. A single long
-timer would not notice if the wall clock were adjusted."""
-
 HOLD_CHECK_INTERVAL = 0.25
 """Seconds between checks whether the automatic entries of a start can be signed."""
 
 MIN_REVEAL_DELAY = 1.0
-"""Minimum seconds between those checks, and between checks for held replies."""
+"""Minimum seconds between checks whether the wait for held replies is over."""
 
 MAX_WRITE_BYTES = 256 * 1024
 """Maximum total size of the batches in one ``Persist`` request."""
@@ -172,8 +168,8 @@ class Chat:
             config, log.holds if roster is None else self._has_or_skips
         )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
-        self._next_due_ms = inf if stored.next_due_ms is None else stored.next_due_ms
-        """The time at which the next postponed message can be shown."""
+        self._has_due_messages = stored.has_due_messages
+        """Whether any restored messages or released replies wait for a ``Reveal``."""
         self._is_revealing = False
         """Whether a ``Reveal`` is in progress, or is waiting to be retried."""
         self._reply_wait = ReplyWait(state)
@@ -201,6 +197,7 @@ class Chat:
         """Handle one event and return its effects."""
         self._state.now = moment.now
         self._state.wall_ms = moment.wall_ms
+        self._state.clock.advance(moment.now, moment.wall_ms)
         handler = self._handlers.get(type(event))
         result = [] if handler is None else handler(event)
         # Many events change the table of people, and so do frontends between events.
@@ -242,7 +239,6 @@ class Chat:
             effects.Started: self._handle_started,
             effects.LeaveRequest: self._handle_leave,
             effects.TimerFired: self._handle_timer,
-            events.ClocksCompared: self._handle_clocks_compared,
             RosterChanged: self._handle_roster_changed,
             # From the store
             events.Persisted: self._handle_persisted,
@@ -266,7 +262,6 @@ class Chat:
     # --- The node and other members ---------------------------------------------------
 
     def _handle_started(self, _: effects.Started) -> list[Effect]:
-        self._state.correct_clock()
         self._local_feed.start()
         if self._had_held_replies:
             self._reply_wait.extend(BACKFILL_WAIT)
@@ -276,7 +271,7 @@ class Chat:
             *self._flush_people(),
             *self._sign(),
             *self._hiding.start(),
-            *self._reveal_later(),
+            *self._reveal(),
             *self._continue_room_changes(),
             *self.handovers.start(),
         ]
@@ -428,7 +423,10 @@ class Chat:
             if batch.feed.author == state.local_key and (ids := revoked_in(batch)):
                 result.append(Notify(events.RevocationsFound(tuple(ids))))
             try:
-                arrival = incoming.receive_batch(state, self.private_rooms, batch)
+                is_live = batch.tip in arrived.live
+                arrival = incoming.receive_batch(
+                    state, self.private_rooms, batch, is_live=is_live
+                )
             except Exception as exc:  # A bug must not affect the other batches.
                 result.append(Notify(effects.HandlingFailed(batch, exc)))
             else:
@@ -511,8 +509,7 @@ class Chat:
 
     def _handle_removal_applied(self, applied: events.RemovalApplied) -> list[Effect]:
         if not applied.failed:
-            due_ms = applied.next_due_ms
-            self._next_due_ms = inf if due_ms is None else due_ms
+            self._has_due_messages = applied.has_due_messages
         return self._hiding.handle_applied(applied) + self._reveal()
 
     def _hide_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
@@ -581,8 +578,7 @@ class Chat:
                 for item in self._rule_backlog
                 if not isinstance(item, ChatMessage) or item.conversation != room
             )
-        if done.next_due_ms is not None:
-            self._next_due_ms = min(self._next_due_ms, done.next_due_ms)
+        self._has_due_messages |= done.has_due_messages
         if done.has_held_replies:
             self._reply_wait.extend()
         return [*shown, *self._reveal(), *self._continue_room_changes()]
@@ -601,8 +597,7 @@ class Chat:
         return self._room_sharing.is_idle
 
     def _handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
-        if opened.next_due_ms is not None:
-            self._next_due_ms = min(self._next_due_ms, opened.next_due_ms)
+        self._has_due_messages |= opened.has_due_messages
         if opened.has_held_replies:
             self._reply_wait.extend()
         return [
@@ -628,6 +623,7 @@ class Chat:
             batches=tuple(batches),
             is_local=is_local,
             arrived_ms=self._state.wall_ms,
+            highest_hlc=self._state.clock.value,
             hidden_parents=hidden_parents,
         )
         self._next_write_number += 1
@@ -640,8 +636,7 @@ class Chat:
             return []
         if done.held:
             self._reply_wait.extend()
-        if done.has_due_replies:
-            self._next_due_ms = 0
+        self._has_due_messages |= done.has_due_replies
         shown = self._index_and_deliver(write, done)
         self.private_rooms.handle_persisted(write, done)
         shown += self._room_sharing.handle_persisted(write)
@@ -693,9 +688,8 @@ class Chat:
         if self._unwritten:
             for entry in _entry_ids(stored.batch):
                 self._unwritten.pop(entry, None)
-        for message in stored.messages:
-            if message.due_ms is not None:
-                self._next_due_ms = min(self._next_due_ms, message.due_ms)
+        # The removal may have been invalidated while the batch was being written.
+        self._has_due_messages |= any(each.is_withheld for each in stored.messages)
 
     def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
         """
@@ -783,25 +777,15 @@ class Chat:
             return []
         if self.people.local_account(kick.person) is None:
             return []
-        return self.presence.kick(kick.person, room.name, kick.reason, message.wall_ms)
+        return self.presence.kick(kick.person, room.name, kick.reason, message.hlc)
 
-    # --- Postponed messages -----------------------------------------------------------
-    #
-    # A message that is dated too far ahead stays hidden on disk until it is due. The
-    # reference time takes the neighbors' clocks into account. If a message was hidden
-    # because the reference time was wrong, it is shown as soon as that is corrected.
-    # A reply stays hidden on disk until its parent is shown, or until the wait ends.
-
-    def _handle_clocks_compared(self, compared: events.ClocksCompared) -> list[Effect]:
-        self._state.ahead_ms = compared.ahead_ms
-        return self._reveal()
+    # --- Held replies and restored messages -------------------------------------------
 
     def _handle_revealed(self, revealed: events.Revealed) -> list[Effect]:
         if revealed.failed:
             return self._state.call_later(REVEAL_RETRY_DELAY, self._retry_reveal)
         self._is_revealing = False
-        due_ms = revealed.next_due_ms
-        self._next_due_ms = inf if due_ms is None else due_ms
+        self._has_due_messages = revealed.has_due_messages
         if not revealed.has_held_replies:
             self._reply_wait.finish()
         elif not self._reply_wait.is_waiting:
@@ -816,44 +800,18 @@ class Chat:
         self._is_revealing = False
         return self._reveal()
 
-    def _reveal_later(self) -> list[Effect]:
-        state = self._state
-        timers: list[Effect] = []
-        if self._reply_wait.is_waiting:
-            wait = max(self._reply_wait.deadline - state.now, MIN_REVEAL_DELAY)
-            timers += state.call_later(wait, self._check_reply_wait)
-        if self._next_due_ms != inf:
-            due_in = (self._next_due_ms - state.reference_ms) / 1000
-            delay = min(max(due_in, MIN_REVEAL_DELAY), CLOCK_CHECK_INTERVAL)
-            timers += state.call_later(delay, self._reveal)
-        return timers
-
-    def _check_reply_wait(self) -> list[Effect]:
-        """
-        Release the replies whose wait for their parent messages has timed out.
-
-        This callback has a timer of its own, because ``_reveal`` may already be
-        scheduled for much later.
-        """
-        return self._reveal()
-
     def _reveal(self) -> list[Effect]:
-        """Ask the store for any postponed messages that can now be shown."""
+        """Ask the store for any stored messages that can now be shown."""
         state = self._state
         if self._is_revealing:
             return []
-        ends_reply_wait = self._reply_wait.deadline <= state.now
-        is_due = ends_reply_wait or self._next_due_ms <= state.reference_ms
-        # Postponed messages may still have to be marked as hidden.
-        if not is_due or not self._hiding.is_idle:
-            return self._reveal_later()
+        remaining = self._reply_wait.deadline - state.now
+        wait = 0 if self._has_due_messages else remaining
+        # A removed device's messages may still have to be marked as hidden.
+        if wait > 0 or not self._hiding.is_idle:
+            return state.call_later(max(wait, MIN_REVEAL_DELAY), self._reveal)
         self._is_revealing = True
-        request = events.Reveal(
-            now_ms=state.reference_ms,
-            wall_ms=state.wall_ms,
-            ends_reply_wait=ends_reply_wait,
-        )
-        return [request]
+        return [events.Reveal(wall_ms=state.wall_ms, ends_reply_wait=remaining <= 0)]
 
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
         """
@@ -861,7 +819,6 @@ class Chat:
         """
         shown = tuple(each for each in messages if not self.is_hidden(each.id))
         for message in shown:
-            self._state.clock.witness(message.hlc)
             if not isinstance(message.body, Void):
                 conversation = message.conversation.id
                 self._state.heads.add(conversation, position_of(message), after=())

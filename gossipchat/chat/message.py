@@ -24,6 +24,7 @@ from gossipchat.chat.conversation import Conversation, DirectConversation
 from gossipchat.chat.replies import ParentState, ReplyParent, excerpt_of
 from gossipchat.chat.spans import Spans, Text, mentioned_people
 from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import displayed_time
 from gossipchat.types import EntryId, Reference, SortPosition
 
 _REACTION_BYTES = 100
@@ -42,9 +43,12 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
 
     id: EntryId
     hlc: int
-    """The hybrid logical timestamp, which references to this message also carry."""
+    """The order key, which references to this message also carry."""
     wall_ms: int
-    """The time at which the message was sent, according to its author's clock."""
+    """The displayed time: the sender's wall time, or the time of arrival if that is
+    implausible. It can differ between nodes."""
+    claimed_ms: int | None = None
+    """The sender's wall time, if it is implausible."""
     conversation: Conversation
     sender: PersonId
     body: Body
@@ -73,8 +77,9 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """The message that a reply answers. Set only if the reply was read from disk."""
     token: str | None = None
     """The sender's idempotency token. Set only until the message is persisted."""
-    due_ms: int | None = None
-    """The time before which the message is hidden. Set only until it is persisted."""
+    is_withheld: bool = False
+    """Whether to store the message without showing it, because its device has been
+    removed. Set only until it is persisted."""
     is_elided: bool = False
     """Whether the content was left out because the page that was read had grown too
     large. The message can be read again by its arrival number."""
@@ -171,11 +176,20 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
         """
         return replace(self, body=Void(), formatting=None, tags="", token=None)
 
+    def with_displayed_time(
+        self, arrived_ms: int, *, is_new: bool = False
+    ) -> ChatMessage:
+        """Replace the sender's time if it is implausible. See ``displayed_time``."""
+        displayed_ms = displayed_time(self.wall_ms, arrived_ms, is_new=is_new)
+        if displayed_ms == self.wall_ms:
+            return self
+        return replace(self, wall_ms=displayed_ms, claimed_ms=self.wall_ms)
+
     def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
         """
         Return a copy for display, with arrival number ``n`` and the arrival time set.
         """
-        return replace(self, n=n, arrived_ms=wall_ms, token=None, due_ms=None)
+        return replace(self, n=n, arrived_ms=wall_ms, token=None)
 
 
 def _size_of(text: str) -> int:

@@ -18,9 +18,8 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.attachments import Attachment
-from gossipchat.chat.bodies import Written, attachment_of
+from gossipchat.chat.bodies import Amendment, Written, attachment_of
 from gossipchat.chat.conversation import ConversationId, PrivateRoom
-from gossipchat.chat.decoding import MAX_CLOCK_ADVANCE_MS
 from gossipchat.chat.deletions import DeletionHeaders, DeletionSecrets
 from gossipchat.chat.drafts import (
     Drafter,
@@ -52,7 +51,6 @@ from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_AFTER, Entry
 from gossipchat.memory import MIB
 from gossipchat.types import BoundedDict, EntryId, Reference
@@ -154,8 +152,6 @@ class LocalFeed:
         self._waiting_bytes = 0
         self._writing: list[ReadyEntry] = []
         """The entries of the batch that is being written."""
-        self._clock_before = 0
-        """The hybrid clock's value before the batch in ``_writing`` was signed."""
         self._send_limiters = BoundedDict[PersonId, TokenBucket](
             MAX_RATE_LIMITED_PEOPLE
         )
@@ -228,7 +224,6 @@ class LocalFeed:
             requests that turned out to be invalid.
         """
         state = self._state
-        state.correct_clock()
         ready, rejections = self._take_next_entries()
         is_first_batch = self._author.next_seq == 1
         must_introduce = self._needs_introduction and is_first_batch
@@ -243,7 +238,6 @@ class LocalFeed:
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
             ready.insert(0, ready_entry(draft))
         self._writing = ready
-        self._clock_before = state.clock.value
         batch = self._author.compose(list(self._timestamped(ready)))
         return _stored_batch(batch, ready), rejections
 
@@ -260,7 +254,6 @@ class LocalFeed:
     def handle_write_failed(self, batch: Batch, reason: str) -> list[RequestRejected]:
         """Roll back a batch that failed to persist, and reject every queued request."""
         self._author.roll_back(batch)
-        self._state.clock.roll_back(self._clock_before)
         self._rooms.handle_write_failed()
         abandoned = [*self._writing, *self._waiting]
         self._writing = []
@@ -324,8 +317,12 @@ class LocalFeed:
 
     def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
         """Turn a queued item into entries, which start at ``position`` in the batch."""
-        if parent := _parent_of(pending):
-            self._check_parent_time(parent)
+        parent = _parent_of(pending)
+        if parent is not None and parent.hlc is None:
+            raise UsageError(
+                f"cannot reply to {parent.id}: the reference to it lacks the"
+                " message's order key"
+            )
         if isinstance(pending, ReadyEntry):
             return [pending]
         if isinstance(pending, UnplannedChange):
@@ -336,30 +333,6 @@ class LocalFeed:
         if isinstance(pending, KeylessJoin):
             return [self._create_key(pending, id)]
         return self._encrypt(pending, id)
-
-    def _check_parent_time(self, parent: Reference) -> None:
-        """
-        Check that a reply can safely be given a later timestamp than its parent.
-
-        Replying to a message that is dated about a day ahead would advance our hybrid
-        clock as far, and other nodes could then postpone all of our messages.
-
-        Raises:
-            UsageError: The reference to the parent has no timestamp.
-            RefusedError: The parent is dated too far in the future.
-        """
-        state = self._state
-        if parent.hlc is None:
-            raise UsageError(
-                f"cannot reply to {parent.id}: the reference to it lacks the"
-                " message's timestamp"
-            )
-        limit_ms = max(state.wall_ms, state.reference_ms + MAX_CLOCK_ADVANCE_MS)
-        if parent.hlc > state.clock.value and milliseconds(parent.hlc) > limit_ms:
-            raise RefusedError(
-                "cannot reply to that message yet, because its timestamp is"
-                " in the future; send an ordinary message instead"
-            )
 
     def _expand(self, change: UnplannedChange) -> None:
         """
@@ -432,7 +405,7 @@ class LocalFeed:
                 others = [id for id in after if id != parent.id][: MAX_AFTER - 1]
                 after = tuple(sorted([parent.id, *others]))
             entry = Entry(
-                hlc=self._next_timestamp(parent),
+                hlc=state.clock.tick(above=_key_to_exceed(item)),
                 wall_ms=state.wall_ms,
                 after=after,
                 kind=item.draft.kind.value,
@@ -449,13 +422,14 @@ class LocalFeed:
                 )
             yield entry
 
-    def _next_timestamp(self, parent: Reference | None) -> int:
-        """Return an entry's timestamp, which for a reply is later than its parent's."""
-        state = self._state
-        if parent is None or parent.hlc is None or parent.hlc <= state.clock.value:
-            return state.tick()
-        # The clock has ignored the parent, which was dated too far ahead on arrival.
-        return state.clock.tick(max(state.wall_ms, milliseconds(parent.hlc) + 1))
+
+def _key_to_exceed(item: ReadyEntry) -> int:
+    """Return the order key of the message that an entry answers or changes, or 0."""
+    target = _parent_of(item)
+    request = item.content
+    if isinstance(request, SendRequest) and isinstance(request.body, Amendment):
+        target = request.body.target
+    return 0 if target is None else target.hlc or 0
 
 
 def _parent_of(pending: Pending) -> Reference | None:
@@ -507,7 +481,7 @@ def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
 def _message_for(
     request: SendRequest, formatting: Spans | None, id: EntryId, entry: Entry
 ) -> ChatMessage:
-    return ChatMessage(
+    message = ChatMessage(
         id=id,
         hlc=entry.hlc,
         wall_ms=entry.wall_ms,
@@ -518,6 +492,7 @@ def _message_for(
         tags=request.tags,
         token=request.token,
     )
+    return message.with_displayed_time(arrived_ms=entry.wall_ms)
 
 
 def _broadcast_for(request: BroadcastRequest, id: EntryId, entry: Entry) -> Broadcast:

@@ -169,6 +169,8 @@ class PresenceTable:
         previous = node.registers.pop(feed.epoch, {})
         updated = {account: Profile(account=account) for account in previous}
         if batch is not None:
+            # A kick must sort after the arrival of the person whom it removes.
+            self._state.clock.adopt(batch.entries()[-1].hlc)
             node.registers[feed.epoch] = profiles_in(batch)
             updated |= node.registers[feed.epoch]
         # A person who came back can be in two registers until both updates arrive.
@@ -177,6 +179,11 @@ class PresenceTable:
                 if profiles[account].state:
                     updated[account] = profiles[account]
         return self._set_profiles(feed.author, updated.values())
+
+    def _online_from_now(self, profile: Profile) -> Profile:
+        state = self._state
+        since_ms = clamp_wall_ms(state.wall_ms)
+        return replace(profile, since_ms=since_ms, since_hlc=state.clock.tick())
 
     def _refresh_node(self, key: AuthorKey) -> list[Effect]:
         """
@@ -233,7 +240,7 @@ class PresenceTable:
         profile = self._local_profile(account)
         was_speaker = self._speakers.pop(account, None) is not None
         if was_speaker or profile.state is None:
-            profile = replace(profile, since_ms=clamp_wall_ms(self._state.wall_ms))
+            profile = self._online_from_now(profile)
         profile = replace(profile, state=combine_sessions(changed.sessions))
         effects += self._update(profile, changed.reason)
         return effects + self._registers.publish()
@@ -247,13 +254,13 @@ class PresenceTable:
         return effects + self._registers.close()
 
     def kick(
-        self, person: PersonId, room: RoomName, reason: str, at_ms: int
+        self, person: PersonId, room: RoomName, reason: str, hlc: int
     ) -> list[Effect]:
         """
         Apply a kick by removing a local person from a public room.
 
         The kick is ignored if the person is on another node, or came online after the
-        wall time ``at_ms`` at which it was sent.
+        kick, whose order key is ``hlc``.
         """
         account = self._people.local_account(person)
         if account is None:
@@ -261,7 +268,7 @@ class PresenceTable:
         profile = self._local_profile(account)
         if profile.state is None or room not in profile.rooms:
             return []
-        if at_ms < profile.since_ms:
+        if hlc < profile.since_hlc:
             return []  # This is an old kick that was delivered again.
         # Other nodes should see the kick, with its author, before the person leaves.
         self._registers.postpone()
@@ -295,8 +302,9 @@ class PresenceTable:
                 validate_state(state, other_rooms=())
             except UsageError:
                 return []
-            since_ms = profile.since_ms or clamp_wall_ms(self._state.wall_ms)
-            effects += self._update(replace(profile, state=state, since_ms=since_ms))
+            if profile.state is None:
+                profile = self._online_from_now(profile)
+            effects += self._update(replace(profile, state=state))
             effects += self._registers.publish()
         self._speakers[account] = self._state.now + linger
         return effects + self._expire_speaker(account)
@@ -408,5 +416,6 @@ class PresenceTable:
             modes=state.modes,
             username=state.username,
             since_ms=profile.since_ms,
+            since_hlc=profile.since_hlc,
             reachable=node.expires_at == inf,
         )

@@ -16,7 +16,6 @@ from gossipchat.chat.state import ChatState
 from gossipchat.effects import Publish
 from gossipchat.identity.person import AccountId
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import milliseconds
 from gossipchat.log.entry import MAX_SEQ, Entry, clamp_wall_ms
 from gossipchat.log.feed import REGISTER_ENTRIES, REGISTERS, Author
 
@@ -126,7 +125,7 @@ class LocalRegisters:
         self._published[epoch] = {
             account: profile for account, profile in profiles.items() if profile.state
         }
-        hlc = self._state.tick()
+        hlc = self._state.clock.tick()
         wall_ms = clamp_wall_ms(self._state.wall_ms)
         # A batch cannot be empty, so an empty register holds an entry without a body.
         bodies = [msgpack.encode(profile) for profile in profiles.values()] or [b""]
@@ -140,8 +139,9 @@ class LocalRegisters:
 
     def _writer(self, epoch: int) -> Author:
         if not self._writers:
-            # Start at the current time, to exceed the numbers of earlier processes.
-            self._first_seq = milliseconds(self._state.tick()) + 2
+            # Start at the current time, to exceed the numbers of earlier processes. If
+            # the clock was set back, ``handle_own_batch`` corrects the numbers.
+            self._first_seq = clamp_wall_ms(self._state.wall_ms) + 2
         if epoch not in self._writers:
             author = self._state.author
             self._writers[epoch] = author.for_register(epoch, self._first_seq)

@@ -469,7 +469,7 @@ class PrivateRooms:
             checked=self._checked,
             owners={id: room.owner_of for id, room in self.cache.items()},
             unwrap=self.cipher.unwrap_room_key,
-            read=partial(decrypt_stored, state.people, state.reference_ms),
+            read=partial(decrypt_stored, state.people, state.wall_ms),
             wall_ms=state.wall_ms,
         )
         self._unsaved.clear()

@@ -64,7 +64,7 @@ class RoomAccess:
 
     def history_start(self, room: PrivateRoom, person: PersonId) -> int:
         """
-        Return the hybrid timestamp from which a local member may read a room's history.
+        Return the order key from which a local member may read a room's history.
         """
         reader = self._reader(room, person)
         return 0 if reader is None else reader.history_start
@@ -144,7 +144,7 @@ class RoomAccess:
         return bool(self._invited_rules(room).rules)
 
     def snapshot_topic(self, room: PrivateRoom) -> tuple[int, str]:
-        """Return the hybrid timestamp and text of the topic in our invitation."""
+        """Return the order key and text of the topic in our invitation."""
         invited = self._invited_rules(room)
         return (invited.hlc, invited.topic) if invited.topic else (0, "")
 
@@ -152,7 +152,7 @@ class RoomAccess:
         """
         Return the topic and rules that were sent with our invitation.
 
-        A timestamp in the future is replaced with 0, because the invitation's rules
+        A key beyond ours is replaced with 0, because the invitation's rules
         would otherwise override every change that an operator makes.
         """
         summary = self._rooms.by_name.get(room.name)

@@ -145,7 +145,7 @@ class RoomActions:
             room=known.id,
             by=grant.id,
             envelope=envelope,
-            hlc=self._state.tick(),
+            hlc=self._state.clock.tick(),
             audience=known.roster.audience,
         )
         self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
@@ -242,7 +242,7 @@ class RoomActions:
         The request creates, joins or leaves a room, or changes its members or
         operators.
         """
-        self._state.tick()
+        self._state.clock.tick()
         match request:
             case CreateRoomRequest():
                 return self._create(request)

@@ -7,7 +7,7 @@ These functions change nothing, so the store can call them from its own thread.
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges
-from gossipchat.chat.decoding import Senders, build_message, decode_payload, postponed
+from gossipchat.chat.decoding import Senders, build_message, decode_payload
 from gossipchat.chat.encryption import KeyId, MessageCipher, key_id_in
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.events import KeyOwner
@@ -15,7 +15,6 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.room_roster import Standing
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import MAX_FUTURE_MS, milliseconds
 from gossipchat.log.entry import Entry
 
 OperatorBody = ModeChanges | Kick | Hide | Archive
@@ -74,20 +73,19 @@ def decrypt_entry(
 
 def decrypt_stored(
     senders: Senders,
-    reference_ms: int,
+    now_ms: int,
     owner: KeyOwner,
     cipher: MessageCipher,
     batch: Batch,
     seq: int,
     is_valid: bool | None,
 ) -> ChatMessage | None:
-    """Call ``decrypt_entry``, and mark the message if it is forked or future-dated."""
+    """Call ``decrypt_entry``, then set the displayed time and the ``fork`` flag."""
     message = decrypt_entry(senders, owner, cipher, batch, seq, is_valid)
     if message is None:
         return None
     message = replace(message, fork=batch.feed != batch.signed)
-    is_too_early = milliseconds(message.hlc) - reference_ms > MAX_FUTURE_MS
-    return postponed(message) if is_too_early else message
+    return message.with_displayed_time(now_ms)
 
 
 def _may_send(standing: Standing, sender: PersonId, payload: MessagePayload) -> bool:

@@ -116,7 +116,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     hlc: Unsigned = 0
-    """The signer's hybrid timestamp. The signer can forge it, so it proves nothing."""
+    """The signer's order key. The signer can forge it, so it proves nothing."""
     host: AccountHost | None = None
     """The node of a person who is not on a team's roster. With this, a room does not
     depend on name statements, which can arrive late or be evicted."""
@@ -126,7 +126,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The ID of the invitation whose membership this grant changes or ends. It is empty
     in the invitation itself."""
     history_start: Unsigned = 0
-    """The hybrid timestamp of the earliest message that the person may read."""
+    """The order key of the earliest message that the person may read."""
     shares_history: bool = False
     """In an invitation, whether the signer's node sends the room's earlier keys."""
     snapshots: tuple[Bytes32, ...] = field(default=(), name="welcomes")
@@ -434,7 +434,7 @@ class RoomRoster:
 
     def granted_start(self, grant: RoomStatement) -> int:
         """
-        Return the hybrid timestamp of the earliest message that a member may read.
+        Return the order key of the earliest message that a member may read.
 
         ``grant`` is the statement that gave the member their role.
         """
@@ -456,7 +456,7 @@ class RoomRoster:
 
     def history_start(self, person: PersonId) -> int:
         """
-        Return the hybrid timestamp from which a local member may read the history.
+        Return the order key from which a local member may read the history.
 
         Encryption keeps a node from reading what was sent before its invitation. The
         people on one node share its keys and its database, though, so this timestamp
@@ -676,7 +676,7 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
     """
     Return how far back each person's room keys may be able to decrypt messages.
 
-    Each value is a hybrid timestamp.
+    Each value is an order key.
     """
     starts: dict[PersonId, int] = {}
     for grant in grants:

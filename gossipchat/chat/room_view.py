@@ -69,7 +69,7 @@ class InvitedRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The topic and rules that came with a local person's invitation."""
 
     hlc: int = 0
-    """The hybrid timestamp of the invitation."""
+    """The order key of the invitation."""
     topic: str = ""
     rules: tuple[ModeChange, ...] = ()
 

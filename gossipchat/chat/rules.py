@@ -30,7 +30,6 @@ from gossipchat.chat.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.masks import matches
 from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonId
-from gossipchat.log.clock import milliseconds
 from gossipchat.memory import KIB, MIB, MemoryCap, text_size
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
@@ -125,6 +124,7 @@ class Register(NamedTuple):
     sender: PersonId | None
     """The person who made the change. None if it came with an invitation."""
     wall_ms: int
+    """The displayed time of the change, or 0 if it came with an invitation."""
 
     @property
     def author(self) -> AuthorKey:
@@ -281,7 +281,7 @@ class RoomRules:
         Args:
             operators: The room's operators, from its member list.
             snapshot_changes: The rules that were sent with this node's invitation.
-            hlc: The hybrid timestamp of that invitation.
+            hlc: The order key of that invitation.
         """
         rules = RoomRules()
         rules.created_ms = self.created_ms
@@ -522,7 +522,7 @@ def _initial_register(change: ModeChange, hlc: int) -> Register:
     """
     Build the ``Register`` for a rule that came with a private room's invitation.
 
-    ``hlc`` is the invitation's timestamp, so any later change overrides the rule.
+    ``hlc`` is the invitation's order key, so any later change overrides the rule.
     """
     return Register(
         position=(hlc, _NO_ENTRY),
@@ -530,5 +530,5 @@ def _initial_register(change: ModeChange, hlc: int) -> Register:
         value=change.value,
         person=change.person,
         sender=None,
-        wall_ms=milliseconds(hlc),
+        wall_ms=0,
     )

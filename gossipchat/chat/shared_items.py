@@ -38,11 +38,6 @@ MAX_ROOM_KEYS_PER_ENTRY = 256
 MAX_NAME_BYTES = 256
 MAX_VALUE_BYTES = 2048
 
-MAX_VERSION_LEAD_MS = 366 * 24 * 3_600_000
-"""Maximum milliseconds by which a preference's version timestamp may be ahead of our
-clock. Without a limit, a thief could give a preference the highest possible version,
-and nobody could change it again."""
-
 _CONTEXT = b"handover 1\0"
 _ROOM_HISTORY_CONTEXT = b"room history"
 _PADDING = 128
@@ -188,13 +183,13 @@ def write_handover(
 
 
 def read_handover(
-    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry, now_ms: int
+    people: People, cipher: NodeCipher, author: AuthorKey, entry: Entry, ceiling: int
 ) -> list[HeldItem]:
     """
     Decrypt the keys and preferences that one of the owner's devices shared.
 
     Invalid items are skipped. The list is empty if the entry is from someone else's
-    device, or was not encrypted for this node.
+    device, or was not encrypted for this node. ``ceiling`` is ``OrderClock.ceiling``.
     """
     if people.roster is None or entry.is_erasable:
         return []
@@ -211,7 +206,7 @@ def read_handover(
         # Its preferences, however, may be a thief's.
         items = [item for item in items if item.kind is not ItemKind.PREFERENCE]
     holders = envelope.readers_among(current)
-    return [HeldItem(item, holders) for item in items if _is_valid(item, now_ms)]
+    return [HeldItem(item, holders) for item in items if _is_valid(item, ceiling)]
 
 
 def decode_items(plaintext: bytes) -> list[SharedItem]:
@@ -260,7 +255,7 @@ def _context(people: People) -> bytes:
     return _CONTEXT + team + people.owner.encode()
 
 
-def _is_valid(item: SharedItem, now_ms: int) -> bool:
+def _is_valid(item: SharedItem, ceiling: int) -> bool:
     """
     Return whether a key or preference from another device is well formed.
 
@@ -269,7 +264,8 @@ def _is_valid(item: SharedItem, now_ms: int) -> bool:
     """
     name = item.name
     if item.kind is ItemKind.PREFERENCE:
-        return item.version <= now_ms + MAX_VERSION_LEAD_MS
+        # Nobody could change a preference that a thief gave the highest version.
+        return item.version <= ceiling
     if item.kind is ItemKind.COMPLETION:
         return item == SharedItem(ItemKind.COMPLETION, name)
     if len(item.value) != KEY_BYTES:

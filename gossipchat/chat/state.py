@@ -15,7 +15,7 @@ from gossipchat.identity.people import People
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import MIN_PLAUSIBLE_WALL_MS, HybridClock
+from gossipchat.log.clock import OrderClock
 from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 
@@ -114,12 +114,7 @@ class ChatState:
         """The monotonic time of the event that is being handled."""
         self.wall_ms = 0
         """The wall time of that event."""
-        self.ahead_ms: int | None = None
-        """Milliseconds by which the median of our clock and our neighbors' clocks is
-        ahead of our clock, or None before the first ``ClocksCompared``."""
-        self.clock = HybridClock(
-            stored.highest_hlc, stored.highest_local_hlc, step=author.clock_step
-        )
+        self.clock = OrderClock(stored.highest_hlc, step=author.clock_step)
         self.timers: set[ChatTimer] = set()
         self.heads = Heads(stored.conversations)
         self.hidden = HiddenEntries(roster, self.local_key)
@@ -145,26 +140,3 @@ class ChatState:
     def is_scheduled(self, callback: TimerCallback) -> bool:
         """Return whether a timer is running for a callback that takes no arguments."""
         return ChatTimer(callback) in self.timers
-
-    def tick(self) -> int:
-        """Return a hybrid timestamp that is later than all previous ones."""
-        return self.clock.tick(self.wall_ms)
-
-    @property
-    def reference_ms(self) -> int:
-        """
-        The median of our wall clock and our neighbors' clocks, in Unix milliseconds.
-        """
-        return self.wall_ms + (self.ahead_ms or 0)
-
-    def correct_clock(self) -> None:
-        """
-        Move the hybrid clock back if a wrong wall clock had pushed it far ahead.
-
-        Call this before signing.
-
-        If there are no neighbors to compare with, the local clock is trusted unless it
-        is implausibly far in the past.
-        """
-        if self.ahead_ms is not None or self.wall_ms >= MIN_PLAUSIBLE_WALL_MS:
-            self.clock.correct(self.reference_ms)

@@ -46,10 +46,6 @@ MIN_HINT_INTERVAL = 1.0
 """Minimum seconds between two typing hints from one person. More frequent hints are
 dropped."""
 
-MAX_AGE_MS = 30_000
-"""Maximum difference between a hint's time and ours. This limits replay attacks, while
-allowing for clocks that disagree."""
-
 MAX_TRACKED = 256
 """Maximum number of people whose last hint is remembered."""
 
@@ -60,7 +56,8 @@ class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The plaintext of a typing hint. Exactly one of the last three fields is set."""
 
     person: PersonId
-    sent_ms: int
+    hlc: int
+    """An order key, by which the recipient recognizes a replayed hint."""
     public_room: str | None = None
     private_room: bytes | None = None
     """The room's ID, because each node chooses its own name for a private room."""
@@ -89,6 +86,7 @@ class TypingHints:
         self._access = access
         self._cipher = rooms.cipher
         self._last_hint_at = BoundedDict[PersonId, float](MAX_TRACKED)
+        self._last_hint_key = BoundedDict[AuthorKey, int](MAX_TRACKED)
 
     def handle_local(self, typing: LocalTyping) -> list[Effect]:
         """Send a typing hint, unless the person may not write in the conversation."""
@@ -116,11 +114,12 @@ class TypingHints:
         self, sender: AuthorKey, datagram: TypingDatagram
     ) -> list[Effect]:
         """
-        Notify clients of a typing hint, if it is recent and from the typist's device.
+        Notify clients of a typing hint, if it is new and from the typist's device.
         """
         hint = self._decrypt(sender, datagram.box)
-        if hint is None or abs(hint.sent_ms - self._state.reference_ms) > MAX_AGE_MS:
+        if hint is None or hint.hlc <= self._last_hint_key.get(sender, 0):
             return []
+        self._last_hint_key.put(sender, hint.hlc)
         is_known = hint.person in self._people
         if not is_known or sender not in self._people.devices_of(hint.person):
             return []
@@ -169,7 +168,7 @@ class TypingHints:
         return self._people.encryption_keys_of(*people)
 
     def _hint_for(self, person: PersonId, conversation: Conversation) -> _Hint:
-        hint = _Hint(person=person, sent_ms=self._state.reference_ms)
+        hint = _Hint(person=person, hlc=self._state.clock.tick())
         match conversation:
             case PublicRoom():
                 return replace(hint, public_room=conversation.name)

@@ -206,6 +206,9 @@ def format_annotations(message: schema.Message) -> str:
         "arrived out of order": message.gap,
     }
     labels = [label for label, value in applies.items() if value]
+    if message.claimed_time is not None:
+        claimed = datetime.fromisoformat(message.claimed_time)
+        labels.append(f"sender's clock said {claimed:%Y-%m-%d %H:%M} UTC")
     annotations = f" ({', '.join(labels)})" if labels else ""
     for reaction in message.reactions:
         label = escape_controls(reaction.emoji[:MAX_REACTION_CHARACTERS])

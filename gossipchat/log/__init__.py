@@ -1,1 +1,1 @@
-"""Signed, append-only logs: entries, batches, feeds and the hybrid logical clock."""
+"""Signed, append-only logs: entries, batches, feeds and order keys."""

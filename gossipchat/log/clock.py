@@ -1,105 +1,119 @@
 """
-The hybrid logical clock that timestamps log entries.
+The order key and the displayed time of log entries.
 
-A hybrid timestamp follows wall time when it can and counts up when it cannot, so an
-entry always sorts after every entry that its author had seen. The upper 48 bits are
-milliseconds since the Unix epoch. The lower 16 bits are a counter, which overflows into
-the milliseconds.
+The *order key* decides where an entry sorts, and means nothing else. It moves past
+every key that the node has seen, and advances with the monotonic clock from there. One
+fast wall clock can therefore carry all keys decades ahead for good, which is harmless.
+Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed System"
+(1978), section "Physical Clocks".
 
-Source: Kulkarni et al., "Logical Physical Clocks" (2014), section 6.2.
+The *displayed time* is the sender's wall time, unless that is implausible.
 """
 
-from gossipchat.log.entry import MAX_WALL_MS, clamp_wall_ms
+from gossipchat.log.entry import MAX_HLC
 
 COUNTER_BITS = 16
+"""A key advances by 2**16 in a millisecond, which leaves room for many entries."""
 
-MAX_FUTURE_MS = 24 * 3600 * 1000
-"""Entries dated more than this far in the future are not displayed yet."""
-
-SKEW_MARGIN_MS = 3600 * 1000
-"""Entries dated within this margin below ``MAX_FUTURE_MS`` are displayed, but do not
-advance the clock. Otherwise one such entry would push everyone's timestamps to the
-limit, and a node whose clock is a few seconds slow would display every message late."""
-
-MIN_PLAUSIBLE_WALL_MS = 1_767_225_600_000
-"""The start of 2026. An earlier wall time predates this program and must be wrong."""
+MIN_PLAUSIBLE_WALL_MS = 1_577_836_800_000
+"""The start of 2020. An earlier wall time predates this program and must be wrong."""
 
 MAX_PLAUSIBLE_WALL_MS = 4_102_444_800_000
 """The start of 2100. A later wall time probably comes from a broken clock."""
 
+MAX_TIME_ERROR_MS = 5 * 60_000
+"""Error up to which a sender's wall time is displayed as it is."""
 
-class HybridClock:
+_YEAR_MS = 31_556_952_000
+
+_LOWEST_CEILING_MS = MAX_PLAUSIBLE_WALL_MS + 100 * _YEAR_MS
+"""Keys that began at the latest plausible time need a century to get here."""
+
+_CEILING_RATE = 16
+"""How many times faster than keys the ceiling rises. Even if an attacker has pushed all
+keys up to the ceiling, they are far below it again a moment later."""
+
+_MAX_ADVANCE = _YEAR_MS / 1000
+"""Most seconds by which one reading of the monotonic clock advances the key. An
+application's own reactor may pass off the wall clock as monotonic."""
+
+
+class OrderClock:
     """
-    Generate timestamps that are higher than any that this node has written or seen.
+    Generate order keys that are higher than any that this node has written or adopted.
 
-    The caller decides which remote timestamps to pass to ``witness``; chat skips those
-    that are too far in the future. Timestamps after the year 9999 are always ignored,
-    so a malicious node cannot make the clock overflow.
+    Args:
+        value: The value that was last persisted.
+        step: The amount by which each new key exceeds the current value.
 
     Attributes:
-        value: The current value of the clock.
-        highest_seen: The highest timestamp received from another node or from disk.
+        value: The current value, which never decreases.
     """
 
-    def __init__(self, value: int = 0, local: int = 0, step: int = 1) -> None:
+    def __init__(self, value: int = 0, step: int = 1) -> None:
+        self.value = value
+        self._step = step
+        self._now: float | None = None
+        self._wall_ms = MIN_PLAUSIBLE_WALL_MS
+
+    @property
+    def ceiling(self) -> int:
+        """The highest key that the node adopts, so that nobody can exhaust the keys."""
+        risen_ms = _CEILING_RATE * (self._wall_ms - MIN_PLAUSIBLE_WALL_MS)
+        return (_LOWEST_CEILING_MS + risen_ms) << COUNTER_BITS
+
+    def advance(self, now: float, wall_ms: int) -> None:
+        """Move on to a monotonic time in seconds, and note the wall time."""
+        if self._now is not None and now > self._now:
+            elapsed = min(now - self._now, _MAX_ADVANCE)
+            self.value += int(elapsed * (1000 << COUNTER_BITS))
+        self._now = now
+        self._wall_ms = clamp_to_plausible(wall_ms)
+
+    def adopt(self, key: int) -> None:
+        """Make all later keys higher than ``key``, unless it is above the ceiling."""
+        if self.value < key <= self.ceiling:
+            self.value = key
+
+    def tick(self, above: int = 0) -> int:
         """
-        Restore the clock from the timestamps on disk.
+        Return the key for a new entry.
 
         Args:
-            value: The highest timestamp that is known to be trustworthy.
-            local: The highest timestamp of our own entries, if that is higher.
-                ``correct`` discards it if it came from a faulty wall clock.
-            step: The amount by which a tick advances the counter.
+            above: The key of the entry that the new one answers or changes. If it is
+                above the ceiling, the result is still higher, but later keys are not.
+                Only the highest possible key cannot be exceeded.
         """
-        self._step = step
-        self.value = 0
-        self.highest_seen = 0
-        self.witness(value)
-        self.value = max(self.value, local)
-        # The last value that came from our own wall clock rather than from a peer.
-        self._from_wall_clock = local
+        self.adopt(above)
+        # The wall clock interleaves the messages of nodes that have not heard from each
+        # other, and accounts for the time during which this node was not running.
+        self.value = max(self.value + self._step, self._wall_ms << COUNTER_BITS)
+        return max(self.value, min(above + 1, MAX_HLC))
 
-    def tick(self, wall_ms: int) -> int:
-        """Return a new, higher timestamp that is no earlier than ``wall_ms``."""
-        clamped_ms = clamp_wall_ms(wall_ms)
-        wall_timestamp = clamped_ms << COUNTER_BITS
-        self.value += self._step
-        if wall_timestamp > self.value:
-            self.value = wall_timestamp
-            self._from_wall_clock = wall_timestamp
-        return self.value
-
-    def correct(self, wall_ms: int) -> None:
-        """
-        Move the clock back if a faulty wall clock pushed it far into the future.
-
-        This applies if our wall clock produced a timestamp more than ``MAX_FUTURE_MS``
-        ahead of both the current wall time and every timestamp we have seen. Without
-        the correction, other nodes would hide all our new messages until that time.
-        """
-        limit_ms = max(wall_ms, milliseconds(self.highest_seen)) + MAX_FUTURE_MS
-        if milliseconds(self._from_wall_clock) > limit_ms:
-            self.value = self.highest_seen
-            self._from_wall_clock = 0
-
-    def witness(self, hlc: int) -> None:
-        """Advance the clock so that our next entry sorts after the given timestamp."""
-        if milliseconds(hlc) <= MAX_WALL_MS:
-            self.highest_seen = max(self.highest_seen, hlc)
-            self.value = max(self.value, hlc)
-
-    def roll_back(self, before: int) -> None:
-        """
-        Roll the clock back to its earlier value ``before``, undoing later ticks.
-
-        Call this only if none of the entries with those timestamps has left the node.
-        Timestamps witnessed in the meantime still count. Without the rollback, a
-        briefly wrong wall clock would make all incoming messages look old.
-        """
-        self.value = max(before, self.highest_seen)
-        self._from_wall_clock = min(self._from_wall_clock, self.value)
+    def is_recent(self, key: int) -> bool:
+        """Return whether a key is within ``MAX_TIME_ERROR_MS`` of the current value."""
+        return self.value - key <= MAX_TIME_ERROR_MS << COUNTER_BITS
 
 
-def milliseconds(hlc: int) -> int:
-    """Return the wall time of a hybrid timestamp, in milliseconds since 1970 UTC."""
-    return hlc >> COUNTER_BITS
+def displayed_time(claimed_ms: int, arrived_ms: int, *, is_new: bool = False) -> int:
+    """
+    Return the time to show for an entry, in Unix milliseconds.
+
+    Args:
+        claimed_ms: The sender's wall time. It is the result unless it is implausible.
+        arrived_ms: This node's wall time when the entry arrived.
+        is_new: Whether the entry is known to have just been written. Otherwise an early
+            time is plausible, because the entry may have been delayed.
+    """
+    if claimed_ms != clamp_to_plausible(claimed_ms):
+        return clamp_to_plausible(arrived_ms)
+    if arrived_ms != clamp_to_plausible(arrived_ms):
+        return claimed_ms  # It is our own clock that is wrong.
+    is_ahead = claimed_ms > arrived_ms + MAX_TIME_ERROR_MS
+    is_behind = is_new and claimed_ms < arrived_ms - MAX_TIME_ERROR_MS
+    return arrived_ms if is_ahead or is_behind else claimed_ms
+
+
+def clamp_to_plausible(wall_ms: int) -> int:
+    """Return the nearest wall time that a working clock could show."""
+    return min(max(wall_ms, MIN_PLAUSIBLE_WALL_MS), MAX_PLAUSIBLE_WALL_MS)

@@ -105,7 +105,7 @@ class Entry(Struct, frozen=True):
     """
 
     hlc: int
-    """The hybrid timestamp, an unsigned 64-bit number. See ``gossipchat.log.clock``."""
+    """The order key, an unsigned 64-bit number. See ``gossipchat.log.clock``."""
     wall_ms: int
     """The author's wall time, in milliseconds since the Unix epoch."""
     after: tuple[EntryId, ...]

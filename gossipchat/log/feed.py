@@ -63,7 +63,7 @@ REGISTER_ENTRY_BYTES = 2048
 
 _DELETION_DOMAIN = b"gossipchat deletion 1\0"
 _DELETION_INPUT = struct.Struct(">QQQ")
-"""Epoch, sequence number and hybrid timestamp."""
+"""Epoch, sequence number and order key."""
 
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
@@ -388,10 +388,10 @@ class Author:
         feed: The ID of the feed that is being written.
         next_seq: The sequence number of the next entry.
         tip: The hash of the last batch, to which the next one is chained.
-        clock_step: The amount by which this process advances its hybrid clock while the
-            clock is ahead of wall time. It is random, so that a restored snapshot does
-            not repeat the timestamps of the entries that it has lost. References and
-            deletion keys tell the two sides of a fork apart by their timestamps.
+        clock_step: The amount by which this process advances its order key for each
+            entry. It is random, so that a restored snapshot does not repeat the keys of
+            the entries that it has lost. References and deletion keys tell the two
+            sides of a fork apart by their order keys.
     """
 
     def __init__(
@@ -502,7 +502,7 @@ def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
     Args:
         secret: The result of ``Author.deletion_secret`` on the device that sent it.
         signed_id: The message's ID, with the epoch that it was signed for.
-        hlc: Its hybrid timestamp, which tells apart the branches of a forked feed.
+        hlc: Its order key, which tells apart the branches of a forked feed.
     """
     message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
     return hmac.digest(secret, message, "sha256")[:DELETION_KEY_BYTES]

@@ -84,7 +84,7 @@ class Access:
 
     def start_of(self, conversation: Conversation) -> int:
         """
-        Return the hybrid timestamp from which the person may read a conversation.
+        Return the order key from which the person may read a conversation.
 
         This is 0 unless it is a private room whose earlier history is hidden from them.
         """

@@ -488,7 +488,7 @@ class Driver:
             log.error("cannot store messages: {reason}", reason=reason)
 
     def _reveal(self, request: chat.Reveal) -> None:
-        failed = chat.Revealed(messages=(), next_due_ms=None, failed=True)
+        failed = chat.Revealed(messages=(), failed=True)
         self._store.reveal(request, partial(self._feed_result, on_error=failed))
 
     def _apply_removal(self, request: chat.ApplyRemoval) -> None:

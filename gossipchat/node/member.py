@@ -376,7 +376,6 @@ class RunningMember:
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
             name_of=self.peer.name_of,
-            feed=self.driver.feed,
             on_warning=self._handle_event,
         )
         self._opened_at = self._reactor.seconds()

@@ -141,7 +141,7 @@ class RoomService:
         return self._access.may_read(room, person)
 
     def history_start(self, person: PersonId, room: PrivateRoom) -> int:
-        """Return the hybrid timestamp from which a person may read a private room."""
+        """Return the order key from which a person may read a private room."""
         return self._access.history_start(room, person)
 
     def member_counts(self) -> dict[Room, int]:

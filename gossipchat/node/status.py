@@ -8,7 +8,6 @@ from msgspec import Struct, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.events import ClocksCompared
 from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
 from gossipchat.files.config import FileUsage
 from gossipchat.membership.events import (
@@ -103,9 +102,13 @@ STATUS_REFRESH_DELAY = 0.1
 """Seconds from an event until a watched status is checked."""
 
 MAX_CLOCK_ERROR = 10.0
-"""Seconds by which a clock may differ from the median before it causes a warning. This
-matches the delay after which a message is marked as late. Hosts that use NTP are within
-one second of each other."""
+"""Seconds by which two clocks may differ without a warning. Hosts that use NTP are
+within one second of each other."""
+
+CLOCK_KIND = "clock"
+"""The kind of the warning about clocks that disagree."""
+
+CLOCK_ADVICE = "correct whichever clock is wrong"
 
 MAX_SILENT_PERIODS = 2.5
 """Probe periods without any incoming packet after which a node is unreachable. A node
@@ -135,6 +138,7 @@ class StatusWarning(Struct, frozen=True):
     """Whether the node's accounts and guests must not see the warning."""
     is_refusal: bool = False
     """Whether the problem makes the node refuse messages, so that it is not healthy."""
+    is_about_clock: bool = False
 
 
 class TeamStatus(Struct, frozen=True, kw_only=True):
@@ -431,7 +435,12 @@ class ActiveWarnings:
         for (name, kind), text in self._by_member.items():
             is_refusal = kind == OLDER_VERSION_KIND
             warnings.append(
-                StatusWarning(member=name, text=text, is_refusal=is_refusal)
+                StatusWarning(
+                    member=name,
+                    text=text,
+                    is_refusal=is_refusal,
+                    is_about_clock=kind == CLOCK_KIND,
+                )
             )
         for sender in self._undecodable.values():
             warnings.append(StatusWarning(member=None, text=sender.warning))
@@ -546,92 +555,65 @@ class InboundMonitor:
 
 class ClockWarnings(Struct):
     """
-    Warn about clocks that differ from the median of this node and its neighbors.
+    Warn about each neighbor whose wall clock disagrees with ours.
 
-    A wrong clock does not cause messages to be lost or misordered. It does cause wrong
-    timestamps, and messages dated far in the future are held back for up to a day.
+    Most clocks may be wrong, so the warnings state the difference and blame nobody.
+    They affect nothing else.
     """
 
     local_name: NodeName
     name_of: Callable[[AuthorKey], NodeName | None]
-    feed: Callable[[ClocksCompared], None]
-    """Tells the chat state machine how far the median is ahead of the local clock."""
     on_warning: Callable[[WarningRaised | WarningCleared], None]
     _offsets: dict[AuthorKey, float] = field(default_factory=dict)
     """The seconds by which each neighbor's clock is ahead of the local clock."""
-    _warned: set[NodeName] = field(default_factory=set)
-    _reported_median_ms: int | None = None
+    _warnings: dict[NodeName, str] = field(default_factory=dict)
 
     def handle_event(self, event: object) -> None:
         """Update the clock warnings after a new measurement or the loss of a link."""
         match event:
             case ClockOffsetMeasured(peer, offset):
                 self._offsets[peer] = offset
-                self._compare_clocks()
+                self._update_warnings()
             case LinkLost(peer) if peer in self._offsets:
                 del self._offsets[peer]
-                self._compare_clocks()
+                self._update_warnings()
 
-    def _compare_clocks(self) -> None:
-        offsets = sorted([0.0, *self._offsets.values()])
-        # With an even number of clocks, use the middle one that is closer to ours, so
-        # that a single neighbor cannot move the median.
-        lower_middle = offsets[(len(offsets) - 1) // 2]
-        upper_middle = offsets[len(offsets) // 2]
-        median = min(lower_middle, upper_middle, key=abs)
-        self._report_median(offsets, median)
+    def _update_warnings(self) -> None:
+        previous = self._warnings
+        self._warnings = self._describe_differences()
+        for name in sorted(previous.keys() - self._warnings.keys()):
+            self.on_warning(WarningCleared(member=name, kind=CLOCK_KIND))
+        for name, text in sorted(self._warnings.items() - previous.items()):
+            self.on_warning(WarningRaised(member=name, message=text, kind=CLOCK_KIND))
 
-        errors = self._find_wrong_clocks(median)
-        previously_warned = self._warned
-        self._warned = set(errors)
-        for name in sorted(previously_warned - self._warned):
-            self.on_warning(WarningCleared(member=name, kind="clock"))
-        for name in sorted(self._warned - previously_warned):
-            message = self._describe_error(name, errors[name])
-            self.on_warning(WarningRaised(member=name, message=message, kind="clock"))
-
-    def _report_median(self, offsets: list[float], median: float) -> None:
-        """
-        Report the median clock offset to the chat state machine if it has changed.
-
-        The first report waits until there are three clocks, or two that agree.
-        """
-        # If there are only two clocks and they disagree, either one could be wrong.
-        pair_agrees = len(offsets) == 2 and offsets[1] - offsets[0] <= MAX_CLOCK_ERROR
-        is_trusted = pair_agrees or len(offsets) > 2
-        if not is_trusted and self._reported_median_ms is None:
-            return
-        median_ms = round(median * 1000)
-        if median_ms != self._reported_median_ms:
-            self._reported_median_ms = median_ms
-            self.feed(ClocksCompared(median_ms))
-
-    def _find_wrong_clocks(self, median: float) -> dict[NodeName, float]:
-        """
-        Map each member with a wrong clock to its offset from the median, in seconds.
-        """
-        errors = {
-            self.name_of(key): offset - median for key, offset in self._offsets.items()
+    def _describe_differences(self) -> dict[NodeName, str]:
+        differing = {
+            name: offset
+            for key, offset in self._offsets.items()
+            if abs(offset) > MAX_CLOCK_ERROR and (name := self.name_of(key))
         }
-        errors[self.local_name] = -median
+        offsets = self._offsets.values()
+        if len(differing) > 1 and max(offsets) - min(offsets) <= MAX_CLOCK_ERROR:
+            # The neighbors agree with each other, so one warning covers them all.
+            difference = _describe_offset(-max(offsets, key=abs))
+            names = _list_names(set(differing))
+            text = f"this host's clock is {difference} the clocks of {names}"
+            return {self.local_name: f"{text}; {CLOCK_ADVICE}"}
         return {
-            name: error
-            for name, error in errors.items()
-            if name and abs(error) > MAX_CLOCK_ERROR
+            name: f"its clock is {_describe_offset(offset)} this host's; {CLOCK_ADVICE}"
+            for name, offset in differing.items()
         }
 
-    def _describe_error(self, name: NodeName, error: float) -> str:
-        owner = "this host's" if name == self.local_name else "its"
-        direction = "ahead of" if error > 0 else "behind"
-        problem = f"{owner} clock is {format_duration(abs(error))} {direction}"
-        if len(self._offsets) == 1:
-            return f"{problem} this host's; correct whichever clock is wrong"
-        return f"{problem} most members' clocks and should be corrected"
+
+def _describe_offset(seconds: float) -> str:
+    direction = "ahead of" if seconds > 0 else "behind"
+    return f"{format_duration(abs(seconds))} {direction}"
 
 
 def format_duration(seconds: float) -> str:
     """Format a duration in one unit, such as ``90 minutes`` or ``3 hours``."""
-    for unit, length in (("days", 86_400), ("hours", 3_600), ("minutes", 60)):
+    units = {"years": 31_556_952, "days": 86_400, "hours": 3_600, "minutes": 60}
+    for unit, length in units.items():
         if round(seconds) >= 2 * length:
             return f"{seconds / length:.0f} {unit}"
     return f"{seconds:.0f} seconds"

@@ -405,7 +405,8 @@ class _Intake:
         evictions = [RegisterChanged(feed=feed, batch=None) for feed in evicted_feeds]
         if stored is None:
             return [*evictions, *self.reject("dropped.register_limit")]
-        return [*self._forward([stored]), *evictions, *changed]
+        is_live = self._record_arrival() or self._is_local
+        return [*self._forward([stored], is_live=is_live), *evictions, *changed]
 
     def accept_into_gap(self, run: Sequence[Batch], feed: Feed) -> list[Effect]:
         """Accept consecutive batches, unless the feed would have too many segments."""
@@ -533,7 +534,8 @@ class _Intake:
         """Forward the added batches, and emit ``BatchesArrived`` to persist them."""
         if not self._stored:
             return self._effects
-        self._effects += self._forward(self._stored)
+        is_live = self._record_arrival() or self._is_local
+        self._effects += self._forward(self._stored, is_live=is_live)
         if not self._accepted:
             return self._effects
         batch = self._accepted[0]
@@ -542,12 +544,12 @@ class _Intake:
             # Another process has written to our feed: this node before a snapshot was
             # restored, a clone, or a thief with our key.
             self._report_fork(batch.signed, batch.first, batch.tip)
-        arrived = BatchesArrived(batches=tuple(self._accepted))
+        live = frozenset(each.tip for each in self._accepted if is_live)
+        arrived = BatchesArrived(batches=tuple(self._accepted), live=live)
         return [*self._effects, Count("batches.accepted", len(self._accepted)), arrived]
 
-    def _forward(self, batches: list[EncodedBatch]) -> list[Effect]:
+    def _forward(self, batches: list[EncodedBatch], *, is_live: bool) -> list[Effect]:
         """Push live batches to our neighbors, or advertise backfilled ones."""
-        is_live = self._record_arrival() or self._is_local
         sender = self._sender
         if is_live and sender is not None:
             push.make_parent(self._state, sender, self._offered.feed.author, self._now)

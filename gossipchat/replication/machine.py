@@ -766,19 +766,21 @@ class Replication:
             return effects
         counts: dict[str, int] = {}
         batches: list[Batch] = []
+        live: set[bytes] = set()
         others: list[Effect] = []
         for effect in effects:
             if isinstance(effect, Count):
                 counts[effect.name] = counts.get(effect.name, 0) + effect.amount
             elif isinstance(effect, BatchesArrived):
                 batches += map(self.with_current_feed, effect.batches)
+                live |= effect.live
             else:
                 others.append(effect)
 
         merged: list[Effect] = [Count(name, amount) for name, amount in counts.items()]
         merged += others
         if batches:
-            merged.append(BatchesArrived(batches=tuple(batches)))
+            merged.append(BatchesArrived(batches=tuple(batches), live=frozenset(live)))
         return merged
 
 

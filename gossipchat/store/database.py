@@ -66,6 +66,9 @@ IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
 IS_SEARCHED = "kind IN ('say', 'emote', 'notice', 'topic', 'edit') AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
+IS_DUE = "is_hidden = 0 AND parent IS NULL"
+"""An SQL condition on ``future`` for the messages that can now be shown."""
+
 MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
 """An SQL condition on ``entries`` that matches bodies with the msgpack key
 ``attachment``. It also matches a mention of someone named "attachment"."""
@@ -103,7 +106,7 @@ AFFECTS_MEMBERS = "tag IS NULL AND grant_id IS NOT NULL"
 
 _DEVICE_BYTES = 32
 
-# Epochs and hybrid logical times (hlc) are unsigned 64-bit integers, so their columns
+# Epochs and order keys (hlc) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
     CREATE TABLE feeds (
@@ -204,7 +207,8 @@ SCHEMA = f"""
         feed INTEGER NOT NULL,
         seq INTEGER NOT NULL,
         hlc INTEGER NOT NULL,
-        wall INTEGER NOT NULL,
+        wall INTEGER NOT NULL,  -- the displayed time
+        claimed INTEGER,  -- the sender's wall time, if it is implausible
         arrived INTEGER NOT NULL,
         late INTEGER NOT NULL,
         gap INTEGER NOT NULL,
@@ -262,17 +266,16 @@ SCHEMA = f"""
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
         WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
 
-    -- Messages that are not shown, as MessagePack. They are dated too far ahead, are
-    -- hidden because their device has left a team's roster, or are replies that wait
-    -- for their parents. See hiding and held_replies.
+    -- Messages that are not shown, as MessagePack. They are hidden because their device
+    -- has left a team's roster, or are replies that wait for their parents. See hiding
+    -- and held_replies.
     CREATE TABLE future (
-        feed INTEGER, seq INTEGER, due INTEGER, is_hidden INTEGER NOT NULL, line BLOB,
-        parent BLOB
+        feed INTEGER, seq INTEGER, is_hidden INTEGER NOT NULL, line BLOB, parent BLOB
     ) STRICT;
     CREATE INDEX future_by_parent ON future (parent) WHERE parent IS NOT NULL;
     CREATE INDEX future_by_state ON future (feed, is_hidden, seq);
     CREATE INDEX future_by_id ON future (feed, seq);
-    CREATE INDEX future_by_due ON future (due) WHERE NOT is_hidden;
+    CREATE INDEX future_by_due ON future (is_hidden) WHERE {IS_DUE};
 
     -- Names, which outlive their batches, as MessagePack. See people.
     CREATE TABLE people (
@@ -474,6 +477,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     These marks exist:
 
     - ``n``: an arrival number that may have been used, even if its entry is gone.
+    - ``order_key``: the value of the ``OrderClock``, as eight big-endian bytes.
     - ``boot``: the kernel's boot ID while the store is open.
     - ``written``: the end of the local feed, as MessagePack. See ``local_feed``.
     - ``written_at``: the wall time at which that end was written.

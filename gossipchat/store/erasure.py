@@ -47,6 +47,7 @@ from gossipchat.chat.events import StoredBatch
 from gossipchat.chat.message import ChatMessage
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.clock import displayed_time
 from gossipchat.log.entry import Entry, lock_of
 from gossipchat.store.accounting import ROW_BYTES
 from gossipchat.store.database import (
@@ -374,8 +375,7 @@ class Eraser:
             if isinstance(redaction.body, Redaction):
                 seq = redaction.body.target.id.seq
                 body = placeholder_for(redaction.body)
-                # A placeholder must not be shown ahead of its time.
-                if body is not None and erased[seq].hlc < redaction.hlc:
+                if body is not None:
                     self._insert_placeholder(run, seq, body, redaction)
 
     def _insert_placeholder(
@@ -395,7 +395,7 @@ class Eraser:
                 "feed": run.feed_row,
                 "seq": seq,
                 "hlc": to_signed(entry.hlc),
-                "wall": entry.wall_ms,
+                "wall": displayed_time(entry.wall_ms, redaction.arrived_ms),
                 "kind": body.kind.value,
                 "body": msgpack.encode(body),
                 "redaction": redaction.n,

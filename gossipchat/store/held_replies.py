@@ -1,11 +1,11 @@
 """
 Hold a reply on disk until the message that it answers (its *parent*) is visible.
 
-A stored parent is not necessarily visible: it may lack its key, be dated in the future
-or be held itself. Only the ``entries`` table has the answer, so the store checks it
+A stored parent is not necessarily visible: it may lack its key or be held itself.
+Only the ``entries`` table has the answer, so the store checks it
 whenever a reply is about to get an arrival number. Every stream follows those numbers.
 
-A held reply is a row of ``future`` with a ``parent`` and no ``due`` time. No query
+A held reply is a row of ``future`` with a ``parent``. No query
 reads that table, and retention, erasure and forks already take care of its rows. The
 parent's arrival makes the row due. ``gossipchat.chat.reply_wait`` decides when to stop
 waiting for a parent that does not arrive.
@@ -96,7 +96,7 @@ class HeldReplies:
         self._may_exist = True
         encoded = msgpack.encode(reply)
         parent = reply.reply_to and _key_of(reply.reply_to)
-        return feed_row, reply.id.seq, None, False, encoded, parent
+        return feed_row, reply.id.seq, False, encoded, parent
 
     def wake(self, shown: Iterable[ChatMessage | Reference]) -> int:
         """
@@ -124,7 +124,7 @@ class HeldReplies:
             cursor.close()
         if woken:
             self._database.execute(
-                "UPDATE future SET due = 0, parent = NULL"
+                "UPDATE future SET parent = NULL"
                 " WHERE rowid IN (SELECT value FROM json_each(?))",
                 (json.dumps(woken),),
             )

@@ -19,7 +19,6 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
-from gossipchat.chat.decoding import postponed
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import ApplyRemoval, StoredName
 from gossipchat.chat.hidden import digest_of, valid_names
@@ -133,17 +132,15 @@ class HidingStep:
             numbers.append(row[0])
             # A corrupt row could not have been shown anyway.
             with suppress(DecodeError):
-                message = postponed(message_from_row(row))
+                message = message_from_row(row)
                 encoded = msgpack.encode(message)
                 self.written_bytes += len(encoded)
-                rows.append((feed_row, message.id.seq, message.due_ms, encoded))
+                rows.append((feed_row, message.id.seq, encoded))
                 self.hidden.append(message.as_void())
         cursor.close()
         if not numbers:
             return
-        self._database.executemany(
-            "INSERT INTO future VALUES (?, ?, ?, 1, ?, NULL)", rows
-        )
+        self._database.executemany("INSERT INTO future VALUES (?, ?, 1, ?, NULL)", rows)
         conversations = execute(
             "DELETE FROM entries WHERE n IN (SELECT value FROM json_each(?))"
             " RETURNING conversation",
@@ -164,7 +161,7 @@ class HidingStep:
         # A held reply stops waiting. If it is restored, its parent is looked up again.
         updated = self._database.execute(
             """
-            UPDATE future SET is_hidden = ?1, due = coalesce(due, 0), parent = NULL
+            UPDATE future SET is_hidden = ?1, parent = NULL
             WHERE rowid IN (
                 SELECT rowid FROM future INDEXED BY future_by_state
                 WHERE feed = ?2 AND is_hidden = 1 - ?1 AND seq BETWEEN ?3 AND ?4

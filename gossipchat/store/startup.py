@@ -17,13 +17,6 @@ from gossipchat.chat.events import (
 )
 from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
-from gossipchat.log.clock import (
-    COUNTER_BITS,
-    MAX_FUTURE_MS,
-    MAX_PLAUSIBLE_WALL_MS,
-    SKEW_MARGIN_MS,
-)
-from gossipchat.log.entry import MAX_HLC
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
@@ -33,7 +26,6 @@ from gossipchat.store.database import (
     fetch_value,
     get_mark,
     stat_file,
-    to_signed,
     to_unsigned,
 )
 from gossipchat.store.feeds import read_feeds
@@ -57,17 +49,6 @@ ARRIVAL_NUMBER_JUMP = 1_000_000
 the number of entries that can be written between two syncs."""
 
 BOOT_ID_FILE = Path("/proc/sys/kernel/random/boot_id")
-
-_SELECT_HIGHEST_MESSAGE_HLC = """
-    SELECT max((SELECT max(hlc) FROM entries WHERE conversation = conversations.id))
-    FROM conversations
-"""
-
-# This reads batches, because the last local entry need not be a message.
-_SELECT_HIGHEST_LOCAL_HLC = """
-    SELECT max((SELECT hlc FROM runs WHERE feed = feeds.id ORDER BY first DESC LIMIT 1))
-    FROM feeds WHERE author = ?
-"""
 
 
 class StoredState(StoredChat, frozen=True):
@@ -115,7 +96,6 @@ def read_state(
         DecodeError: A stored value is corrupt.
         sqlite3.Error: The database cannot be read.
     """
-    highest_hlc, highest_local_hlc = _highest_hlcs(database, wall_ms, local_author)
     members = list(tables.read_facts(database, PersistMember))
     counters = tables.read_facts(database, PersistCounter)
     feeds = {feed.id: feed for feed in read_feeds(database)}
@@ -125,15 +105,14 @@ def read_state(
         conversations=_read_recent_order_keys(database),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},
-        highest_hlc=highest_hlc,
-        highest_local_hlc=highest_local_hlc,
+        highest_hlc=tables.read_order_key(database),
         last_n=last_n,
         received=read_received(database),
         is_restored=bool(get_mark(database, "restored")),
         suspended=tuple((get_mark(database, "suspended") or "").split()),
         people=read_people(database),
         restricted_devices=read_restricted_devices(database),
-        next_due_ms=tables.next_due_ms(database),
+        has_due_messages=tables.has_due_withheld(database),
         has_held_replies=has_held_replies(database),
         rules=read_rules(database),
         private_rooms=read_summaries(database),
@@ -232,49 +211,3 @@ def _read_recent_order_keys(
         if keys:
             recent[name] = keys
     return dict(sorted(recent.items(), key=lambda item: item[1]))
-
-
-def _highest_hlcs(
-    database: sqlite3.Connection, wall_ms: int, local_author: AuthorKey | None
-) -> tuple[int, int]:
-    """
-    Return the hybrid logical times from which the node's clock is restored.
-
-    The first value is normally the highest time of any entry, and the second is 0. If
-    some entries are dated far in the future, the first value is the highest time of the
-    other authors' entries and the second is that of this node's, so that the clock can
-    decide separately whether to trust each.
-    """
-    highest_local = fetch_value(database, _SELECT_HIGHEST_LOCAL_HLC, local_author)
-    highest_message = fetch_value(database, _SELECT_HIGHEST_MESSAGE_HLC)
-    highest = max({highest_local, highest_message} - {None}, default=None)
-    margin_start = _last_hlc_at(wall_ms + MAX_FUTURE_MS - SKEW_MARGIN_MS)
-    # If the wall clock is still far ahead, our own entries would look trustworthy, and
-    # the hybrid clock could not go back when the wall clock is corrected.
-    trusted_until = min(margin_start, _last_hlc_at(MAX_PLAUSIBLE_WALL_MS))
-    if local_author is None or highest is None or highest <= trusted_until:
-        return _hlc_or_zero(highest), 0
-
-    # Entries within the skew margin did not advance the clock when they arrived, so
-    # they must not advance it now. Entries beyond the margin do count. They were
-    # accepted for display when they arrived, which means that our wall clock is behind.
-    margin_end = _last_hlc_at(wall_ms + MAX_FUTURE_MS)
-    highest_remote = fetch_value(
-        database,
-        "SELECT max(hlc) FROM entries JOIN feeds ON id = feed"
-        " WHERE author != ? AND (hlc <= ? OR hlc > ?)",
-        local_author,
-        margin_start,
-        margin_end,
-    )
-    return _hlc_or_zero(highest_remote), _hlc_or_zero(highest_local)
-
-
-def _last_hlc_at(wall_ms: int) -> int:
-    """Return the highest possible HLC in a given millisecond, encoded for SQLite."""
-    next_millisecond = (max(wall_ms, 0) + 1) << COUNTER_BITS
-    return to_signed(min(next_millisecond - 1, MAX_HLC))
-
-
-def _hlc_or_zero(column: int | None) -> int:
-    return 0 if column is None else to_unsigned(column)

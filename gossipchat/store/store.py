@@ -401,7 +401,7 @@ class Store:
         self._queue(self._write_queue, job)
 
     def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
-        """Make the postponed messages that are now due visible to queries."""
+        """Make the restored messages and released replies visible to queries."""
         self._queue_write(lambda: self._tables.reveal(request), done)
 
     def apply_removal(

@@ -47,7 +47,9 @@ from gossipchat.store.accounting import (
 )
 from gossipchat.store.branches import has_other_entry, move_entries
 from gossipchat.store.database import (
+    IS_DUE,
     fetch_value,
+    get_mark,
     pack_reference,
     set_mark,
     to_signed,
@@ -99,7 +101,7 @@ _REQUIRED_ENTRY_COLUMNS = (
     "n, feed, seq, hlc, wall, arrived, late, gap, erased, conversation, sender, kind,"
     " tags, text"
 )
-_OPTIONAL_ENTRY_COLUMNS = "token, target, mentions, body, spans, search_text"
+_OPTIONAL_ENTRY_COLUMNS = "token, target, mentions, body, spans, search_text, claimed"
 """The columns of ``entries`` that are NULL for most messages. The sqlite3 module takes
 ten times as long to bind None as a number, so these are omitted if possible."""
 
@@ -250,7 +252,7 @@ class LogTables:
                 arrivals += [
                     _Arrival(offset + message.id.seq, feed.id, message)
                     for message in stored.messages
-                    if message.due_ms is None
+                    if not message.is_withheld
                 ]
             self.next_n += batch.count
 
@@ -265,6 +267,7 @@ class LogTables:
         shown = (arrival.message for arrival in arrivals if arrival.n not in held)
         placeholders = self.eraser.take_placeholders()
         has_due_replies = self._wake_replies(chain(shown, placeholders))
+        _save_order_key(self.database, request.highest_hlc)
         if request.is_local and batches:
             record_local_end(self.database, batches[-1].batch, request.arrived_ms)
         has_due_room_messages, changed_rooms = self.room_keys.add(
@@ -374,7 +377,7 @@ class LogTables:
     def _rows_for_batch(
         self, feed: _FeedRow, stored: StoredBatch, cost: int, arrived_ms: int
     ) -> Iterator[tuple[str, Row]]:
-        """Yield the table names and rows for a batch and its future-dated messages."""
+        """Yield the table names and rows for a batch and its withheld messages."""
         batch = stored.batch
         last_entry = batch.entries()[-1]
         batch_row = (
@@ -395,8 +398,9 @@ class LogTables:
         for file_row in file_record_rows(batch, self.next_n):
             yield "file_records", file_row
         for message in stored.messages:
-            if message.due_ms is not None:
-                yield "future", _future_row(feed.id, message)
+            if message.is_withheld:
+                encoded = msgpack.encode(replace(message, is_withheld=False))
+                yield "future", (feed.id, message.id.seq, False, encoded, None)
 
     def _find_held(
         self, arrivals: Sequence[_Arrival], request: Persist
@@ -427,7 +431,7 @@ class LogTables:
         late: frozenset[int],
         request: Persist,
     ) -> Iterator[tuple[str, Row]]:
-        """Yield the table name and row for each message that is not future-dated."""
+        """Yield the table name and row for each message that is not withheld."""
         for n, feed_row, message in arrivals:
             if n in held:
                 yield "future", self._held.row_for(feed_row, message)
@@ -441,30 +445,26 @@ class LogTables:
 
     def reveal(self, request: events.Reveal) -> events.Revealed:
         """
-        Make the next few postponed messages visible, with new arrival numbers.
+        Make the next few withheld messages visible, with new arrival numbers.
 
-        These are the future-dated and restored messages that are due, and the held
+        These are the restored messages of removed devices, and the held
         replies whose parents have arrived. If there are none and the request has
         ``ends_reply_wait`` set, held replies are shown without their parents.
         """
-        due = self._take_postponed(
-            "due <= ? AND NOT is_hidden ORDER BY due, future.rowid",
-            request,
-            request.now_ms,
-        )
+        due = self._take_withheld(f"{IS_DUE} ORDER BY future.rowid", request)
         if due or not request.ends_reply_wait:
             shown = self._show_late(due, request.wall_ms)
         else:
-            held = self._take_postponed("parent IS NOT NULL ORDER BY parent", request)
+            held = self._take_withheld("parent IS NOT NULL ORDER BY parent", request)
             shown = self._show_late(held, request.wall_ms, may_hold=False)
         return events.Revealed(
             messages=shown,
-            next_due_ms=next_due_ms(self.database),
+            has_due_messages=has_due_withheld(self.database),
             has_held_replies=self._held.exist(),
         )
 
-    def _take_postponed(
-        self, where: str, request: events.Reveal, *parameters: int
+    def _take_withheld(
+        self, where: str, request: events.Reveal
     ) -> list[tuple[int, ChatMessage]]:
         """
         Remove a few messages from the ``future`` table, and return them.
@@ -474,7 +474,7 @@ class LogTables:
         cursor = self.database.execute(
             "SELECT future.rowid, feed, epoch, line FROM future"
             f" CROSS JOIN feeds ON id = feed WHERE {where} LIMIT ?",
-            (*parameters, MAX_ENTRIES_PER_STEP),
+            (MAX_ENTRIES_PER_STEP,),
         )
         rows = []
         size = 0
@@ -517,7 +517,7 @@ class LogTables:
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
                 continue
-            if previous_kind is None and self._postpone(feed_row, message):
+            if previous_kind is None and self._update_if_withheld(feed_row, message):
                 continue
             room = message.conversation
             if previous_kind in RULE_KINDS and isinstance(room, PrivateRoom):
@@ -536,7 +536,7 @@ class LogTables:
             rules=tuple(
                 (room, read_rules(self.database, [room.name])) for room in rooms
             ),
-            next_due_ms=next_due_ms(self.database),
+            has_due_messages=has_due_withheld(self.database),
             has_held_replies=self._held.exist(),
         )
 
@@ -555,14 +555,14 @@ class LogTables:
         decrypted, has_more = self._shared.open_due(request)
         opened = []
         for feed_row, message in decrypted:
-            if self._postpone(feed_row, message):
+            if self._update_if_withheld(feed_row, message):
                 continue
             opened.append((feed_row, message))
         shown = self._show_late(opened, request.wall_ms)
         return events.MessagesOpened(
             messages=shown,
             has_more=has_more,
-            next_due_ms=next_due_ms(self.database),
+            has_due_messages=has_due_withheld(self.database),
             has_held_replies=self._held.exist(),
         )
 
@@ -574,23 +574,13 @@ class LogTables:
         kind: str | None = fetch_value(self.database, query, feed_row, message.id.seq)
         return kind
 
-    def _postpone(self, feed_row: int, message: ChatMessage) -> bool:
-        """
-        Postpone a message if necessary, and return False if it can be shown now.
-
-        A future-dated message is added to the ``future`` table. A message that is
-        already in that table is updated and stays postponed.
-        """
+    def _update_if_withheld(self, feed_row: int, message: ChatMessage) -> bool:
+        """Update a message in the ``future`` table, and return whether it is there."""
         updated = self.database.execute(
             "UPDATE future SET line = ? WHERE feed = ? AND seq = ?",
             (msgpack.encode(message), feed_row, message.id.seq),
         )
-        if updated.rowcount:
-            return True
-        if message.due_ms is None:
-            return False
-        self._insert("future", [_future_row(feed_row, message)])
-        return True
+        return updated.rowcount > 0
 
     def _show_late(
         self,
@@ -664,7 +654,7 @@ class LogTables:
         applied = events.RemovalApplied(
             hidden=tuple(step.hidden),
             resume_from=resume_from,
-            next_due_ms=next_due_ms(self.database),
+            has_due_messages=has_due_withheld(self.database),
         )
         if resume_from is not None:
             return applied
@@ -743,6 +733,7 @@ class LogTables:
             content.body,
             content.spans,
             _search_text(content.text, message.formatting),
+            message.claimed_ms,
         )
         if optional.count(None) == len(optional):
             return _PLAIN_ENTRIES, required
@@ -797,11 +788,6 @@ def _wal_bytes(message: ChatMessage) -> int:
     return WAL_BYTES_PER_ROW + (1 + INDEX_BYTES_PER_TEXT_BYTE) * text_bytes
 
 
-def _future_row(feed_row: int, message: ChatMessage) -> Row:
-    encoded = msgpack.encode(message)
-    return feed_row, message.id.seq, message.due_ms, False, encoded, None
-
-
 def _search_text(text: str, formatting: Spans | None) -> str | None:
     """Prepare a message's text for the search index, or return None if unchanged."""
     if not text:
@@ -811,11 +797,23 @@ def _search_text(text: str, formatting: Spans | None) -> str | None:
     return None if words == text else words
 
 
-def next_due_ms(database: sqlite3.Connection) -> int | None:
-    """Return when the next postponed message is due, or None if there is none."""
-    query = "SELECT min(due) FROM future WHERE NOT is_hidden"
-    due_ms: int | None = fetch_value(database, query)
-    return due_ms
+def has_due_withheld(database: sqlite3.Connection) -> bool:
+    """Return whether any restored message or released reply has yet to be shown."""
+    return bool(fetch_value(database, f"SELECT 1 FROM future WHERE {IS_DUE} LIMIT 1"))
+
+
+def read_order_key(database: sqlite3.Connection) -> int:
+    """Return the highest ``Persist.highest_hlc`` that has been stored, or 0."""
+    return int.from_bytes(get_mark(database, "order_key") or b"")
+
+
+def _save_order_key(database: sqlite3.Connection, key: int) -> None:
+    # The stored entries cannot tell, because some of their keys were never adopted.
+    database.execute(
+        "INSERT INTO marks VALUES ('order_key', ?1)"
+        " ON CONFLICT DO UPDATE SET value = ?1 WHERE value < ?1",
+        (key.to_bytes(8),),
+    )
 
 
 # --- Facts: members, counters and the state of private rooms --------------------------

@@ -168,7 +168,6 @@ class RunningDevice(ChatNode):
         self._clock_warnings = ClockWarnings(
             local_name=self.name,
             name_of=self.peer.name_of,
-            feed=self.driver.feed,
             on_warning=_ignore,
         )
         self._open_chat(stored)

@@ -251,7 +251,11 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
         for usage in status.memory
     }
     warnings = tuple(
-        schema.WarningInfo(member=warning.member, text=warning.text)
+        schema.WarningInfo(
+            member=warning.member,
+            text=warning.text,
+            is_about_clock=warning.is_about_clock,
+        )
         for warning in status.warnings_for(
             is_owner=caller.access >= schema.Access.OWNER
         )

@@ -99,11 +99,13 @@ class MemoryStatus(Result, frozen=True, kw_only=True):
     largest: str | None
 
 
-class WarningInfo(Result, frozen=True, kw_only=True):
+class WarningInfo(Result, frozen=True, kw_only=True, omit_defaults=True):
     """A problem that the node's operator should know about."""
 
     member: str | None
     text: str
+    is_about_clock: bool = False
+    """Whether the problem is that clocks disagree."""
 
 
 class TeamSyncInfo(Result, frozen=True, kw_only=True):

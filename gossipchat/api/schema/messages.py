@@ -124,6 +124,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     updated: Message | None = None
     """In ``tail``, the current state of the message that an edit, a reaction or a
     deletion has changed. It is None if that message has not arrived."""
+    claimed_time: str | None = None
+    """The time on the sender's clock, if that is implausible. ``time`` is then the time
+    of arrival."""
     late: bool = False
     """Whether the message sorts before one that was already shown."""
     gap: bool = False

@@ -240,7 +240,7 @@ class MessageRelay:
         directory = self._directory
         if not directory.is_member(room, kicked):
             return
-        if message.wall_ms < directory.users[kicked].since_ms:
+        if message.hlc < directory.users[kicked].since_hlc:
             # The kick is from an earlier session, so the user's node ignores it too.
             return
         rendered = render_message(directory, message)

@@ -97,6 +97,9 @@ MAX_FILE_LINE_BYTES = 280
 MAX_REPEATED_TAG_BYTES = 256
 """Maximum size of the client-only tags that are repeated on every line of a message."""
 
+CLAIMED_TIME_TAG = "gossipchat/claimed-time"
+"""The tag for a sender's time that was too implausible for the ``time`` tag."""
+
 _MAX_TIMESTAMP_MS = 253_402_300_799_999
 """The end of the year 9999, which is the latest time that ``datetime`` can hold."""
 
@@ -205,6 +208,8 @@ def source_and_tags(
     """Return the ``nick!user@host`` of a message's sender, and the message's tags."""
     sender = directory.user(message.sender)
     tags = {"time": format_time(message.wall_ms), "msgid": str(message.id)}
+    if message.claimed_ms is not None:
+        tags[CLAIMED_TIME_TAG] = format_time(message.claimed_ms)
     if sender.account:
         tags["account"] = sender.account
     if sender.is_bot:

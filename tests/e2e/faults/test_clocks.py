@@ -26,13 +26,13 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     carl = lab.start("carl", seeds=others)
 
     warning = (
-        "its clock is 2 hours ahead of most members' clocks and should be corrected"
+        "its clock is 2 hours ahead of this host's; correct whichever clock is wrong"
     )
-    peer_warnings = [{"member": "carl", "text": warning}]
+    peer_warnings = [{"member": "carl", "text": warning, "is_about_clock": True}]
     lab.wait_for_each(others, lambda node: node.status()["warnings"] == peer_warnings)
-    local_warnings = [{"member": "carl", "text": warning.replace("its", "this host's")}]
+    local_warning = "this host's clock is 2 hours ahead of the clocks of anna, ben"
     lab.wait_for(
-        lambda: carl.status()["warnings"] == local_warnings,
+        lambda: local_warning in str(carl.status()["warnings"]),
         "carl warns about his own clock",
     )
     lab.wait_for_each(
@@ -67,6 +67,7 @@ def test_clock_before_1970_or_after_9999_does_not_stop_a_node(
     anna.kill()
     anna.restart()
     lab.wait_for(lambda: anna.links() == 1, "the link is up")
+    lab.wait_for(lambda: "while running" in ben.texts(), "ben shows her message")
     lab.wait_for(lambda: "clock" in str(ben.status()["warnings"]), "ben warns")
     anna.say("after a restart")
     for words in (["members"], ["info"], ["status"], ["users"], ["history", "lobby"]):

@@ -52,7 +52,7 @@ from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import CutoffTip
-from gossipchat.log.clock import COUNTER_BITS, MAX_FUTURE_MS
+from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.entry import (
     DELETION_KEY_BYTES,
     MAX_AFTER,
@@ -92,7 +92,7 @@ class Shape(Enum):
     NEW_FEEDS = auto()
     """A separate feed for each entry."""
     FUTURE = auto()
-    """Entries that are dated too far ahead to be shown yet."""
+    """Entries that are dated two days ahead."""
     WAITING = auto()
     """Entries that depend on entries that will never arrive."""
     FORKS = auto()
@@ -208,7 +208,7 @@ class Attacker:
         entry_count = min(volume // LARGE_BODY_BYTES + 1, LARGE_ENTRIES_PER_BATCH)
         entries = self._entries(kind, count=entry_count, size=LARGE_BODY_BYTES)
         if shape is Shape.FUTURE:
-            offset = 2 * MAX_FUTURE_MS << COUNTER_BITS
+            offset = 2 * 86_400_000 << COUNTER_BITS
             entries = [replace(entry, hlc=entry.hlc + offset) for entry in entries]
         if shape is Shape.WAITING:
             missing = tuple(sorted(self._invented_id() for _ in range(MAX_AFTER)))

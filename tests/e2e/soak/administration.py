@@ -162,12 +162,21 @@ class Administration:
                 raise RefusedError("the code works only on the inviter's own network")
             return invite.code
 
-        def accept(client: Client) -> None:
-            # An earlier attempt may have succeeded just as its connection was closed.
-            if client.request(schema.StatusRequest()).team is None:
-                list(client.stream(schema.AcceptRequest(code=code)))
-
         code = self._insist(inviter, f"invite {name}", invite)
+
+        def accept(client: Client) -> None:
+            nonlocal code
+            # An earlier attempt may have succeeded just as its connection was closed.
+            if client.request(schema.StatusRequest()).team is not None:
+                return
+            try:
+                list(client.stream(schema.AcceptRequest(code=code)))
+            except GossipChatError as exc:
+                if "code has expired" in str(exc):
+                    # The inviter's own clock has jumped forward.
+                    code = self._insist(inviter, f"invite {name} again", invite)
+                raise
+
         with device.node.restarting():
             self._insist(device, f"accept the invite from {inviter.name}", accept)
         person = self._insist(device, "respond", lambda client: client.hello.person)

@@ -20,9 +20,8 @@ DURATIONS = (0.5, 3.0, 8.0, 8.0, 15.0, 15.0, 25.0, 45.0)
 
 MAX_DOWN_DEVICES = 2
 
-MAX_CLOCK_OFFSET = 8 * 3600
-"""Seconds by which a clock can be wrong. Two clocks then differ by less than the 23
-hours beyond which nodes postpone messages."""
+CLOCK_ERRORS = (5, 90, 3 * 3600, 2 * 86_400, 400 * 86_400, 50 * 365 * 86_400)
+"""Seconds by which a clock can be ahead or behind."""
 
 TICK = 0.1
 
@@ -196,11 +195,18 @@ class FaultSchedule:
 
     @contextmanager
     def _wrong_clock(self, device: Device) -> Iterator[None]:
-        offset = self._rng.randint(-MAX_CLOCK_OFFSET, MAX_CLOCK_OFFSET)
-        with self._recorded(FaultKind.CLOCK_JUMP, device.name, detail=f"{offset:+} s"):
-            set_clock_offset(device.clock_file, offset)
+        """Set the device's clock, and half of the time a majority of all clocks."""
+        offset = self._rng.choice(CLOCK_ERRORS) * self._rng.choice([-1, 1])
+        others = [other for other in self._team.devices if other is not device]
+        count = self._rng.choice([0, (len(others) + 1) // 2])
+        devices = [device, *self._rng.sample(others, count)]
+        detail = f"{offset:+} s on {', '.join(each.name for each in devices)}"
+        with self._recorded(FaultKind.CLOCK_JUMP, device.name, detail=detail):
+            for each in devices:
+                set_clock_offset(each.clock_file, offset)
             yield
-            set_clock_offset(device.clock_file, 0)
+            for each in devices:
+                set_clock_offset(each.clock_file, 0)
 
     @contextmanager
     def _rebooted_router(self, device: Device) -> Iterator[None]:

@@ -2,6 +2,7 @@
 
 from functools import partial
 from itertools import pairwise
+from operator import attrgetter
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -89,30 +90,33 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     assert [message.text for message in joiner.disk.messages] == thread
 
 
-def test_message_dated_over_a_day_ahead_is_hidden_until_it_is_due() -> None:
-    """The message survives a restart, and it does not advance other nodes' clocks."""
+@pytest.mark.parametrize("error_hours", [-48, 50 * 365 * 24])
+def test_conversation_keeps_its_order_while_most_clocks_are_wrong_and_afterward(
+    error_hours: int,
+) -> None:
+    """Each speaker has just restarted. Only the clock of n0 is right at first."""
     cluster = start_cluster(3, size=3)
-    sender, first, second = cluster.running_nodes
-    sender.clock_offset_ms = 24 * HOUR_MS + 90_000
+    texts: list[str] = []
+    for offset_ms in (error_hours * HOUR_MS, 0):
+        for node in cluster.running_nodes[1:]:
+            node.clock_offset_ms = offset_ms
+        for name in ("n0", "n1", "n2", "n0"):
+            cluster.crash(name)
+            cluster.start(name)
+            cluster.run(5)
+            texts.append(f"message {len(texts)}")
+            cluster.say(name, texts[-1])
+            cluster.run(2)
 
-    cluster.say("n0", "from tomorrow")
-    cluster.run(5)
-    assert delivered_texts(first) == []
-    assert delivered_texts(second) == []
-
-    cluster.say("n1", "today")
-    cluster.crash("n2")
-    cluster.run(1)
-    cluster.start("n2")
-    assert cluster.run_until(lambda: delivered_texts(second) == ["today"], timeout=60)
-    (today,) = [message for message in first.delivered if message.text == "today"]
-    assert today.wall_ms < EPOCH_MS + 60_000
-
-    for node in cluster.nodes.values():
-        node.clock_offset_ms += HOUR_MS
-    cluster.run(200)
-    assert delivered_texts(first) == ["today", "from tomorrow"]
-    assert delivered_texts(second) == ["today", "from tomorrow"]
+    for node in cluster.running_nodes:
+        assert sorted(node.disk.messages, key=attrgetter("position")) == (
+            node.disk.messages
+        )
+        assert [message.text for message in node.disk.messages] == texts
+    shown = cluster.nodes["n0"].disk.messages
+    assert all(0 < message.wall_ms - EPOCH_MS < HOUR_MS for message in shown)
+    flagged = [message.text for message in shown if message.claimed_ms]
+    assert flagged == ["message 1", "message 2"]
 
 
 def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> None:

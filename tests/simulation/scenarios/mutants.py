@@ -55,7 +55,7 @@ from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decod
 from simulator.cluster import Components
 from simulator.links import SimulatedLinks
 from simulator.nat_scenarios import RELAY_SCRIPT
-from simulator.scenarios import PAUSE_SCRIPT, Action
+from simulator.scenarios import CLOCK_SCRIPT, PAUSE_SCRIPT, Action
 
 
 @dataclass(frozen=True)
@@ -269,13 +269,26 @@ class DeduplicatesByText(Chat):
 
 class OrdersByWallClock(Chat):
     """
-    A mutant that ignores the hybrid logical clock, and dates messages by wall time.
+    A mutant that ignores the keys that it has seen, and orders by wall time.
     """
 
     def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
         if isinstance(event, chat.SendRequest):
             self._state.clock.value = 0
         return super().handle(event, moment)
+
+
+class HidesMessagesFromTheFuture(Chat):
+    """A mutant that stores a message but never shows it if its time is implausible."""
+
+    def _write(
+        self, batches: Sequence[chat.StoredBatch], *, is_local: bool
+    ) -> list[chat.Effect]:
+        return super()._write(list(map(self._censor, batches)), is_local=is_local)
+
+    def _censor(self, stored: chat.StoredBatch) -> chat.StoredBatch:
+        plausible = (each for each in stored.messages if each.claimed_ms is None)
+        return replace(stored, messages=tuple(plausible))
 
 
 class IgnoresDependencies(Chat):
@@ -504,7 +517,12 @@ MUTANTS = {
     ),
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
-    "orders-by-wall-clock": Mutant(Components(chat=OrdersByWallClock), known_seed=51),
+    "orders-by-wall-clock": Mutant(
+        Components(chat=OrdersByWallClock), script=CLOCK_SCRIPT
+    ),
+    "hides-messages-from-the-future": Mutant(
+        Components(chat=HidesMessagesFromTheFuture), script=CLOCK_SCRIPT
+    ),
     "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies)),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),

@@ -17,6 +17,7 @@ from simulator.scenarios import (
     SECOND_SCRIPT,
     THIRD_SCRIPT,
     Action,
+    ClockScenario,
     FaultScenario,
     RestoreScenario,
 )
@@ -177,6 +178,11 @@ def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
 @seeds(20, in_main_suite=3)
 def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(RestoreScenario(seed))
+
+
+@seeds(10, in_main_suite=2)
+def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(ClockScenario(seed))
 
 
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:

@@ -38,9 +38,7 @@ from tests.unit.chat.builders import (
 )
 
 HOUR_MS = 3600 * 1000
-TOO_FAR_AHEAD = WALL + 24 * HOUR_MS + 5000
-"""A time that is five seconds too far ahead to be shown."""
-DUE = TOO_FAR_AHEAD - 23 * HOUR_MS
+YEAR_MS = 365 * 24 * HOUR_MS
 
 _BOB = Author(BOB, 9)
 _CARL = Author(CARL, 9)
@@ -53,18 +51,11 @@ BATCHES["both"] = next_batch(
     Author(CARL, 2), "both", BATCHES["question"], BATCHES["other"]
 )
 BATCHES["new"] = next_batch(Author(BOB, 1), "new", wall_ms=WALL + 60_000)
-TOMORROW = next_batch(Author(BOB, 2), "tomorrow", wall_ms=TOO_FAR_AHEAD)
 
 
 def shown_texts(node: FakeChatNode) -> str:
     """Return the text of each shown message, plus ``*`` if its ``gap`` flag is set."""
     return " ".join(message.text + "*" * message.gap for message in node.messages)
-
-
-def next_timestamp_ms(node: FakeChatNode) -> int:
-    """Send a message and return the milliseconds of its hybrid timestamp."""
-    node.feed(say("mine"))
-    return node.messages[-1].hlc >> 16
 
 
 def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
@@ -439,62 +430,42 @@ def test_tracking_of_failed_writes_uses_bounded_memory() -> None:
     assert len(ann.chat._buffer._failed_writes) == 2
 
 
-def test_message_from_over_a_day_in_the_future_is_hidden_until_it_is_due() -> None:
-    """
-    The message does not advance the hybrid clock until it is shown. Until then, the
-    node checks the wall clock once a minute.
-    """
-    ann = FakeChatNode()
-    write = ann.begin_write(TOMORROW)
-    (message,) = write.batches[0].messages
-    assert of_type(effects.BatchesPersisted, ann.finish_write(write))
-    assert (message.due_ms, shown_texts(ann), next_timestamp_ms(ann)) == (DUE, "", WALL)
-    assert not any(of_type(events.Reveal, ann.fire_next_timer()) for _ in range(60))
-    assert ann.fire_next_timer() == [events.Reveal(DUE, DUE)]
-    ann.feed(events.Revealed((message,), None))
-    assert (shown_texts(ann), next_timestamp_ms(ann)) == (
-        "mine tomorrow",
-        TOO_FAR_AHEAD,
-    )
-
-
-def test_future_dated_message_is_scheduled_again_after_a_restart() -> None:
-    ann = FakeChatNode(stored={"next_due_ms": WALL + 3000})
-    ann.feed(effects.Started())
-    assert ann.fire_next_timer() == [events.Reveal(WALL + 3000, WALL + 3000)]
-
-
-def test_future_dated_message_is_shown_if_neighbor_clocks_say_it_is_due() -> None:
-    """The clocks may be compared either before or after the message arrives."""
-    before = FakeChatNode()
-    after = FakeChatNode()
-    before.feed(events.ClocksCompared(10_000))
-    for node in (before, after):
-        node.receive(TOMORROW)
-    assert shown_texts(before) == "tomorrow"
-    assert after.feed(events.ClocksCompared(DUE - WALL - 1)) == []
-    assert after.feed(events.ClocksCompared(DUE - WALL)) == [events.Reveal(DUE, WALL)]
-
-
-@pytest.mark.parametrize("ahead_ms", [HOUR_MS, 24 * HOUR_MS - 200])
-def test_remote_message_advances_the_clock_unless_it_is_far_in_the_future(
+@pytest.mark.parametrize("ahead_ms", [HOUR_MS, 50 * YEAR_MS, 150 * YEAR_MS])
+def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
     ahead_ms: int,
 ) -> None:
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 1), "hi", wall_ms=WALL + ahead_ms))
-    assert next_timestamp_ms(ann) == WALL + (HOUR_MS if ahead_ms == HOUR_MS else 0)
-    question, answer = ann.messages
-    assert (question.hlc < answer.hlc) == (ahead_ms == HOUR_MS)
+    ann.feed(say("mine"))
+
+    theirs, mine = ann.messages
+    assert (theirs.wall_ms, theirs.claimed_ms) == (WALL, WALL + ahead_ms)
+    assert (mine.wall_ms, mine.claimed_ms) == (WALL, None)
+    assert theirs.hlc < mine.hlc
 
 
-@pytest.mark.parametrize("compared", [True, False])
-def test_timestamps_return_to_normal_after_a_fast_clock_is_corrected(
-    compared: bool,
+@pytest.mark.parametrize(
+    ("is_live", "key_ms", "is_flagged"),
+    [(True, WALL, True), (False, WALL, False), (True, WALL - HOUR_MS, False)],
+    ids=["slow clock", "backfill", "backfill after a timeout"],
+)
+def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
+    is_live: bool, key_ms: int, is_flagged: bool
 ) -> None:
-    ann = FakeChatNode(stored={"highest_local_hlc": WALL + 9600 * HOUR_MS << 16})
-    if compared:
-        ann.feed(events.ClocksCompared(0))
-    assert next_timestamp_ms(ann) == WALL
+    ann = FakeChatNode().start()
+    entry = replace(lobby_entry(Say(text="hi")), hlc=key_ms << 16)
+    batch = Author(BOB, 1).compose([replace(entry, wall_ms=WALL - HOUR_MS)])
+
+    ann.feed(effects.BatchesArrived((batch,), frozenset([batch.tip] * is_live)))
+
+    (message,) = ann.messages
+    assert message.wall_ms == (WALL if is_flagged else WALL - HOUR_MS)
+    assert (message.claimed_ms is not None) == is_flagged
+
+
+def test_due_messages_are_revealed_after_a_restart() -> None:
+    ann = FakeChatNode(stored={"has_due_messages": True})
+    assert events.Reveal(WALL) in ann.feed(effects.Started())
 
 
 def test_long_chain_of_waiting_batches_is_delivered_in_order_over_several_turns() -> (

@@ -352,10 +352,11 @@ def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
     ann: Node,
 ) -> None:
     ann.set_sessions(ann.owner, IN_LOBBY)
-    ann.perform(ann.table.kick(ann.owner, LOBBY, "old", at_ms=START_MS - 1))
+    since = ann.updates[-1].since_hlc
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "old", hlc=since - 1))
     assert ann.kicks == []
 
-    ann.perform(ann.table.kick(ann.owner, LOBBY, "spam", at_ms=START_MS))
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "spam", hlc=since + 1))
     assert ann.kicks == [Kicked(ann.owner, LOBBY)]
     assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 

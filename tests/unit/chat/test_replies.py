@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.bodies import Reaction, Say
 from gossipchat.chat.markup import parse_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.replies import (
@@ -13,7 +13,7 @@ from gossipchat.chat.replies import (
     excerpt_of,
 )
 from gossipchat.chat.spans import Text
-from gossipchat.log.entry import MAX_AFTER
+from gossipchat.log.entry import MAX_AFTER, MAX_WALL_MS
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference
 from tests.unit.chat.builders import (
@@ -58,11 +58,11 @@ def test_reply_waits_for_its_parent_even_if_newer_messages_are_concurrent() -> N
     assert [message.text for message in carl.messages][-2:] == ["question", "answer"]
 
 
-@pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 23 * HOUR_MS + 60_000])
+@pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 10**6 * HOUR_MS, 10**7 * HOUR_MS])
 def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
     ahead_ms: int,
 ) -> None:
-    """In the last case, the parent is dated too far ahead to advance Ann's clock."""
+    """In the last case, the parent has a key above the ceiling."""
     ann = FakeChatNode()
     ann.receive(next_batch(Author(BOB, 1), "question", wall_ms=WALL + ahead_ms))
 
@@ -72,14 +72,16 @@ def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
     assert question.sort_key < answer.sort_key
 
 
-def test_reply_is_refused_if_it_would_move_the_clock_a_day_ahead() -> None:
+def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> None:
     ann = FakeChatNode()
-    ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=WALL + 24 * HOUR_MS - 1))
+    ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=MAX_WALL_MS))
+    (bait,) = ann.messages
 
-    assert "timestamp is in the future" in ann.rejection(reply_to(ann.messages[0]))
-
+    ann.feed(say(Reaction(target=Reference(bait.id, bait.hlc), emoji="+")))
     ann.feed(say("ordinary"))
-    assert ann.messages[-1].hlc < ann.messages[0].hlc
+
+    _, reaction, ordinary = ann.messages
+    assert ordinary.hlc < bait.hlc < reaction.hlc
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def test_idle_node_releases_a_held_reply_when_the_causal_wait_expires() -> None:
     node = node_with_held_reply()
 
     assert run_until_wait_ends(node) == 2
-    node.feed(events.Revealed(messages=(), next_due_ms=None))
+    node.feed(events.Revealed(messages=()))
     assert not node.timers
 
 
@@ -58,6 +58,6 @@ def test_release_of_held_replies_is_retried_after_a_disk_error() -> None:
     node = node_with_held_reply()
     failed_at = run_until_wait_ends(node)
 
-    node.feed(events.Revealed(messages=(), next_due_ms=None, failed=True))
+    node.feed(events.Revealed(messages=(), failed=True))
 
     assert run_until_wait_ends(node) == failed_at + REVEAL_RETRY_DELAY

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.shared_items import (
-    MAX_VERSION_LEAD_MS,
     HeldItem,
     ItemKind,
     SharedItem,
@@ -26,6 +25,7 @@ from tests.ciphers import cipher_of
 from tests.teams import TeamBuilder
 
 NOW_MS = 1_700_000_000_000
+CEILING = 2**60
 DEVICE = AuthorKey(bytes(32))
 KEY = bytes(range(32))
 MUTE = SharedItem(ItemKind.PREFERENCE, b"mute #ops", b"1", version=NOW_MS)
@@ -49,7 +49,7 @@ def device(team: TeamBuilder, name: str) -> tuple[People, NodeCipher]:
 
 def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[SharedItem]:
     entry = Entry(hlc=1, wall_ms=NOW_MS, after=(), kind="handover", body=body)
-    held = read_handover(*device(team, reader), team.device(author), entry, NOW_MS)
+    held = read_handover(*device(team, reader), team.device(author), entry, CEILING)
     return [each.item for each in held]
 
 
@@ -78,7 +78,7 @@ def test_keys_from_a_removed_device_are_accepted_but_preferences_are_not(
     assert read(team, "anna", "phone", body) == KEYS
 
 
-def test_linked_device_drops_invalid_keys_and_preferences_dated_far_in_the_future(
+def test_linked_device_drops_invalid_keys_and_versions_above_the_ceiling(
     team: TeamBuilder,
 ) -> None:
     invalid = [
@@ -86,7 +86,7 @@ def test_linked_device_drops_invalid_keys_and_preferences_dated_far_in_the_futur
         *(replace(item, version=1) for item in KEYS),
         replace(KEYS[0], name=b"short"),
         message_key_item(EntryId(DEVICE, 1, 2**64 - 1), KEY),
-        replace(MUTE, version=NOW_MS + MAX_VERSION_LEAD_MS + 1),
+        replace(MUTE, version=CEILING + 1),
     ]
     body = write_handover(*device(team, "phone"), [*invalid, MUTE]).body
 

@@ -4,7 +4,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat.conversation import DirectConversation
 from gossipchat.chat.events import LocalTyping, PersonTyping
-from gossipchat.chat.typing_hints import DOMAIN, MAX_AGE_MS, MIN_HINT_INTERVAL
+from gossipchat.chat.typing_hints import DOMAIN, MIN_HINT_INTERVAL
 from gossipchat.effects import Notify
 from gossipchat.identity.encryption_keys import seal
 from gossipchat.log.batch import SIGNATURE_BYTES
@@ -89,12 +89,12 @@ def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None
     assert bob.feed(DatagramMessage(carl.key, forged.datagram)) == []
 
 
-def test_typing_indicators_expire_and_are_rate_limited_by_sender_and_receiver() -> None:
+def test_typing_indicators_are_rate_limited_and_cannot_be_replayed() -> None:
     ann, bob = acquainted_nodes(ANN, BOB)
     received = DatagramMessage(ann.key, hint_to_bob(ann).datagram)
 
     assert ann.feed(LocalTyping(ann.owner, ANN_AND_BOB)) == []
     assert bob.feed(*[received] * 100) == ANN_IS_TYPING
 
-    bob.feed(after=MAX_AGE_MS / 1000 + 1)
+    bob.feed(after=MIN_HINT_INTERVAL)
     assert bob.feed(received) == []

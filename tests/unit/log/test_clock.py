@@ -1,101 +1,115 @@
-"""Tests for the hybrid logical clock."""
+"""Tests for order keys and displayed times."""
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossipchat.log.clock import COUNTER_BITS, HybridClock, milliseconds
-from gossipchat.log.entry import MAX_HLC, MAX_WALL_MS
+from gossipchat.log.clock import (
+    COUNTER_BITS,
+    MAX_PLAUSIBLE_WALL_MS,
+    MAX_TIME_ERROR_MS,
+    MIN_PLAUSIBLE_WALL_MS,
+    OrderClock,
+    displayed_time,
+)
+from gossipchat.log.entry import MAX_HLC
 
 NOW_MS = 1_790_000_000_000
-DAY_MS = 24 * 3600 * 1000
+DAY_MS = 86_400_000
+YEAR_MS = 365 * DAY_MS
 
-wall_times = st.integers(-(2**70), 2**70)
-timestamps = st.integers(0, MAX_HLC)
-
-
-def timestamp(wall_ms: int, counter: int = 0) -> int:
-    return (wall_ms << COUNTER_BITS) + counter
+keys = st.integers(0, MAX_HLC)
+wall_times = st.integers(-(2**62), 2**62)
 
 
-@given(
-    timestamps, st.lists(st.tuples(st.booleans(), wall_times, timestamps), max_size=30)
+def clock_at(wall_ms: int) -> OrderClock:
+    clock = OrderClock()
+    clock.advance(0, wall_ms)
+    return clock
+
+
+@given(st.lists(st.tuples(st.floats(0, 1e18), wall_times, keys), max_size=20))
+def test_keys_increase_and_stay_far_from_overflow_whatever_clocks_and_peers_say(
+    steps: list[tuple[float, int, int]],
+) -> None:
+    clock = OrderClock()
+    previous = 0
+    for now, wall_ms, seen in steps:
+        clock.advance(now, wall_ms)
+        clock.adopt(seen)
+        key = clock.tick()
+        assert previous < key < MAX_HLC // 2
+        assert seen < key or seen > clock.ceiling
+        previous = key
+
+
+@given(wall_times, wall_times, st.integers(0, 90 * YEAR_MS // 1000))
+def test_every_node_adopts_the_key_of_an_honest_node_whatever_their_clocks_say(
+    sender_ms: int, receiver_ms: int, uptime: int
+) -> None:
+    sender = clock_at(sender_ms)
+    sender.tick()
+    for now in range(0, uptime, YEAR_MS // 1000):
+        sender.advance(now, sender_ms)
+    key = sender.tick()
+
+    receiver = clock_at(receiver_ms)
+    receiver.adopt(key)
+
+    assert receiver.tick() > key
+
+
+def test_key_advances_with_the_monotonic_clock_after_a_jump() -> None:
+    jumped = (NOW_MS + 50 * YEAR_MS) << COUNTER_BITS
+    clock = clock_at(NOW_MS)
+    clock.adopt(jumped)
+
+    clock.advance(60, NOW_MS - DAY_MS)
+
+    assert clock.tick() == jumped + (60_000 << COUNTER_BITS) + 1
+
+
+def test_keys_that_were_pushed_to_the_ceiling_are_soon_adopted_by_a_slow_node() -> None:
+    pushed = clock_at(NOW_MS)
+    pushed.adopt(pushed.ceiling)
+    pushed.advance(11, NOW_MS + 11_000)
+    key = pushed.tick()
+
+    ten_seconds_slow = clock_at(NOW_MS + 1000)
+    ten_seconds_slow.adopt(key)
+
+    assert ten_seconds_slow.tick() > key
+
+
+@given(st.integers(0, MAX_HLC - 1))
+def test_key_exceeds_its_target_without_adopting_one_above_the_ceiling(
+    target: int,
+) -> None:
+    clock = clock_at(NOW_MS)
+
+    assert clock.tick(above=target) > target
+    assert clock.value <= clock.ceiling + 1
+
+
+def test_key_for_a_change_to_the_highest_possible_key_does_not_overflow() -> None:
+    assert clock_at(NOW_MS).tick(above=MAX_HLC) == MAX_HLC
+
+
+@pytest.mark.parametrize(
+    ("claimed_ms", "arrived_ms", "is_new", "expected_ms"),
+    [
+        (NOW_MS + MAX_TIME_ERROR_MS, NOW_MS, True, NOW_MS + MAX_TIME_ERROR_MS),
+        (NOW_MS + MAX_TIME_ERROR_MS + 1, NOW_MS, False, NOW_MS),
+        (NOW_MS - DAY_MS, NOW_MS, False, NOW_MS - DAY_MS),
+        (NOW_MS - DAY_MS, NOW_MS, True, NOW_MS),
+        (0, NOW_MS, False, NOW_MS),
+        (NOW_MS, 0, True, NOW_MS),
+        (NOW_MS, 9 * NOW_MS, True, NOW_MS),
+        (0, 0, True, MIN_PLAUSIBLE_WALL_MS),
+        (9 * NOW_MS, 9 * NOW_MS, True, MAX_PLAUSIBLE_WALL_MS),
+    ],
 )
-def test_clock_never_goes_backward_or_overflows(
-    start: int, steps: list[tuple[bool, int, int]]
+def test_displayed_time_is_the_senders_unless_that_is_implausible(
+    claimed_ms: int, arrived_ms: int, is_new: bool, expected_ms: int
 ) -> None:
-    clock = HybridClock(start)
-    for is_tick, wall_ms, remote in steps:
-        before = clock.value
-        if is_tick:
-            assert before < clock.tick(wall_ms) <= MAX_HLC
-        else:
-            clock.witness(remote)
-            assert clock.value >= remote or milliseconds(remote) > MAX_WALL_MS
-        assert clock.value >= before
-
-
-@given(st.integers(1, MAX_WALL_MS))
-def test_clock_follows_wall_time_forward_but_not_backward(wall_ms: int) -> None:
-    clock = HybridClock()
-
-    assert milliseconds(clock.tick(wall_ms)) == wall_ms
-    assert milliseconds(clock.tick(wall_ms - 1)) == wall_ms
-
-
-def test_logical_counter_overflows_into_the_next_millisecond() -> None:
-    clock = HybridClock(timestamp(5, counter=0xFFFF))
-
-    assert clock.tick(5) == timestamp(6)
-
-
-def test_hybrid_clock_correction_discards_bad_wall_time_but_not_remote_timestamps() -> (
-    None
-):
-    clock = HybridClock()
-    clock.tick(NOW_MS + 3 * DAY_MS)
-    clock.witness(timestamp(NOW_MS + 5))
-
-    clock.correct(NOW_MS)
-
-    assert clock.tick(NOW_MS) == timestamp(NOW_MS + 5, counter=1)
-
-
-def test_hybrid_clock_correction_discards_a_bad_wall_time_from_before_a_restart() -> (
-    None
-):
-    clock = HybridClock(timestamp(NOW_MS), local=timestamp(NOW_MS + 3 * DAY_MS))
-
-    clock.correct(NOW_MS)
-
-    assert clock.tick(NOW_MS) == timestamp(NOW_MS, counter=1)
-
-
-@pytest.mark.parametrize("witnessed_ms", [NOW_MS, NOW_MS + 9 * DAY_MS])
-def test_hybrid_clock_is_not_moved_back_when_the_wall_clock_is_merely_slow(
-    witnessed_ms: int,
-) -> None:
-    clock = HybridClock(
-        timestamp(witnessed_ms), local=timestamp(witnessed_ms, counter=7)
-    )
-
-    for wall_ms in (NOW_MS - 9 * DAY_MS, NOW_MS):
-        before = clock.value
-        clock.correct(wall_ms)
-        assert clock.tick(wall_ms) == before + 1
-
-
-@given(timestamps, timestamps, st.integers(0, MAX_WALL_MS))
-def test_hybrid_clock_rollback_undoes_a_tick_but_not_later_remote_timestamps(
-    start: int, remote: int, wall_ms: int
-) -> None:
-    never_ticked = HybridClock(start)
-    never_ticked.witness(remote)
-    clock = HybridClock(start)
-    before = clock.value
-    clock.tick(wall_ms)
-    clock.witness(remote)
-
-    clock.roll_back(before)
-
-    assert clock.value == never_ticked.value
+    assert displayed_time(claimed_ms, arrived_ms, is_new=is_new) == expected_ms

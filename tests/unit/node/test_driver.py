@@ -137,7 +137,7 @@ def test_failed_effect_crashes_the_node_only_if_the_effect_is_essential() -> Non
     assert harness.driver.counts["effects.failed"] == 3
 
     with logging_failures(AttributeError):
-        harness.perform(Reveal(now_ms=1, wall_ms=1))
+        harness.perform(Reveal(wall_ms=1))
     assert harness.crash_count == 1
     assert harness.ended_links == []
 

@@ -149,49 +149,40 @@ def test_node_that_gets_packets_but_is_never_probed_becomes_unreachable(
 
 
 @pytest.mark.parametrize(
-    ("steps", "expected_median_ms", "expected_warnings"),
+    ("steps", "expected_warnings"),
     [
-        pytest.param("a=0.2 b=-10 c=10", 0, [], id="within-tolerance"),
+        pytest.param("a=0.2 b=-10 c=10", [], id="within-tolerance"),
         pytest.param(
             "a=0.1 b=7200 c=-0.1 b=7201",
-            0,
-            ["b: its clock is 2 hours ahead of most"],
+            ["b: its clock is 2 hours ahead of this host's"],
             id="warns-once",
         ),
         pytest.param(
-            "a=0 b=150 b=0.3",
-            0,
-            ["b: its clock is 2 minutes", "b: cleared"],
-            id="clock-is-corrected",
+            "a=0 b=150 b=-1.6e9 b=0.3",
+            ["b: its clock is 2 minutes", "b: its clock is 51 years", "b: cleared"],
+            id="clock-changes-and-is-corrected",
         ),
-        pytest.param("a=0 b=5e5 b= c=", 0, ["6 days", "b: cleared"], id="link-closes"),
+        pytest.param("a=0 b=5e5 b= c=", ["6 days", "b: cleared"], id="link-closes"),
         pytest.param(
-            "a=-90",
-            None,
-            ["a: its clock is 90 seconds behind this host's; correct whichever"],
-            id="two-clocks-disagree",
+            "a=3600 b=3600.4",
+            [
+                "a: its",
+                "a: cleared",
+                "local: this host's clock is 60 minutes behind the clocks of a, b",
+            ],
+            id="all-neighbors-agree",
         ),
-        pytest.param(
-            "a=3600 b=3600.4 c=3599.8",
-            3_599_800,
-            ["a: its", "a: cleared", "local: this host's"],
-            id="local-clock-is-wrong",
-        ),
-        pytest.param("a=5 b=7 c=9", 5000, [], id="even-count-ahead-uses-closer"),
-        pytest.param("a=-5 b=-7 c=-9", -5000, [], id="even-count-behind-uses-closer"),
-        pytest.param("a=-3 b=1e9", 0, ["b: its"], id="outlier-cannot-move-median"),
+        pytest.param("a=0 b=-90 c=-90", ["b: its", "c: its"], id="no-majority-vote"),
     ],
 )
-def test_clock_that_is_far_from_the_median_causes_one_warning(
-    steps: str, expected_median_ms: int | None, expected_warnings: list[str]
+def test_clocks_that_disagree_cause_one_warning_with_the_difference(
+    steps: str, expected_warnings: list[str]
 ) -> None:
     """The step ``a=5`` measures a's clock as 5 s ahead, and ``a=`` closes its link."""
-    medians: list[Any] = []
     warnings: list[Any] = []
     clocks = ClockWarnings(
         local_name=LOCAL,
         name_of=lambda key: NodeName(key.decode()),
-        feed=medians.append,
         on_warning=warnings.append,
     )
 
@@ -201,7 +192,6 @@ def test_clock_that_is_far_from_the_median_causes_one_warning(
         event = ClockOffsetMeasured(key, float(offset)) if offset else LinkLost(key)
         clocks.handle_event(event)
 
-    assert (medians[-1].ahead_ms if medians else None) == expected_median_ms
     for expected, warning in zip(expected_warnings, warnings, strict=True):
         assert expected in f"{warning.member}: {getattr(warning, 'message', 'cleared')}"
 

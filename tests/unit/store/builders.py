@@ -55,7 +55,7 @@ WALL = 1_790_000_000_000
 """The current time in these tests, in milliseconds since the Unix epoch."""
 
 DUE = WALL + 60_000
-"""The time at which a future-dated message is due to be shown."""
+"""A later time, at which withheld messages are revealed."""
 
 TIMEOUT = 30.0
 """Seconds to wait for the store, which needs only milliseconds on an idle host."""
@@ -237,7 +237,7 @@ class BlockingStore:
         self.remember()
 
     def reveal(self, wall_ms: int) -> Revealed:
-        request = Reveal(now_ms=wall_ms, wall_ms=wall_ms)
+        request = Reveal(wall_ms=wall_ms)
         return cast(Revealed, call_and_wait(self.raw.reveal, request))
 
     def enforce(self, **settings: Any) -> list[FloorRaised]:

@@ -268,10 +268,10 @@ def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
     assert store.reader.message(last_of(reaction).id) is None
 
 
-def test_future_dated_message_is_erased_before_it_is_due(store: BlockingStore) -> None:
+def test_withheld_message_is_erased_before_it_is_shown(store: BlockingStore) -> None:
     ann = Sender()
     message = ann.send(SENSITIVE)
-    store.persist(persist_request_with(message, due_ms=DUE))
+    store.persist(persist_request_with(message, is_withheld=True))
 
     store.put(ann.delete(message))
 

@@ -55,7 +55,7 @@ def test_messages_after_a_fork_get_new_ids_but_keep_their_arrival_numbers(
     store: BlockingStore,
 ) -> None:
     store.put(TRUNK, LEFT)
-    store.persist(persist_request_with(LEFT_NEXT, due_ms=DUE))
+    store.persist(persist_request_with(LEFT_NEXT, is_withheld=True))
     branch = branch_id(LEFT)
 
     move_to_branch(store, LEFT)
@@ -98,7 +98,7 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     store.write(
         make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
     )
-    call_and_wait(store.raw.reveal, Reveal(WALL, WALL, ends_reply_wait=True))
+    call_and_wait(store.raw.reveal, Reveal(WALL, ends_reply_wait=True))
 
     def reply() -> tuple[Reference | None, str]:
         (message,) = [each for each in store.messages() if each.text == "yes"]

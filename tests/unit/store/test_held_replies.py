@@ -13,7 +13,6 @@ from gossipchat.types import Reference
 from tests.unit.store.builders import (
     BOB,
     DUE,
-    WALL,
     BlockingStore,
     call_and_wait,
     make_author,
@@ -39,11 +38,11 @@ def thread(length: int) -> list[Batch]:
 
 
 def reveal_all(store: BlockingStore, *, ends_reply_wait: bool = False) -> None:
-    request = Reveal(now_ms=DUE, wall_ms=DUE, ends_reply_wait=ends_reply_wait)
+    request = Reveal(wall_ms=DUE, ends_reply_wait=ends_reply_wait)
     while True:
         revealed: Revealed = call_and_wait(store.raw.reveal, request)
         is_waiting = ends_reply_wait and revealed.has_held_replies
-        if revealed.next_due_ms is None and not is_waiting:
+        if not revealed.has_due_messages and not is_waiting:
             return
 
 
@@ -98,9 +97,8 @@ def test_reply_waits_for_a_parent_that_is_stored_but_not_yet_visible(
     store: BlockingStore,
 ) -> None:
     question, answer = thread(2)
-    store.persist(persist_request_with(question, due_ms=DUE))
+    store.persist(persist_request_with(question, is_withheld=True))
     store.put(answer)
-    store.reveal(WALL)
     assert shown(store) == ""
 
     reveal_all(store)

@@ -16,7 +16,6 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events
 from gossipchat.chat.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.encryption import RoomKey
@@ -37,7 +36,6 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from gossipchat.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.log.chains import CutoffTip
-from gossipchat.log.clock import MAX_FUTURE_MS
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
@@ -236,18 +234,20 @@ def test_every_missing_key_is_requested_while_a_feed_is_fetched_backward() -> No
     assert ann.texts().count("with a new key") == 2 * count
 
 
-def test_future_dated_message_stays_hidden_when_its_key_arrives_late() -> None:
+def test_message_from_the_future_is_shown_with_its_arrival_time_once_decrypted() -> (
+    None
+):
     ann, bob, *_ = family("bob join")
     key = bob.batches()[-1]
-    bob.clock_offset_ms = 2 * MAX_FUTURE_MS
+    bob.clock_offset_ms = 10**12
     bob.perform("say", "from the future")
 
     ann.receive([bob.batches()[-1], key])
-    assert ann.texts() == []
 
-    later = WALL + 2 * MAX_FUTURE_MS
-    revealed = ann.tables.reveal(events.Reveal(now_ms=later, wall_ms=later))
-    assert [message.text for message in revealed.messages] == ["from the future"]
+    assert ann.texts() == ["from the future"]
+    query = "SELECT wall, claimed FROM entries WHERE text = 'from the future'"
+    wall_ms, claimed_ms = ann.database.execute(query).fetchone()
+    assert wall_ms < WALL + 10**12 < claimed_ms
 
 
 def test_key_that_does_not_match_its_checksum_decrypts_nothing() -> None:

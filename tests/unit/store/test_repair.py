@@ -202,18 +202,18 @@ def test_corrupt_member_row_does_not_prevent_recovery_of_other_data(
     assert state.counters == {"clock": 5}
 
 
-def test_corrupt_future_dated_message_is_dropped_and_the_database_is_rebuilt(
+def test_corrupt_withheld_message_is_dropped_and_the_database_is_rebuilt(
     store: BlockingStore,
 ) -> None:
     """
-    Messages dated in the future wait in a queue until they are due. A corrupt message
+    Restored messages wait in a queue until they are shown. A corrupt message
     that stayed in the queue would block all the messages behind it.
     """
     batch = store.ann.compose([make_entry()])
-    store.persist(persist_request_with(batch, due_ms=WALL))
+    store.persist(persist_request_with(batch, is_withheld=True))
     store.restart("UPDATE future SET line = x'c1'")
 
-    assert store.reveal(WALL).next_due_ms is None
+    assert not store.reveal(WALL).has_due_messages
     assert salvaged_batches(store.restart().salvage_from) == [batch]
 
 

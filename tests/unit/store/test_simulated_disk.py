@@ -16,6 +16,7 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec.structs import replace
 
 from gossipchat.chat.events import Persist, Reveal
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
@@ -41,7 +42,7 @@ Step = Persist | PersistMember | ForgetMember | PersistCounter
 
 def make_script(seed: int) -> list[Step]:
     """
-    Generate writes of batches (some future-dated) and of metadata, in random order.
+    Generate writes of batches (some withheld) and of metadata, in random order.
     """
     rng = Random(seed)
     authors = [make_author(ANN, 7), make_author(BOB, 9), make_author(BOB, 11)]
@@ -53,9 +54,9 @@ def make_script(seed: int) -> list[Step]:
         entries = [
             make_entry(str(index), room=room, wall_ms=WALL + index) for room in rooms
         ]
-        due_ms = WALL + rng.randrange(150_000) if rng.random() < 0.2 else None
         batch = rng.choice(authors).compose(entries)
-        steps.append(persist_request_with(batch, due_ms=due_ms))
+        request = persist_request_with(batch, is_withheld=rng.random() < 0.2)
+        steps.append(replace(request, highest_hlc=rng.getrandbits(64)))
     for index in range(6):
         name = NodeName(f"n{index % 4}")
         address = Address("::1", index)
@@ -88,7 +89,7 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
         and state.counters == disk.counters
         and state.conversations == disk.newest
         and state.highest_hlc == disk.highest_hlc
-        and state.next_due_ms == disk.next_due_ms
+        and state.has_due_messages == bool(disk.due_messages)
     )
 
 
@@ -112,7 +113,7 @@ def test_simulated_disk_and_store_give_the_same_results(
 
         if step_number % 6 == 0:
             now_ms = WALL + 2000 * step_number
-            assert store.reveal(now_ms) == disk.reveal(Reveal(now_ms, now_ms))
+            assert store.reveal(now_ms) == disk.reveal(Reveal(now_ms))
             store.restart()
             assert have_same_contents(disk, store)
 

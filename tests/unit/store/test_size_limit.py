@@ -118,10 +118,10 @@ def tiny_feeds(key: Ed25519PrivateKey, rng: Random) -> Persist:
     return request_for(*(new_feed(key, rng, [raw_entry("x", b"")]) for _ in range(30)))
 
 
-def future_messages(key: Ed25519PrivateKey, rng: Random) -> Persist:
+def withheld_messages(key: Ed25519PrivateKey, rng: Random) -> Persist:
     request = request_for(new_feed(key, rng, [make_entry("x" * 20_000)]))
     (stored,) = request.batches
-    hidden = tuple(replace(message, due_ms=DUE) for message in stored.messages)
+    hidden = tuple(replace(message, is_withheld=True) for message in stored.messages)
     return replace(request, batches=(replace(stored, messages=hidden),))
 
 
@@ -153,7 +153,7 @@ FLOODS: dict[str, Flood] = {
     "room keys": flood_of(room_key, 1),
     "introductions": flood_of(introduction, 1),
     "tiny feeds": tiny_feeds,
-    "future messages": future_messages,
+    "withheld messages": withheld_messages,
 }
 
 
@@ -450,15 +450,15 @@ def test_non_database_files_count_toward_max_bytes_but_cannot_evict_all_messages
     assert store.texts() == ["honest"]
 
 
-def test_large_future_dated_messages_become_visible_a_few_at_a_time(
+def test_large_withheld_messages_become_visible_a_few_at_a_time(
     store: BlockingStore,
 ) -> None:
-    flood_with(store, future_messages, identities=1, writes=50)
+    flood_with(store, withheld_messages, identities=1, writes=50)
 
     revealed = store.reveal(DUE)
 
     assert 0 < len(revealed.messages) < 20
-    assert revealed.next_due_ms == DUE
+    assert revealed.has_due_messages
 
 
 def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None:

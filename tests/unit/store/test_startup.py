@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.errors import StoreError
-from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import Feed, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import MAX_MEMBERS
@@ -94,31 +94,6 @@ def test_latest_messages_of_each_room_are_restored_in_display_order(
 
 
 @pytest.mark.parametrize(
-    ("ahead_ms", "restart_ms", "advances_clock"),
-    [
-        pytest.param(0, WALL, True, id="not ahead"),
-        pytest.param(DAY_MS - HOUR_MS, WALL, True, id="before the margin"),
-        pytest.param(DAY_MS, WALL, False, id="within the margin"),
-        pytest.param(DAY_MS, WALL + HOUR_MS, True, id="margin has passed"),
-        pytest.param(DAY_MS + 10, WALL, True, id="beyond the margin"),
-        pytest.param(DAY_MS, 0, True, id="our clock was reset"),
-    ],
-)
-def test_remote_entry_dated_almost_a_day_ahead_does_not_advance_the_hybrid_clock(
-    store: BlockingStore, ahead_ms: int, restart_ms: int, advances_clock: bool
-) -> None:
-    """A local entry's timestamp, by contrast, is always passed to the clock."""
-    store.write(make_entry(hlc=7), make_entry(wall_ms=WALL + ahead_ms))
-    future_hlc = (WALL + ahead_ms) << 16
-
-    as_local = store.restart(wall_ms=restart_ms, local_author=ANN_KEY)
-    assert max(as_local.highest_hlc, as_local.highest_local_hlc) == future_hlc
-
-    as_remote = store.restart(wall_ms=restart_ms, local_author=BOB_KEY)
-    assert as_remote.highest_hlc == (future_hlc if advances_clock else 7)
-
-
-@pytest.mark.parametrize(
     ("boot_id_sql", "jump"),
     [
         pytest.param("value", 0, id="same boot"),
@@ -131,7 +106,7 @@ def test_arrival_numbers_skip_ahead_only_if_the_host_may_have_lost_power(
 ) -> None:
     """A backup of an open store looks like a store that was not closed cleanly."""
     batch = store.ann.compose([make_entry("1"), make_entry()])
-    store.persist(persist_request_with(batch, due_ms=WALL))
+    store.persist(persist_request_with(batch, is_withheld=True))
     backup_path = store.path.with_name("backup")
     with closing(sqlite3.connect(backup_path)) as backup, backup:
         store.reader.database.backup(backup)
@@ -165,12 +140,14 @@ def test_number_of_rooms_is_limited_in_the_room_list_and_at_startup(
     assert list(store.restart().conversations) == names[-MAX_ACTIVE_CONVERSATIONS:]
 
 
-def test_hybrid_clock_is_restored_from_a_local_entry_that_is_not_a_message(
+def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry(hlc=5), Entry(9, 1, (), "person", b""), is_local=True)
+    for key in (9, 5):
+        request = persist_request_with(store.ann.compose([make_entry(hlc=2**64 - 1)]))
+        store.persist(replace(request, highest_hlc=key))
 
-    assert store.restart(local_author=ANN_KEY).highest_hlc == 9
+    assert store.restart(wall_ms=0).highest_hlc == 9
 
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:

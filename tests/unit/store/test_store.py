@@ -247,30 +247,28 @@ def test_crash_of_a_store_thread_is_reported(tmp_path: Path, thread: str) -> Non
     store.close()
 
 
-def test_future_dated_message_is_revealed_once_with_a_new_arrival_number(
+def test_withheld_message_is_revealed_once_with_a_new_arrival_number(
     store: BlockingStore,
 ) -> None:
     """
-    Until it is due, the message is replicated but affects neither rooms nor the clock.
+    Until it is revealed, the message is replicated but creates no room.
     """
-    future_id = EntryId(*store.ann.feed, 2)
+    withheld_id = EntryId(*store.ann.feed, 2)
     batch = store.ann.compose(
         [make_entry("now", hlc=1), make_entry("later", room="#other")]
     )
-    store.persist(persist_request_with(batch, due_ms=DUE))
+    store.persist(persist_request_with(batch, is_withheld=True))
 
     state = store.restart()
-    assert state.next_due_ms == DUE
+    assert state.has_due_messages
     assert list(state.conversations) == [LOBBY.id]
-    assert state.highest_hlc == 1
     assert len(store.reader.conversations(scope=None)) == 1
-    assert store.reader.message(future_id) is None
+    assert store.reader.message(withheld_id) is None
     assert store.reader.batches(batch.feed, 1, 2, max_bytes=10**6) == [batch]
 
-    assert store.reveal(DUE - 1) == Revealed(messages=(), next_due_ms=DUE)
     revealed = store.reveal(DUE)
-    assert revealed == Revealed(messages=(store.message(future_id),), next_due_ms=None)
-    assert store.reveal(DUE) == Revealed(messages=(), next_due_ms=None)
+    assert revealed == Revealed(messages=(store.message(withheld_id),))
+    assert store.reveal(DUE) == Revealed(messages=())
 
     messages = store.messages()
     assert [(message.n, message.text) for message in messages] == [

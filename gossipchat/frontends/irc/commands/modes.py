@@ -74,7 +74,7 @@ def _send_channel_modes(call: Call, room: Room) -> None:
     if rules.has("l"):
         values.append(str(rules.value("l")))
     call.reply("324", room.name, f"+{rules.flags}", *values)  # RPL_CHANNELMODEIS
-    if rules.created_ms is not None:
+    if rules.created_ms:
         call.reply("329", room.name, str(rules.created_ms // 1000))  # RPL_CREATIONTIME
 
 

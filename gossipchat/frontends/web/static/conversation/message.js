@@ -184,6 +184,7 @@ function Notes({ message }) {
     message.late && delay > NOTICEABLE_DELAY_MS && `Arrived ${formatTime(message.arrived)}`,
     // History arrives newest first, so much of it was ahead of earlier messages for a moment.
     message.gap && !message.late && "An earlier message is missing",
+    message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",
   ];
   return notes.filter(Boolean).map((note) => html`<span class="message-note">${note}</span>`);

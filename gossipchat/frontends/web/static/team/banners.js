@@ -10,7 +10,7 @@ import {
   repeatChange,
 } from "../lazy.js";
 import { PartitionBanner } from "../network/indicators.js";
-import { devices, hasMembers, hostName } from "../network/state.js";
+import { devices, hasMembers, hostName, nodeStatus } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
@@ -41,7 +41,7 @@ export function TeamBanners() {
       <b>This device was removed from the team.</b> It can’t send or receive messages.
     <//>`;
   }
-  return html`<${PartitionBanner} /><${RosterReport} /><${AccountBanners} /><${SetupBanners} />`;
+  return html`<${PartitionBanner} /><${ClockBanner} /><${RosterReport} /><${AccountBanners} /><${SetupBanners} />`;
 }
 
 /** @param {{conversation: ConversationInfo}} props */
@@ -77,6 +77,19 @@ function RosterReport() {
   const review = action("Review and remove", () => removePerson(leaver));
   return html`<${Banner} icon="leave" class="leave-request" actions=${review}>
     <b><bdi>${safeName(leaver.nick)}</bdi> has asked to leave the team.</b>
+  <//>`;
+}
+
+/** Say whose clocks disagree, until the user dismisses the banner or a warning changes. */
+function ClockBanner() {
+  const [dismissed, setDismissed] = useState("");
+  const text = (nodeStatus.value?.warnings ?? [])
+    .filter((warning) => warning.is_about_clock)
+    .map(({ member, text }) => `${member}: ${text}.`)
+    .join(" ");
+  if (!text || text === dismissed) return null;
+  return html`<${Banner} icon="warning" class="clock-banner" actions=${action("Got it", () => setDismissed(text))}>
+    <b>Clocks disagree.</b> ${safeName(text)}
   <//>`;
 }
 
