@@ -882,7 +882,6 @@ class SimulatedNode(Process):
         disk = self.disk
         introduction = AuthorIntroduction(name=self.name, program="sim")
         stored = chat.StoredChat(
-            conversations=disk.newest,
             highest_hlc=disk.highest_hlc,
             people=tuple(disk.people.values()),
             restricted_devices=tuple(disk.restricted_devices),

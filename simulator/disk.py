@@ -24,9 +24,7 @@ from gossipchat.chat.deletions import (
     without_content,
 )
 from gossipchat.chat.events import (
-    RECENT_MESSAGES_PER_ROOM,
     ApplyRemoval,
-    OrderKey,
     Persist,
     Persisted,
     RemovalApplied,
@@ -34,7 +32,6 @@ from gossipchat.chat.events import (
     Revealed,
     StoredBatch,
 )
-from gossipchat.chat.heads import position_of
 from gossipchat.chat.hidden import valid_names
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.message import ChatMessage
@@ -48,7 +45,7 @@ from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, FeedEnd, Segment
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, SortPosition
 
 Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
 """A small piece of state that is persisted separately from the log."""
@@ -88,7 +85,7 @@ class SimulatedDisk:
         hidden_messages: Messages that are hidden because their device has left the
             team's roster.
         restricted_devices: The devices whose messages may have been hidden.
-        newest: The order keys of each conversation's latest messages, newest first.
+        newest: The position of each conversation's last message.
         highest_hlc: The value from which the order key continues after a restart.
         members: The persisted member list.
         counters: The persisted membership counters, such as the incarnation.
@@ -107,7 +104,7 @@ class SimulatedDisk:
         self.held_replies: dict[EntryId, ChatMessage] = {}
         self.hidden_messages: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
-        self.newest: dict[ConversationId, list[OrderKey]] = {}
+        self.newest: dict[ConversationId, SortPosition] = {}
         self.highest_hlc = 0
         self.members: dict[NodeName, PersistMember] = {}
         self.counters: dict[str, int] = {}
@@ -390,12 +387,13 @@ class SimulatedDisk:
 
     def _mark_if_late(self, message: ChatMessage) -> ChatMessage:
         newest = self.newest.get(message.conversation.id)
-        is_late = bool(newest and (message.hlc, *message.id) < newest[0])
+        is_late = newest is not None and message.position < newest
         return replace(message, late=is_late)
 
     def _show(self, message: ChatMessage) -> None:
         self.messages.append(message)
-        self._index(message.id, message)
+        newest = self.newest.get(message.conversation.id, message.position)
+        self.newest[message.conversation.id] = max(newest, message.position)
 
     def _lacks_parent(self, reply: ChatMessage) -> bool:
         return reply.reply_to is not None and not any(
@@ -432,12 +430,6 @@ class SimulatedDisk:
             self._feeds[batch.feed] = feed
         feed.root = min(feed.root, root)
         return feed
-
-    def _index(self, entry_id: EntryId, message: ChatMessage) -> None:
-        conversation = message.conversation.id
-        position = position_of(replace(message, id=entry_id))
-        keys = sorted([*self.newest.get(conversation, ()), position], reverse=True)
-        self.newest[conversation] = keys[:RECENT_MESSAGES_PER_ROOM]
 
     def _apply_rename(self, request: Rename) -> None:
         part = request.part

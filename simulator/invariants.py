@@ -575,13 +575,18 @@ def _misordered_replies(
                 continue
             if _precedes(stored, reply, parent):
                 yield f"{node.name} sorts reply {request_id} before its parent"
-            # A reply that arrives deleted has neither text nor a parent.
-            is_early = _precedes(delivered, reply, parent)
-            if is_early and not messages[delivered[reply]].redacted:
-                # This is allowed if users have been warned that a message is missing.
-                up_to_reply = messages[: delivered[reply] + 1]
-                if not any(message.gap for message in up_to_reply):
-                    yield f"{node.name} delivered reply {request_id} before its parent"
+            if _precedes(delivered, reply, parent) and not _is_flagged(
+                messages[delivered[reply]], messages[delivered[parent]]
+            ):
+                yield f"{node.name} delivered reply {request_id} before its parent"
+
+
+def _is_flagged(early: ChatMessage, parent: ChatMessage) -> bool:
+    """Return whether users are told that an answer came before its question."""
+    if early.reply_to is not None:
+        return early.gap
+    # An ordinary message names no parent, and neither does a deleted reply.
+    return parent.late
 
 
 def _positions(entries: Iterable[Fingerprint]) -> dict[Fingerprint, int]:

@@ -394,12 +394,17 @@ def say(scenario: FaultScenario) -> None:
 
 
 def reply(scenario: FaultScenario) -> None:
-    """Answer the latest message that a node has received from another node."""
-    _answer(scenario, scenario.random_node(), is_threaded=False)
+    """
+    Answer the latest message that a node has received from another node.
+
+    Two answers in three refer to that message explicitly.
+    """
+    is_threaded = len(scenario.checker.replies) % 3 < 2
+    _answer(scenario, scenario.random_node(), is_threaded=is_threaded)
 
 
 def reply_in_thread(scenario: FaultScenario) -> None:
-    """Like ``reply``, but with an explicit reference to the message."""
+    """Like ``reply``, but always with an explicit reference to the message."""
     _answer(scenario, scenario.random_node(), is_threaded=True)
 
 
@@ -506,7 +511,6 @@ class Forger:
         entry = Entry(
             hlc=EPOCH_MS << 16,
             wall_ms=EPOCH_MS,
-            after=(),
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(body),
         )

@@ -33,7 +33,7 @@ from gossipchat.chat.bodies import Emote, Notice, Say, SendableBody, Topic
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import Conversation, parse_room
 from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.chat.events import LATE_MS, SendRequest
+from gossipchat.chat.events import SendRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import SessionsChanged, SessionState
@@ -89,9 +89,7 @@ NODES_PER_COLLECTION = 30
 
 _node_numbers = count(1)
 
-CHAT_CONFIG = ChatConfig(
-    say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0
-)
+CHAT_CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
 """Settings with which every message is sent and shown immediately."""
 
 BODY_TYPES: dict[str, type[Say | Emote | Notice | Topic]] = {
@@ -375,8 +373,7 @@ class FakeNode(ChatNode):
         payload = MessagePayload(body=Say(text=text), room=room_name(room))
         entry = Entry(
             hlc=after.hlc,
-            wall_ms=self.wall_ms - 2 * LATE_MS,
-            after=(),
+            wall_ms=self.wall_ms - 20_000,
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(payload),
         )

@@ -58,9 +58,7 @@ def file_status_info(
     )
 
 
-def renderer_for(
-    caller: Caller, following_since_ms: int | None = None
-) -> "MessageRenderer":
+def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRenderer":
     """
     Return a ``MessageRenderer`` for an API client.
 
@@ -75,7 +73,9 @@ def renderer_for(
         link = FileLink(view.id, message, caller.session)
         return caller.node.file_links.path(link, name)
 
-    return MessageRenderer(view, caller.node.people, following_since_ms, file_url)
+    return MessageRenderer(
+        view, caller.node.people, file_url, is_following=is_following
+    )
 
 
 # Cached because a conversation is described again whenever its counts change.
@@ -94,23 +94,22 @@ class MessageRenderer:
     Args:
         view: The reader's view.
         people: The source of names.
-        following_since_ms: The time at which the reader began to follow new messages,
-            or None if they are not following.
         file_url: Returns the reader's link to a file, given its message and its name.
+        is_following: Whether the reader follows new messages.
     """
 
     def __init__(
         self,
         view: PersonView,
         people: PeopleService,
-        following_since_ms: int | None = None,
         file_url: Callable[[EntryId, str], str] = lambda message, name: "",
+        *,
+        is_following: bool = False,
     ) -> None:
         self._file_url = file_url
         self._view = view
         self._people = people
-        self._following_since_ms = following_since_ms
-        self._newest_hlc = 0
+        self._is_following = is_following
 
     def render(self, message: ChatMessage) -> schema.Message:
         """Render one message. This runs for every message and client."""
@@ -166,14 +165,10 @@ class MessageRenderer:
         """
         if message.target is not None:
             return Deferred.fromCoroutine(self._render_amendment(message))
-        # A parent is dated before its replies. A message that is newer than all others
-        # therefore has no replies yet, and needs no quote. That is the usual case.
-        since_ms = self._following_since_ms
-        is_newest = message.hlc > self._newest_hlc
-        self._newest_hlc = max(self._newest_hlc, message.hlc)
-        if since_ms is None or (is_newest and message.wall_ms > since_ms):
-            return self.render(message)
-        return self._render_quotable(message)
+        # A parent sorts before its replies, so it is late if any of them came first.
+        if self._is_following and message.late:
+            return self._render_quotable(message)
+        return self.render(message)
 
     def _render_quotable(self, message: ChatMessage) -> schema.Message:
         quote = self._quote(message.as_parent(), message.conversation)

@@ -27,15 +27,9 @@ class ChatConfig:
     """Seconds between signed batches once the burst is used up. The interval grows by
     up to six times while many other nodes are sending."""
 
-    causal_wait: float = 2.0
-    """Seconds for which a new message is held back if earlier messages that its author
-    had seen are still missing. A reply waits as long again for the message that it
-    answers, and longer during backfill. Set to 0 to show messages as soon as they
-    arrive."""
-
-    max_held_batches: int = 512
-    """Maximum number of batches that are held back until earlier messages arrive. Above
-    this limit, the oldest batch is shown without waiting any longer."""
+    reply_wait: float = 4.0
+    """Seconds for which a reply is held back if the message that it answers is missing.
+    The wait is longer during backfill. Set to 0 to show replies as they arrive."""
 
     say_rate: float = field(default=5.0, metadata={"least": 0})
     """Sustained number of messages per second that each local person can send. Set to

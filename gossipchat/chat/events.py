@@ -15,7 +15,7 @@ from msgspec import Struct, field, msgpack
 
 from gossipchat import effects
 from gossipchat.chat.bodies import Invitation, SendableBody
-from gossipchat.chat.conversation import Conversation, ConversationId, PrivateRoom
+from gossipchat.chat.conversation import Conversation, PrivateRoom
 from gossipchat.chat.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.message import ChatMessage
@@ -31,11 +31,6 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges
 from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
-
-LATE_MS = 10_000
-"""Age on arrival above which a batch counts as history."""
-RECENT_MESSAGES_PER_ROOM = 16
-"""Number of recent messages per room from which the heads are rebuilt at startup."""
 
 NO_GRANT = b""
 """The grant under which ``RoomSource`` files the statements that found a room, and the
@@ -102,20 +97,6 @@ class ReceiptChanged(Struct, frozen=True):
 
 
 # --- Values that the store persists ---------------------------------------------------
-
-
-class OrderKey(NamedTuple):
-    """An entry's position in the total order that all nodes share."""
-
-    hlc: int
-    author: AuthorKey
-    epoch: int
-    seq: int
-
-    @property
-    def id(self) -> EntryId:
-        """The ID of the entry."""
-        return EntryId(self.author, self.epoch, self.seq)
 
 
 class RoomRecord(NamedTuple):
@@ -257,9 +238,6 @@ class RoomSource:
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
-    conversations: Mapping[ConversationId, list[OrderKey]] = field(default_factory=dict)
-    """The last ``RECENT_MESSAGES_PER_ROOM`` messages of each conversation, newest
-    first. The most recently active conversation comes last."""
     highest_hlc: int = 0
     """The highest ``Persist.highest_hlc`` that has been stored."""
     people: Sequence[PersonRecord] = ()

@@ -200,7 +200,6 @@ class Hiding:
         state = self._state
         position = self._queue[device]
         if position == 0:
-            state.heads.forget(device, self._hidden.hides)
             self._rooms |= state.rules.forget(device, self._hidden.hides)
         self._is_outdated = False
         self._running = ApplyRemoval(

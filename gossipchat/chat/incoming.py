@@ -1,19 +1,19 @@
 """
 Decode the batches that arrive from other nodes.
 
-A batch first waits in the ``CausalBuffer`` for the entries that it depends on. The
-``BatchDecoder`` then turns its entries into values for the store.
+The ``BatchDecoder`` turns their entries into values for the store. Batches arrive in
+any order, and none waits for another. The store holds back only replies.
 """
 
 from collections import deque
 from collections.abc import Iterable, Sequence
+from operator import attrgetter
 
 from msgspec import Struct, field
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import MarkedUp, Void, Written, attachment_of
-from gossipchat.chat.causal_buffer import IncomingBatch, dependencies_of
-from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.bodies import MarkedUp, attachment_of
+from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.decoding import (
     build_direct_message,
     build_message,
@@ -25,8 +25,7 @@ from gossipchat.chat.entries import (
     EntryKind,
     try_decode,
 )
-from gossipchat.chat.events import LATE_MS, Broadcast, StoredBatch
-from gossipchat.chat.heads import position_of
+from gossipchat.chat.events import Broadcast, RoomRecord, StoredBatch
 from gossipchat.chat.markup import may_have_markup
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import PrivateRooms, records_in
@@ -36,15 +35,13 @@ from gossipchat.chat.shared_items import (
     read_handover,
     read_room_keys,
 )
-from gossipchat.chat.state import ChatState, LogView
+from gossipchat.chat.state import ChatState
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import PAGE_ENTRIES
-from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, room_name
+from gossipchat.types import AuthorKey, EntryId, room_name
 
 MICROSECONDS_PER_TURN = 4000
 """Estimated CPU time after which further entries are left for the next reactor turn.
@@ -76,9 +73,15 @@ fixed cost ``MARKUP_MICROSECONDS``."""
 PLAIN_CHARACTERS_PER_MICROSECOND = 50
 """Estimated number of characters without markup that are processed per microsecond."""
 
-MAX_UNREPORTED_PER_FEED = 16
-"""Maximum number of missing dependencies per feed that wait for a message to carry the
-``gap`` flag. The most recent ones are kept."""
+
+class IncomingBatch(Struct, frozen=True, kw_only=True):
+    """A batch from another node that is waiting to be decoded."""
+
+    batch: Batch
+    is_live: bool
+    """Whether the batch was broadcast, rather than backfilled."""
+    records: tuple[RoomRecord, ...]
+    first_hlc: int
 
 
 class _PartialBatch(Struct):
@@ -120,15 +123,6 @@ class BatchDecoder:
         self._rooms = rooms
         self._queue: deque[_PartialBatch] = deque()
         self._microseconds_left = 0
-        self._unreported = BoundedDict[FeedId, BoundedDict[EntryId, int]]()
-        """By feed, the missing dependencies that no ``gap`` flag has reported yet, each
-        with the sequence number of the entry that needs it. Users never see that entry
-        if it is erased, undecryptable or not a message, so the feed's next written
-        message inherits its dependencies."""
-        self._undecoded = BoundedDict[EntryId, None]()
-        """The dependencies that did not arrive in time and have not been decoded yet.
-        The log cannot tell, because it also holds the batches that are still waiting in
-        the causal buffer or in the queue."""
 
     @property
     def is_idle(self) -> bool:
@@ -147,9 +141,9 @@ class BatchDecoder:
         """Return the batches that have yet to be decoded completely."""
         return [queued.incoming.batch for queued in self._queue]
 
-    def add(self, released: Iterable[IncomingBatch]) -> None:
-        """Queue batches that have left the causal buffer."""
-        for incoming in released:
+    def add(self, arrivals: Iterable[IncomingBatch]) -> None:
+        """Queue batches that have arrived together, so that few messages are late."""
+        for incoming in sorted(arrivals, key=attrgetter("first_hlc")):
             self._queue.append(_PartialBatch(incoming, next_seq=incoming.batch.first))
 
     def step(self) -> tuple[list[StoredBatch], list[HandlingFailed]]:
@@ -193,10 +187,6 @@ class BatchDecoder:
         Decode an entry as a message, a broadcast, shared keys or a name statement.
         """
         self._microseconds_left -= ENTRY_MICROSECONDS
-        if self._undecoded:
-            self._undecoded.pop(id, None)
-        if current.incoming.missing:
-            self._record_missing(current.incoming, id)
         if entry.is_erased:
             return
         if self._state.hidden.hides(id):
@@ -214,7 +204,7 @@ class BatchDecoder:
     ) -> None:
         if message := self._decode_message(current.incoming, id, entry):
             self._microseconds_left -= _markup_microseconds(message)
-            current.messages.append(self._mark(message))
+            current.messages.append(message)
         elif entry.kind == EntryKind.BROADCAST:
             if broadcast := _decode_broadcast(id, entry):
                 current.broadcasts.append(broadcast)
@@ -298,89 +288,23 @@ class BatchDecoder:
         )
         return items
 
-    def _mark(self, message: ChatMessage) -> ChatMessage:
-        """Mark a message if it is missing a dependency."""
-        if self._unreported and self._report_gap(message):
-            message = replace(message, gap=True)
-        return message
-
-    def _record_missing(self, incoming: IncomingBatch, id: EntryId) -> None:
-        """Record the dependencies of an entry that did not arrive in time."""
-        for dependency in dependencies_of(incoming.batch, id.seq):
-            if dependency not in incoming.missing:
-                continue
-            if id.feed not in self._unreported:
-                self._unreported.put(id.feed, BoundedDict(MAX_UNREPORTED_PER_FEED))
-            self._unreported[id.feed].put(dependency, id.seq)
-            self._undecoded.put(dependency, None)
-
-    def _report_gap(self, message: ChatMessage) -> bool:
-        """
-        Return whether a message needs the ``gap`` flag for a missing dependency.
-
-        Once a message with a ``Written`` body has been flagged, those dependencies are
-        not reported again. Clients do not display the flag on other kinds, such as
-        reactions, so in that case the feed's next message is checked for them too.
-        """
-        feed = message.id.feed
-        unreported = self._unreported.get(feed)
-        if unreported is None:
-            return False
-        # History arrives newest first, so some of them may be needed by later entries.
-        needed = [id for id, seq in unreported.items() if seq <= message.id.seq]
-        if isinstance(message.body, Written):
-            for id in needed:
-                del unreported[id]
-            if not unreported:
-                del self._unreported[feed]
-
-        # A dependency that has since been decoded is no longer missing, unless writing
-        # it failed.
-        holds = self._state.log.holds
-        missing = {id for id in needed if id in self._undecoded or not holds(id)}
-        if message.reply_to is not None:
-            # The store waits for the parent, and sets the flag if it has to.
-            missing.discard(message.reply_to.id)
-        return bool(missing)
-
 
 def receive_batch(
     state: ChatState, rooms: PrivateRooms, batch: Batch, *, is_live: bool
 ) -> IncomingBatch:
     """
-    Prepare a remote batch for the causal buffer, noting whether it is recent.
+    Prepare a remote batch for decoding, and adopt its order keys.
 
     Any keys of private rooms in the batch are added to ``rooms``.
     """
     for entry in batch.entries():
         state.clock.adopt(entry.hlc)
-    behind_ms = (state.clock.value - batch.entries()[-1].hlc) >> COUNTER_BITS
     return IncomingBatch(
         batch=batch,
         is_live=is_live,
-        is_recent=behind_ms < LATE_MS or _arrived_out_of_order(state.log, batch),
         records=rooms.receive(records_in(batch)),
+        first_hlc=batch.entries()[0].hlc,
     )
-
-
-def index_batch(state: ChatState, stored: StoredBatch) -> None:
-    """Record a persisted batch's messages as the latest in their conversations."""
-    batch = stored.batch
-    entries = batch.entries()
-    # A feed has one head per conversation, so the earlier messages in a batch matter
-    # only if their references replace the heads of other feeds.
-    latest: dict[Conversation, ChatMessage] = {}
-    for message in _in_current_feed(stored):
-        if message.is_withheld or isinstance(message.body, Void):
-            continue
-        after = entries[message.id.seq - batch.first].after
-        if after:
-            state.heads.add(message.conversation.id, position_of(message), after)
-            latest.pop(message.conversation, None)
-        else:
-            latest[message.conversation] = message
-    for conversation, message in latest.items():
-        state.heads.add(conversation.id, position_of(message), after=())
 
 
 def messages_of(
@@ -414,17 +338,6 @@ def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
         replace(message, id=feed.entry(message.id.seq), fork=is_branch)
         for message in stored.messages
     ]
-
-
-def _arrived_out_of_order(log: LogView, batch: Batch) -> bool:
-    """
-    Return whether a batch seems to have overtaken earlier batches of its feed.
-
-    The missing entries before it were then probably requested on another link.
-    """
-    contiguous_end = log.contiguous_end(batch.feed)
-    beyond = batch.feed.entry(contiguous_end + PAGE_ENTRIES + 1)
-    return contiguous_end < batch.first < beyond.seq and not log.holds(beyond)
 
 
 def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:

@@ -3,7 +3,7 @@ The chat state machine. Every message is persisted before it is shown.
 
 ``Chat.handle`` returns the effects of each event. A local message is signed
 (``outgoing``) and persisted, and only then acknowledged and published. A remote message
-is ordered (``causal_buffer``), decoded (``incoming``), persisted, and then shown.
+is decoded (``incoming``), persisted, and then shown.
 
 ``presence`` tracks who is online, ``receipts`` tracks which nodes have a message,
 and ``private_rooms`` tracks who can read each private room. Their shared state is in
@@ -12,7 +12,6 @@ and ``private_rooms`` tracks who can read each private room. Their shared state 
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from math import inf
 from typing import Any, get_args
 
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -20,8 +19,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events, incoming
-from gossipchat.chat.bodies import Kick, RuleChange, Void
-from gossipchat.chat.causal_buffer import CausalBuffer, IncomingBatch, dependencies_of
+from gossipchat.chat.bodies import Kick, RuleChange
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.deletions import erasable_devices, hide_erased
@@ -34,7 +32,6 @@ from gossipchat.chat.entries import (
 )
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.handovers import Handovers
-from gossipchat.chat.heads import position_of
 from gossipchat.chat.hiding import Hiding
 from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.message import ChatMessage
@@ -60,7 +57,7 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author, Segment
 from gossipchat.memory import MemoryUsage
-from gossipchat.types import AuthorKey, BoundedDict, EntryId
+from gossipchat.types import AuthorKey, EntryId
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
 RECENT_MS = 30_000
@@ -164,9 +161,6 @@ class Chat:
         )
         self._local_feed = LocalFeed(state, self.room_actions, self.handovers)
         self._names = Names(state, self._append_entries)
-        self._buffer = CausalBuffer(
-            config, log.holds if roster is None else self._has_or_skips
-        )
         self._decoder = incoming.BatchDecoder(state, self.private_rooms)
         self._has_due_messages = stored.has_due_messages
         """Whether any restored messages or released replies wait for a ``Reveal``."""
@@ -181,13 +175,6 @@ class Chat:
         by its ``BatchesPersisted``. Replication counts the batches as pending until it
         receives that effect, which limits the size of the backlog."""
         self._next_write_number = 1
-        self._last_write_at_risk = 0.0
-        """The number of the last write that may depend on a failed one, because its
-        batches had already left the causal buffer at the time of the failure. This is
-        infinite while such batches are still being decoded."""
-        self._unwritten = BoundedDict[EntryId, None]()
-        """The latest entries whose write failed and has not been repeated yet. The log
-        holds such an entry as soon as it arrives again, before it is on disk."""
         self._hiding = Hiding(
             state, self._hidden_entries_changed, stored.restricted_devices
         )
@@ -314,8 +301,6 @@ class Chat:
         return self.presence.handle_register(change.feed, change.batch)
 
     def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
-        moved = range(rename.part.first, rename.part.last + 1)
-        self._state.heads.rename(rename.old, rename.new, moved)
         self._hiding.handle_rename(rename.old.author)
         return []
 
@@ -420,9 +405,9 @@ class Chat:
         result: list[Effect] = []
         arrivals = []
         for batch in arrived.batches:
-            if batch.feed.author == state.local_key and (ids := revoked_in(batch)):
-                result.append(Notify(events.RevocationsFound(tuple(ids))))
             try:
+                if batch.feed.author == state.local_key and (ids := revoked_in(batch)):
+                    result.append(Notify(events.RevocationsFound(tuple(ids))))
                 is_live = batch.tip in arrived.live
                 arrival = incoming.receive_batch(
                     state, self.private_rooms, batch, is_live=is_live
@@ -434,23 +419,10 @@ class Chat:
         if self.private_rooms.by_name:
             for arrival in arrivals:
                 result += self.private_rooms.keys.request_missing(arrival.batch)
-        return result + self._admit(arrivals)
-
-    def _admit(self, arrivals: Sequence[IncomingBatch] = ()) -> list[Effect]:
-        """Decode the batches whose dependencies have arrived or whose wait is over."""
-        state = self._state
-        self._decoder.add(self._buffer.admit(arrivals, state.now))
-        writes = [] if state.is_scheduled(self._continue_decoding) else self._decode()
-        wait = self._buffer.deadline - state.now
-        if wait > 0:
-            return writes + state.call_later(wait, self._admit)
-        return writes + state.call_later(0, self._admit_remaining)
-
-    def _admit_remaining(self) -> list[Effect]:
-        """
-        Release more batches from the causal buffer, without waiting for its timer.
-        """
-        return self._admit()
+        self._decoder.add(arrivals)
+        if not state.is_scheduled(self._continue_decoding):
+            result += self._decode()
+        return result
 
     def _decode(self) -> list[Effect]:
         """Decode as much as fits in this turn, and persist the finished batches."""
@@ -459,9 +431,7 @@ class Chat:
         for group in _group_for_writing(map(self._with_current_feed, finished)):
             result += self._write(group, is_local=False)
         if not self._decoder.is_idle:
-            return result + self._state.call_later(0, self._continue_decoding)
-        if self._last_write_at_risk == inf:
-            self._last_write_at_risk = self._next_write_number - 1
+            result += self._state.call_later(0, self._continue_decoding)
         return result
 
     def _continue_decoding(self) -> list[Effect]:
@@ -520,15 +490,6 @@ class Chat:
         """
         devices = dict.fromkeys(id.author for id in written if self.is_hidden(id))
         return [effect for key in devices for effect in self._hiding.recheck(key)]
-
-    def _has_or_skips(self, entry: EntryId) -> bool:
-        """
-        Return whether messages that depend on an entry can stop waiting for it.
-
-        The wait is over if the entry is stored, or if it will never arrive because its
-        device was removed from the team.
-        """
-        return self._log.holds(entry) or self._state.hidden.will_never_arrive(entry)
 
     # --- Private rooms ----------------------------------------------------------------
 
@@ -637,7 +598,7 @@ class Chat:
         if done.held:
             self._reply_wait.extend()
         self._has_due_messages |= done.has_due_replies
-        shown = self._index_and_deliver(write, done)
+        shown = self._deliver_persisted(write, done)
         self.private_rooms.handle_persisted(write, done)
         shown += self._room_sharing.handle_persisted(write)
         shown += self._apply_handovers(write, done)
@@ -649,17 +610,17 @@ class Chat:
             return result + self._continue_room_changes()
         return result + self._reread()
 
-    def _index_and_deliver(
+    def _deliver_persisted(
         self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
-        """Index and deliver the persisted entries, and apply their rule changes."""
-        may_have_gaps = not write.is_local and write.number <= self._last_write_at_risk
+        """Deliver the persisted entries, and apply their rule changes."""
         next_n = done.first_n
         new_messages: list[ChatMessage] = []
         new_broadcasts: list[events.Broadcast] = []
         rule_changes: list[ChatMessage] = []
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
-            self._index(stored)
+            # A removal may have been invalidated while the batch was being written.
+            self._has_due_messages |= any(each.is_withheld for each in stored.messages)
             messages = incoming.messages_of(stored, next_n, write.arrived_ms)
             if done.erased:
                 messages = hide_erased(messages, done.erased)
@@ -673,8 +634,6 @@ class Chat:
                 messages = [
                     replace(each, late=each.n in done.late) for each in messages
                 ]
-            if may_have_gaps:
-                messages = [self._with_gap(stored.batch, each) for each in messages]
             new_messages += messages
             new_broadcasts += incoming.broadcasts_of(stored)
 
@@ -682,23 +641,6 @@ class Chat:
         if new_broadcasts:
             result.append(events.DeliverBroadcasts(tuple(new_broadcasts)))
         return result + self._apply_rules(rule_changes, is_local=write.is_local)
-
-    def _index(self, stored: StoredBatch) -> None:
-        incoming.index_batch(self._state, stored)
-        if self._unwritten:
-            for entry in _entry_ids(stored.batch):
-                self._unwritten.pop(entry, None)
-        # The removal may have been invalidated while the batch was being written.
-        self._has_due_messages |= any(each.is_withheld for each in stored.messages)
-
-    def _with_gap(self, batch: Batch, message: ChatMessage) -> ChatMessage:
-        """
-        Flag a message as ``gap`` if an entry that it depends on could not be written.
-        """
-        for entry in dependencies_of(batch, message.id.seq):
-            if entry in self._unwritten or not self._has_or_skips(entry):
-                return replace(message, gap=True)
-        return message
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)
@@ -714,12 +656,6 @@ class Chat:
                 *self.handovers.handle_write_failed(),
                 *self._room_sharing.handle_write_failed(),
             ]
-        last_write = self._next_write_number - 1
-        self._last_write_at_risk = last_write if self._decoder.is_idle else inf
-        self._buffer.handle_write_failed(batches)
-        for batch in batches:
-            for entry in _entry_ids(batch):
-                self._unwritten.put(entry, None)
         return [effects.BatchesNotPersisted(batches)]
 
     def _persisted_range(self, entry: EntryId) -> Segment | None:
@@ -727,7 +663,7 @@ class Chat:
         segment = self._log.segment_up_to(entry)
         if segment is None:
             return None
-        unpersisted = self._buffer.waiting(entry.feed) + self._decoder.waiting()
+        unpersisted = self._decoder.waiting()
         for write in self._pending_writes.values():
             unpersisted += _batches_of(write)
         for batch in map(self._log.with_current_feed, unpersisted):
@@ -814,14 +750,9 @@ class Chat:
         return [events.Reveal(wall_ms=state.wall_ms, ends_reply_wait=remaining <= 0)]
 
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
-        """
-        Index and show stored messages that have just become due or been decrypted.
-        """
+        """Show stored messages that have just become due or been decrypted."""
         shown = tuple(each for each in messages if not self.is_hidden(each.id))
         for message in shown:
-            if not isinstance(message.body, Void):
-                conversation = message.conversation.id
-                self._state.heads.add(conversation, position_of(message), after=())
             self.rules.add(message)
         return [Deliver(shown), *self._hide_stragglers(each.id for each in messages)]
 
@@ -829,10 +760,6 @@ class Chat:
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:
     retry_after = exc.retry_after if isinstance(exc, RateLimitError) else None
     return RequestRejected(request.request_id, str(exc), retry_after=retry_after)
-
-
-def _entry_ids(batch: Batch) -> Iterator[EntryId]:
-    return map(batch.feed.entry, range(batch.first, batch.last + 1))
 
 
 def _batches_of(write: Persist) -> tuple[Batch, ...]:

@@ -63,7 +63,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     late: bool = False
     """Whether the message sorts before a message that was already shown."""
     gap: bool = False
-    """Whether the message was shown before its parent or another dependency."""
+    """Whether the message is a reply that was shown before its parent."""
     fork: bool = False
     """Whether the message is in a branch of a forked feed."""
     edited: bool = False

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.attachments import Attachment
 from gossipchat.chat.bodies import Amendment, Written, attachment_of
-from gossipchat.chat.conversation import ConversationId, PrivateRoom
+from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.deletions import DeletionHeaders, DeletionSecrets
 from gossipchat.chat.drafts import (
     Drafter,
@@ -51,7 +51,7 @@ from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.entry import MAX_AFTER, Entry
+from gossipchat.log.entry import Entry
 from gossipchat.memory import MIB
 from gossipchat.types import BoundedDict, EntryId, Reference
 
@@ -383,31 +383,14 @@ class LocalFeed:
     # --- Signing ----------------------------------------------------------------------
 
     def _timestamped(self, ready: Sequence[ReadyEntry]) -> Iterator[Entry]:
-        """
-        Yield the log entries, with timestamps, causal references and deletion fields.
-        """
+        """Yield the log entries, with order keys, times and deletion fields."""
         state = self._state
         feed = self._author.feed
-        referenced: set[ConversationId] = set()
         message: Entry | None = None
         for seq, item in enumerate(ready, start=self._author.next_seq):
-            after: tuple[EntryId, ...] = ()
-            if isinstance(item.content, SendRequest):
-                conversation = item.content.conversation.id
-                # The hash chain orders a conversation's later entries after its first.
-                if conversation not in referenced:
-                    referenced.add(conversation)
-                    after = state.heads.dependencies_for(feed, conversation)
-            parent = _parent_of(item)
-            if parent is not None and parent.id.feed != feed:
-                # Depend on the parent explicitly. Only a few of the latest entries are
-                # listed, and they may not lead back to the parent.
-                others = [id for id in after if id != parent.id][: MAX_AFTER - 1]
-                after = tuple(sorted([parent.id, *others]))
             entry = Entry(
                 hlc=state.clock.tick(above=_key_to_exceed(item)),
                 wall_ms=state.wall_ms,
-                after=after,
                 kind=item.draft.kind.value,
                 body=item.draft.body,
             )

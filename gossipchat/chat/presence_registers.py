@@ -130,9 +130,7 @@ class LocalRegisters:
         # A batch cannot be empty, so an empty register holds an entry without a body.
         bodies = [msgpack.encode(profile) for profile in profiles.values()] or [b""]
         entries = [
-            Entry(
-                hlc=hlc, wall_ms=wall_ms, after=(), kind=EntryKind.PRESENCE, body=body
-            )
+            Entry(hlc=hlc, wall_ms=wall_ms, kind=EntryKind.PRESENCE, body=body)
             for body in bodies
         ]
         return Publish(self._writer(epoch).compose(entries))

@@ -23,7 +23,7 @@ class ReplyWait:
     """
     The deadline until which the store holds back replies whose parents are missing.
 
-    One shared deadline lets the store release the replies in timestamp order, so that
+    One shared deadline lets the store release the replies in key order, so that
     only the first reply in a chain is shown without its parent.
     """
 
@@ -35,7 +35,7 @@ class ReplyWait:
     @property
     def deadline(self) -> float:
         """The monotonic time at which the wait ends, or infinity if nothing is held."""
-        if self._started_at == inf or self._state.config.causal_wait <= 0:
+        if self._started_at == inf or self._state.config.reply_wait <= 0:
             return self._started_at
         backfill_ends_at = self._state.log.last_backfill_at + BACKFILL_WAIT
         quiet_at = max(self._extended_until, backfill_ends_at)
@@ -50,12 +50,12 @@ class ReplyWait:
         """
         Wait at least ``seconds`` from now for the parents of held replies.
 
-        The default is ``ChatConfig.causal_wait``. ``MAX_REPLY_WAIT`` still limits the
+        The default is ``ChatConfig.reply_wait``. ``MAX_REPLY_WAIT`` still limits the
         total wait.
         """
         state = self._state
         if seconds is None:
-            seconds = state.config.causal_wait
+            seconds = state.config.reply_wait
         self._started_at = min(self._started_at, state.now)
         self._extended_until = max(self._extended_until, state.now + seconds)
 

@@ -1,4 +1,4 @@
-"""The state that all parts of chat share: identity, clocks, timers and heads."""
+"""The state that all parts of chat share: identity, clocks and timers."""
 
 from collections.abc import Callable, Hashable, Sequence
 from math import inf
@@ -7,7 +7,6 @@ from typing import NamedTuple, Protocol
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.events import Effect, StoredChat
-from gossipchat.chat.heads import Heads
 from gossipchat.chat.hidden import HiddenEntries
 from gossipchat.effects import StartTimer
 from gossipchat.identity.encryption_keys import SignedEncryptionKey
@@ -116,7 +115,6 @@ class ChatState:
         """The wall time of that event."""
         self.clock = OrderClock(stored.highest_hlc, step=author.clock_step)
         self.timers: set[ChatTimer] = set()
-        self.heads = Heads(stored.conversations)
         self.hidden = HiddenEntries(roster, self.local_key)
         self.rules = stored.rules
         self.people = People(

@@ -31,7 +31,6 @@ MAX_ENTRY_BYTES = 48 * 1024
 """Maximum size of an encoded entry. The longest text fits together with its tags,
 mentions, padding and encryption."""
 
-MAX_AFTER = 4
 MAX_SEQ = 2**63 - 1
 MAX_HLC = 2**64 - 1
 MAX_WALL_MS = 253_402_300_799_999
@@ -56,7 +55,6 @@ _Unsigned = Annotated[int, Meta(ge=0)]
 _Key = Annotated[AuthorKey, Meta(min_length=32, max_length=32)]
 _Id = tuple[_Key, _Unsigned, Annotated[int, Meta(ge=1, le=MAX_SEQ)]]
 _WallTime = Annotated[int, Meta(ge=0, le=MAX_WALL_MS)]
-_After = Annotated[list[_Id], Meta(max_length=MAX_AFTER)]
 _Kind = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,32}\Z")]
 _Lock = Annotated[bytes, Meta(min_length=_LOCK_BYTES, max_length=_LOCK_BYTES)]
 _DeletionKey = Annotated[
@@ -66,7 +64,6 @@ _HEADER_DECODER = msgspec.msgpack.Decoder(
     tuple[
         _Unsigned,
         _WallTime,
-        _After,
         _Kind,
         _Id | None,
         _Lock | None,
@@ -108,8 +105,6 @@ class Entry(Struct, frozen=True):
     """The order key, an unsigned 64-bit number. See ``gossipchat.log.clock``."""
     wall_ms: int
     """The author's wall time, in milliseconds since the Unix epoch."""
-    after: tuple[EntryId, ...]
-    """Up to four of the room's latest entries that the author had seen, sorted."""
     kind: str
     """The type of the body: 1 to 32 lowercase letters, digits or hyphens. Entries of an
     unknown kind are still stored and forwarded."""
@@ -215,7 +210,6 @@ class Entry(Struct, frozen=True):
         fields = (
             self.hlc,
             self.wall_ms,
-            self.after,
             self.kind,
             self.target,
             self.lock,
@@ -248,11 +242,10 @@ def _decode(content: bytes) -> Entry:
         fields = _HEADER_DECODER.decode(header)
     except (msgspec.DecodeError, UnicodeError) as exc:
         raise DecodeError("entry", header, f"valid fields ({exc})") from None
-    hlc, wall_ms, after, kind, target, lock, deletes = fields
+    hlc, wall_ms, kind, target, lock, deletes = fields
     is_canonical = (
         form in (_INTACT, _ERASED)
         and content[1:_HEADER_OFFSET] == len(header).to_bytes(2)
-        and (len(after) < 2 or after == sorted(set(after)))
         and msgspec.msgpack.encode(fields) == header
     )
     if not is_canonical:
@@ -267,7 +260,6 @@ def _decode(content: bytes) -> Entry:
     return Entry(
         hlc=hlc,
         wall_ms=wall_ms,
-        after=tuple(map(EntryId._make, after)) if after else (),
         kind=kind,
         body=body,
         target=None if target is None else EntryId._make(target),

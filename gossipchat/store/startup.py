@@ -8,14 +8,10 @@ from pathlib import Path
 
 from msgspec import field
 
-from gossipchat.chat.conversation import ConversationId
 from gossipchat.chat.events import (
-    RECENT_MESSAGES_PER_ROOM,
-    OrderKey,
     RememberRoom,
     StoredChat,
 )
-from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.membership.events import PersistCounter, PersistMember
@@ -26,7 +22,6 @@ from gossipchat.store.database import (
     fetch_value,
     get_mark,
     stat_file,
-    to_unsigned,
 )
 from gossipchat.store.feeds import read_feeds
 from gossipchat.store.handovers import read_shared_items
@@ -34,7 +29,6 @@ from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
-from gossipchat.store.reader import NEWEST_FIRST
 from gossipchat.store.room_keys import has_due_messages
 from gossipchat.store.room_records import (
     RoomRecords,
@@ -102,7 +96,6 @@ def read_state(
     return StoredState(
         feeds=feeds,
         local_end=read_local_end(database, feeds, wall_ms),
-        conversations=_read_recent_order_keys(database),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},
         highest_hlc=tables.read_order_key(database),
@@ -180,34 +173,3 @@ def _boot_id() -> str:
         return BOOT_ID_FILE.read_text().strip()
     except OSError:
         return ""
-
-
-def _read_recent_order_keys(
-    database: sqlite3.Connection,
-) -> dict[ConversationId, list[OrderKey]]:
-    """
-    Return the sort keys of the latest messages in each recently active conversation.
-
-    The keys of a conversation are in descending order. The conversation with the newest
-    message is last.
-    """
-    recent: dict[ConversationId, list[OrderKey]] = {}
-    for conversation_row, name in database.execute(
-        "SELECT id, name FROM conversations ORDER BY"
-        " (SELECT max(n) FROM entries WHERE conversation = conversations.id) DESC"
-        f" LIMIT {MAX_ACTIVE_CONVERSATIONS}"
-    ):
-        rows = database.execute(
-            "SELECT hlc, author, epoch, seq FROM entries JOIN feeds ON id = feed"
-            f" WHERE conversation = ? {NEWEST_FIRST} LIMIT {RECENT_MESSAGES_PER_ROOM}",
-            (conversation_row,),
-        )
-        keys = [
-            OrderKey(
-                hlc=to_unsigned(hlc), author=author, epoch=to_unsigned(epoch), seq=seq
-            )
-            for hlc, author, epoch, seq in rows
-        ]
-        if keys:
-            recent[name] = keys
-    return dict(sorted(recent.items(), key=lambda item: item[1]))

@@ -116,7 +116,7 @@ def build_samples() -> Iterator[Capture]:
     yield Capture.of("beacon", beacon, team_id=team_id)
 
     body = msgpack.encode(BroadcastPayload(topic="deploys", payload=b"v2"))
-    entry = Entry(hlc=2, wall_ms=1, after=(), kind=EntryKind.BROADCAST, body=body)
+    entry = Entry(hlc=2, wall_ms=1, kind=EntryKind.BROADCAST, body=body)
     author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
     batch = author.compose([entry, entry, entry])
     yield Capture.of("batch", batch.encoded)

@@ -130,8 +130,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     last = request.last
     if last is None:
         last = 0 if request.follow else DEFAULT_TAIL_LENGTH
-    following_since_ms = caller.wall_ms() if request.follow else None
-    renderer = renderer_for(caller, following_since_ms)
+    renderer = renderer_for(caller, is_following=request.follow)
     return Tail(
         view,
         caller.totals,

@@ -130,7 +130,7 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     late: bool = False
     """Whether the message sorts before one that was already shown."""
     gap: bool = False
-    """Whether the message was shown before all of the entries it depends on arrived."""
+    """Whether the message is a reply that was shown before its parent."""
     fork: bool = False
     """Whether the message is in a branch of a forked feed."""
 

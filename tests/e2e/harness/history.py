@@ -196,11 +196,9 @@ class _Typist:
         payload = MessagePayload(
             person=device.linked_to, body=self._next_body(previous), room=room
         )
-        is_dependent = previous is not None and previous.id.feed != author.feed
         entry = Entry(
             hlc=(wall_ms << 16) + len(entries),
             wall_ms=wall_ms,
-            after=(previous.id,) if previous and is_dependent else (),
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(payload),
             lock=lock_of(self._rng.randbytes(DELETION_KEY_BYTES)),
@@ -236,7 +234,6 @@ def _name_entry(device: Device, wall_ms: int) -> Entry:
     return Entry(
         hlc=wall_ms << 16,
         wall_ms=wall_ms,
-        after=(),
         kind=EntryKind.PERSON,
         body=statement.encode(),
     )

@@ -55,7 +55,6 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.log.clock import COUNTER_BITS
 from gossipchat.log.entry import (
     DELETION_KEY_BYTES,
-    MAX_AFTER,
     SALT_BYTES,
     Entry,
     lock_of,
@@ -93,8 +92,6 @@ class Shape(Enum):
     """A separate feed for each entry."""
     FUTURE = auto()
     """Entries that are dated two days ahead."""
-    WAITING = auto()
-    """Entries that depend on entries that will never arrive."""
     FORKS = auto()
     """Many different continuations of one feed."""
     ERASED = auto()
@@ -210,9 +207,6 @@ class Attacker:
         if shape is Shape.FUTURE:
             offset = 2 * 86_400_000 << COUNTER_BITS
             entries = [replace(entry, hlc=entry.hlc + offset) for entry in entries]
-        if shape is Shape.WAITING:
-            missing = tuple(sorted(self._invented_id() for _ in range(MAX_AFTER)))
-            entries = [replace(entry, after=missing) for entry in entries]
         if shape is Shape.DELETED:
             entries = self._with_deletions(entries)
         return self._author.compose(entries)
@@ -266,9 +260,7 @@ class Attacker:
 
     def _entry(self, kind: str, body: bytes) -> Entry:
         wall_ms = time.time_ns() // 1_000_000
-        return Entry(
-            hlc=_current_hlc(), wall_ms=wall_ms, after=(), kind=kind, body=body
-        )
+        return Entry(hlc=_current_hlc(), wall_ms=wall_ms, kind=kind, body=body)
 
     def _new_author(self, epoch: int | None = None) -> Author:
         return Author(self.signing_key, epoch or self.rng.getrandbits(60))

@@ -248,16 +248,6 @@ def test_references_to_forked_messages_resolve_to_the_correct_branch(
             "right 2": ["n2-to-right-2"],
         }
 
-    cluster.say("n1", "after the fork")
-    cluster.run(5)
-    receiver = cluster.nodes["n3"]
-    (entry_id,) = [m.id for m in receiver.delivered if m.text == "after the fork"]
-    seq = entry_id.seq
-    (batch,) = receiver.disk.load(entry_id.feed, first=seq, last=seq, max_bytes=1 << 20)
-    dependencies = batch.entries()[seq - batch.first].after
-    assert dependencies
-    assert all(map(receiver.disk.holds, dependencies)), "must use the new branch IDs"
-
 
 @seeds(2)
 def test_messages_from_both_copies_of_a_data_directory_are_delivered_once(

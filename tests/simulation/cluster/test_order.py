@@ -48,7 +48,9 @@ def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
     for parent, reply in pairwise(thread):
         sender = rng.choice(cluster.running_nodes)
         assert cluster.run_until(partial(has_delivered, sender, parent), timeout=30)
-        cluster.say(sender.hostname, reply)
+        (shown,) = (each for each in sender.delivered if each.text == parent)
+        body = Say(text=reply, reply_to=Reference(shown.id, shown.hlc))
+        sender.send(shown.conversation, body, request_id=reply)
         cluster.run(rng.uniform(0, 0.05))
     assert cluster.run_until(lambda: all_delivered(cluster, len(thread)), timeout=60)
 
@@ -65,7 +67,7 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     """
     Two nodes extend a thread, replying to each other and to themselves. A new node
     then fetches the newest replies first, over a link so slow that their parents arrive
-    long after the causal buffer has stopped waiting.
+    long after the usual wait for a parent.
     """
     config = ReplicationConfig(flush_bytes=2048, page_entries=4)
     cluster = start_cluster(1, size=2, replication_config=config)
@@ -123,9 +125,7 @@ def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> Non
     """Nodes must replicate entries from newer versions, even to late joiners."""
     cluster = start_cluster(2, size=3)
     author = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
-    entry = Entry(
-        hlc=1 << 16, wall_ms=1, after=(), kind="poll", body=b"\xc1 not msgpack"
-    )
+    entry = Entry(hlc=1 << 16, wall_ms=1, kind="poll", body=b"\xc1 not msgpack")
     batch = author.compose([entry])
     stored = chat.StoredBatch(batch, messages=())
 

@@ -18,7 +18,6 @@ from gossipchat.chat import events as chat
 from gossipchat.chat.bodies import text_of
 from gossipchat.chat.incoming import messages_of
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.state import LogView
 from gossipchat.effects import (
     BatchesArrived,
     BatchesNotPersisted,
@@ -29,7 +28,7 @@ from gossipchat.effects import (
     RequestCompleted,
 )
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author, Feed, FeedEnd, Segment
+from gossipchat.log.feed import Author, FeedEnd, Segment
 from gossipchat.membership import events as membership
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.machine import Membership
@@ -296,47 +295,19 @@ class IgnoresDependencies(Chat):
     A mutant that delivers a reply without waiting for the message that it answers.
     """
 
-    def __init__(self, *args: Any, log: LogView, **kwargs: Any) -> None:
-        super().__init__(*args, log=_LogThatHoldsEverything(log), **kwargs)
+    def handle(self, event: chat.Event, moment: Moment) -> list[chat.Effect]:
+        return list(map(self._exempt_replies, super().handle(event, moment)))
 
-
-class _LogThatHoldsEverything:
-    def __init__(self, log: LogView) -> None:
-        self._log = log
-
-    @property
-    def last_backfill_at(self) -> float:
-        return self._log.last_backfill_at
-
-    def holds(self, entry: EntryId) -> bool:
-        return True
-
-    def contiguous_end(self, feed: FeedId) -> int:
-        return self._log.contiguous_end(feed)
-
-    def segment_up_to(self, entry: EntryId) -> Segment | None:
-        return self._log.segment_up_to(entry)
-
-    def tip_at(self, entry: EntryId) -> bytes | None:
-        return self._log.tip_at(entry)
-
-    def is_caught_up(self, feed: FeedId, now: float) -> bool:
-        return self._log.is_caught_up(feed, now)
-
-    def with_current_feed(self, batch: Batch) -> Batch:
-        return self._log.with_current_feed(batch)
-
-    def signed_feed(self, feed: FeedId) -> FeedId:
-        return self._log.signed_feed(feed)
-
-    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
-        return self._log.feeds_of(signed)
-
-    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
-        return self._log.feeds_by(author)
-
-    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
-        return self._log.registers_of(author)
+    def _exempt_replies(self, effect: chat.Effect) -> chat.Effect:
+        if not isinstance(effect, chat.Persist):
+            return effect
+        parents = frozenset(
+            message.reply_to.id
+            for stored in effect.batches
+            for message in stored.messages
+            if message.reply_to is not None
+        )
+        return replace(effect, hidden_parents=parents)
 
 
 # --- Feeds, replication and links -----------------------------------------------------

@@ -135,20 +135,17 @@ def test_forged_reply_to_another_conversation_shows_its_parent_as_missing() -> N
 def test_delayed_message_includes_its_own_quote_so_earlier_replies_can_be_updated() -> (
     None
 ):
-    """
-    The message counts as delayed because its timestamp is from before the client
-    connected. The quote is in the ``as_quote`` field.
-    """
+    """The quote is in the ``as_quote`` field."""
     node = FakeNode()
+    first = node.receive_message("lobby", "bob", "first")
+    node.wall_ms += 2000
     follower = InMemoryClient(node)
-    follower.now_ms = node.wall_ms + 1000
     follower.request(1, "tail", follow=True)
 
-    node.receive_message("lobby", "bob", "delayed")
-    node.wall_ms += 2000
     node.receive_message("lobby", "bob", "punctual")
+    node.receive_late_message("#lobby", "bob", "delayed", after=first)
 
-    delayed, punctual = items(follower.receive())
+    *_, punctual, delayed = items(follower.receive())
     assert delayed["as_quote"] == {
         "state": "present",
         "text": "bob: delayed",

@@ -73,19 +73,18 @@ def say(
 
 
 def raw_entry(kind: str, body: bytes, wall_ms: int = WALL) -> Entry:
-    return Entry(hlc=wall_ms << 16, wall_ms=wall_ms, after=(), kind=kind, body=body)
+    return Entry(hlc=wall_ms << 16, wall_ms=wall_ms, kind=kind, body=body)
 
 
 def lobby_entry(body: SendableBody) -> Entry:
     return raw_entry(EntryKind.MESSAGE, encode(MessagePayload(body=body, room=LOBBY)))
 
 
-def next_batch(author: Author, text: str, *after: Batch, wall_ms: int = WALL) -> Batch:
-    """Build an author's next batch, with one message that depends on ``after``."""
+def next_batch(author: Author, text: str, *, wall_ms: int = WALL) -> Batch:
+    """Build an author's next batch, with one message."""
     entry = Entry(
         hlc=(wall_ms << 16) + author.next_seq,
         wall_ms=wall_ms,
-        after=tuple(batch.feed.entry(batch.last) for batch in after),
         kind=EntryKind.MESSAGE,
         body=encode(MessagePayload(body=Say(text=text), room=LOBBY)),
     )

@@ -87,16 +87,6 @@ def test_direct_message_is_visible_only_to_sender_and_recipient(
         assert message.body == body
 
 
-def test_direct_message_has_a_causal_reference_to_the_previous_one() -> None:
-    ann, bob = acquainted_nodes()
-    ann.feed(say("psst", ANN_AND_BOB))
-    bob.catch_up(ann)
-
-    bob.feed(say("what?", ANN_AND_BOB, sender=bob.owner))
-
-    assert bob.published[-1].entries()[-1].after == (ann.messages[0].id,)
-
-
 def test_longest_text_fits_in_a_direct_message_with_all_optional_fields() -> None:
     """The mentions have the longest handles, and the tags and token are maximal."""
     ann, bob = acquainted_nodes()

@@ -8,14 +8,12 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.bodies import ModeChange, ModeChanges, Say, TagsOnly
-from gossipchat.chat.causal_buffer import MAX_RELEASED_ENTRIES
+from gossipchat.chat.bodies import ModeChange, ModeChanges, Say
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
 from gossipchat.effects import BatchesPersisted
 from gossipchat.identity.person import AccountId, person_id
-from gossipchat.log.entry import lock_of
-from gossipchat.log.feed import PAGE_ENTRIES, Author
+from gossipchat.log.feed import Author
 from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
@@ -40,22 +38,16 @@ from tests.unit.chat.builders import (
 HOUR_MS = 3600 * 1000
 YEAR_MS = 365 * 24 * HOUR_MS
 
-_BOB = Author(BOB, 9)
-_CARL = Author(CARL, 9)
-BATCHES = {"question": next_batch(_BOB, "question")}
-BATCHES["answer"] = next_batch(_CARL, "answer", BATCHES["question"])
-BATCHES["more"] = next_batch(_CARL, "more")
-BATCHES["why"] = next_batch(_BOB, "why", BATCHES["answer"])
-BATCHES["other"] = next_batch(Author(CARL, 1), "other")
-BATCHES["both"] = next_batch(
-    Author(CARL, 2), "both", BATCHES["question"], BATCHES["other"]
-)
-BATCHES["new"] = next_batch(Author(BOB, 1), "new", wall_ms=WALL + 60_000)
+BATCHES = {
+    "question": next_batch(Author(BOB, 9), "question"),
+    "answer": next_batch(Author(CARL, 9), "answer", wall_ms=WALL + 1),
+    "other": next_batch(Author(CARL, 1), "other"),
+}
 
 
 def shown_texts(node: FakeChatNode) -> str:
-    """Return the text of each shown message, plus ``*`` if its ``gap`` flag is set."""
-    return " ".join(message.text + "*" * message.gap for message in node.messages)
+    """Return the text of each shown message."""
+    return " ".join(message.text for message in node.messages)
 
 
 def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
@@ -70,102 +62,6 @@ def test_remote_message_is_shown_only_if_it_is_persisted() -> None:
     assert effects.BatchesPersisted((batch,)) in ann.finish_write(write)
     (message,) = ann.messages
     assert (message.n, message.id.seq, message.sender) == (41, 1, owner_of(BOB))
-
-
-@pytest.mark.parametrize(
-    ("meanwhile", "expected"),
-    [((), "new next* last"), (("question",), "new question next last")],
-)
-def test_gap_flag_of_a_deleted_message_moves_to_the_next_message_of_its_author(
-    meanwhile: tuple[str, ...], expected: str
-) -> None:
-    """
-    Carl's deleted message is his only one that depends on the question, so his next
-    message would not be flagged on its own.
-    """
-    key = bytes(16)
-    carl = Author(CARL, 3)
-    answer = replace(
-        lobby_entry(Say(text="answer")),
-        after=(BATCHES["question"].feed.entry(1),),
-        lock=lock_of(key),
-        salt=bytes(16),
-    )
-    ann = FakeChatNode()
-    ann.receive(BATCHES["new"])  # The other messages are now too old to be held back.
-
-    ann.receive(carl.compose([answer]).erase({lock_of(key): key}))
-    for name in meanwhile:
-        ann.receive(BATCHES[name])
-    ann.receive(next_batch(carl, "next"))
-    ann.receive(next_batch(carl, "last"))
-
-    assert shown_texts(ann) == expected
-
-
-def test_gap_flag_moves_to_the_next_message_if_the_dependency_is_still_held_back() -> (
-    None
-):
-    """Carl's "more" has arrived, but cannot be shown until his "answer" arrives."""
-    bob = Author(BOB, 3)
-    after = (BATCHES["more"].feed.entry(BATCHES["more"].last),)
-    unseen = replace(raw_entry(EntryKind.MESSAGE, b""), after=after)
-    ann = FakeChatNode()
-
-    ann.receive(bob.compose([unseen, lobby_entry(Say(text="next"))]))
-    ann.feed(after=1)
-    ann.receive(BATCHES["more"])
-    ann.feed(after=5)
-
-    assert shown_texts(ann) == "next* more*"
-
-
-UNSEEN_ENTRIES = {
-    "direct message for someone else": raw_entry(EntryKind.DIRECT_MESSAGE, bytes(99)),
-    "malformed message": raw_entry(EntryKind.MESSAGE, b""),
-    "tags without text": lobby_entry(TagsOnly()),
-}
-
-
-@pytest.mark.parametrize("kind", UNSEEN_ENTRIES)
-def test_next_message_gets_the_gap_flag_if_an_undisplayed_entry_lacks_a_dependency(
-    kind: str,
-) -> None:
-    """
-    Two undisplayed entries each lack a dependency. The second entry's dependency then
-    arrives, but the first is still missing one, so the next message must be flagged.
-    """
-    carl = Author(CARL, 3)
-    ann = FakeChatNode()
-    ann.receive(BATCHES["new"])  # The other messages are now too old to be held back.
-
-    for name in ("question", "other"):
-        after = (BATCHES[name].feed.entry(1),)
-        ann.receive(carl.compose([replace(UNSEEN_ENTRIES[kind], after=after)]))
-    ann.receive(BATCHES["other"])
-    ann.receive(next_batch(carl, "next"))
-    ann.receive(next_batch(carl, "last"))
-
-    assert shown_texts(ann).endswith(" next* last")
-
-
-def test_message_is_not_flagged_when_a_later_entry_has_a_missing_dependency() -> None:
-    """
-    A malformed entry is not displayed, so its missing dependency is flagged on the
-    feed's next message instead. Backfill delivers a feed newest first, so here the next
-    message to arrive is an earlier one, which must not be flagged.
-    """
-    carl = Author(CARL, 3)
-    earlier = next_batch(carl, "earlier")
-    after = (BATCHES["question"].feed.entry(1),)
-    unseen = replace(UNSEEN_ENTRIES["malformed message"], after=after)
-    ann = FakeChatNode()
-    ann.receive(BATCHES["new"])
-
-    ann.receive(carl.compose([unseen]))
-    ann.receive(earlier)
-
-    assert shown_texts(ann) == "new earlier"
 
 
 MALFORMED_BODIES = (
@@ -279,21 +175,6 @@ def test_batch_that_is_slow_to_parse_is_decoded_over_many_reactor_turns(
     assert [message.text for message in ann.messages] == [text] * 100 + ["other"]
 
 
-def test_message_is_flagged_as_missing_context_if_the_previous_batch_is_not_saved() -> (
-    None
-):
-    """The write of the previous batch fails while this batch is being decoded."""
-    ann = FakeChatNode()
-    bob = Author(BOB, 9)
-    lost = ann.begin_write(next_batch(bob, "lost"))
-    ann.receive(bob.compose([lobby_entry(Say(text="**bold**"))] * 100))
-
-    ann.fail_write(lost)
-    ann.finish_turns()
-
-    assert [message.gap for message in ann.messages] == [True] + [False] * 99
-
-
 def test_broadcast_that_was_already_stored_is_not_delivered_again() -> None:
     ann = FakeChatNode()
     body = msgpack.encode({"topic": "t", "payload": b"hi"})
@@ -314,120 +195,22 @@ def test_unreadable_batch_does_not_affect_other_batches_in_the_frame() -> None:
     assert shown_texts(ann) == "question other"
 
 
-@pytest.mark.parametrize(
-    ("arrivals", "shown"),
-    [
-        ("answer", ""),
-        ("answer question", "question answer"),
-        ("answer+question", "question answer"),
-        ("answer 2s question", "answer* question"),
-        ("answer more question", "question answer more"),
-        ("why answer question", "question answer why"),
-        ("question more answer", "question answer more"),
-        ("more 2s", "more*"),
-        ("answer both why", "answer*"),  # The buffer overflows.
-        ("new answer", "new answer*"),  # An old message does not wait.
-        # It does wait for a predecessor that may be arriving on another link.
-        ("new more answer", "new answer* more"),
-        ("new answer+question", "new question answer"),
-        ("both full:question other question", "other question both"),
-        ("why full:question 2s", "why*"),
-        # Found by fault scenario 1798180188479: a wrong clock made new messages look
-        # old.
-        ("new question full:answer more answer", "new question answer more"),
-    ],
-)
-def test_message_waits_a_limited_time_for_its_dependencies(
-    arrivals: str, shown: str
-) -> None:
-    """
-    Deliver batches in the order given by ``arrivals`` and check what is shown.
-
-    Batches joined by ``+`` arrive in the same frame. The prefix ``full:`` makes the
-    batch's disk write fail, and ``2s`` waits for two seconds.
-    """
-    ann = FakeChatNode(max_held_batches=2)
-    for step in arrivals.split():
-        if step == "2s":
-            assert ann.fire_next_timer() and ann.now == 2
-        elif step.startswith("full:"):
-            ann.fail_write(ann.begin_write(BATCHES[step[5:]]))
-        else:
-            ann.receive(*(BATCHES[name] for name in step.split("+")))
-    assert shown_texts(ann) == shown
-    assert [message.n for message in ann.messages] == list(range(1, ann.next_n))
-
-
-@pytest.mark.parametrize("count", [PAGE_ENTRIES + 1, 1000])
-def test_newest_backfilled_messages_do_not_wait_for_older_history(count: int) -> None:
+def test_batches_that_arrive_together_are_shown_in_the_order_of_their_keys() -> None:
     ann = FakeChatNode()
-    bob = Author(BOB, 9)
-    ann.receive(BATCHES["new"])
-    ann.receive(*[next_batch(bob, "old") for _ in range(count)][-PAGE_ENTRIES:])
-    assert shown_texts(ann) == "new" + " old" * PAGE_ENTRIES
+    ann.receive(BATCHES["answer"], BATCHES["question"])
+    assert shown_texts(ann) == "question answer"
 
 
-@pytest.mark.parametrize(
-    ("lost", "following"), [("question", "answer"), ("answer", "more")]
-)
-def test_message_is_flagged_as_missing_context_if_its_dependency_cannot_be_saved(
-    lost: str, following: str
-) -> None:
-    ann = FakeChatNode(causal_wait=0)
-    first = ann.begin_write(BATCHES[lost])
-    second = ann.begin_write(BATCHES[following])
-    ann.fail_write(first)
-    ann.finish_write(second)
-    assert shown_texts(ann) == following + "*"
-
-
-def test_message_gets_the_gap_flag_if_a_failed_write_makes_its_dependency_late() -> (
-    None
-):
-    ann = FakeChatNode(causal_wait=0)
-    failed = ann.begin_write(BATCHES["question"])
-    answer = ann.begin_write(BATCHES["answer"])
-    ann.fail_write(failed)
-    retried = ann.begin_write(BATCHES["question"])
-
-    ann.finish_write(answer)
-    ann.finish_write(retried)
-
-    assert shown_texts(ann) == "answer* question"
-
-
-def test_old_batches_resent_after_a_failed_write_are_shown_in_order() -> None:
-    ann = FakeChatNode()
-    bob = Author(BOB, 9)
-    first = next_batch(bob, "first")
-    second = next_batch(bob, "second")
-    ann.receive(Author(BOB, 8).compose([raw_entry("x", b"", wall_ms=WALL + 60_000)]))
-    for write in (ann.begin_write(first), ann.begin_write(second)):
-        ann.fail_write(write)
-    ann.receive(second)
-    ann.receive(first)
-    assert [message.text for message in ann.messages] == ["first", "second"]
-
-
-def test_receipt_excludes_entries_that_are_held_back_or_not_yet_persisted() -> None:
+def test_receipt_excludes_entries_that_are_not_yet_persisted() -> None:
     ann = FakeChatNode()
     feed = BATCHES["answer"].feed
     query = DatagramMessage(feed.author, ReceiptQueryDatagram(feed, 1, 1))
-    ann.receive(BATCHES["answer"])
-    results = ann.feed(query)
-    write = ann.begin_write(BATCHES["question"])
-    results += ann.feed(query) + ann.finish_write(write) + ann.feed(query)
+    write = ann.begin_write(BATCHES["answer"])
+    results = ann.feed(query) + ann.finish_write(write) + ann.feed(query)
     ends = [send.datagram for send in of_type(SendDatagram, results)]
     nothing = ReceiptDatagram(feed, first=0, end=0, tip=b"")
     answer = ReceiptDatagram(feed, first=1, end=1, tip=BATCHES["answer"].tip)
-    assert ends == [nothing, nothing, answer]
-
-
-def test_tracking_of_failed_writes_uses_bounded_memory() -> None:
-    ann = FakeChatNode(max_held_batches=2)
-    for epoch in range(5):
-        ann.fail_write(ann.begin_write(next_batch(Author(BOB, epoch), "hi")))
-    assert len(ann.chat._buffer._failed_writes) == 2
+    assert ends == [nothing, answer]
 
 
 @pytest.mark.parametrize("ahead_ms", [HOUR_MS, 50 * YEAR_MS, 150 * YEAR_MS])
@@ -466,26 +249,6 @@ def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
 def test_due_messages_are_revealed_after_a_restart() -> None:
     ann = FakeChatNode(stored={"has_due_messages": True})
     assert events.Reveal(WALL) in ann.feed(effects.Started())
-
-
-def test_long_chain_of_waiting_batches_is_delivered_in_order_over_several_turns() -> (
-    None
-):
-    ann = FakeChatNode()
-    bob = Author(BOB, 9)
-    entries = [lobby_entry(Say(text="hi"))] * 10
-    first, *chain = [bob.compose(entries) for _ in range(100)]
-    ann.receive(*chain)
-    assert ann.messages == []
-
-    ann.receive(first)
-    assert len(ann.messages) < 2 * MAX_RELEASED_ENTRIES
-
-    while len(ann.messages) < 1000:
-        assert ann.fire_next_timer()
-    assert ann.now == 0
-    assert [message.id.seq for message in ann.messages] == list(range(1, 1001))
-    assert not any(message.gap for message in ann.messages)
 
 
 def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() -> None:

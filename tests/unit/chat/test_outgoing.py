@@ -26,13 +26,12 @@ from gossipchat.chat.bodies import (
 )
 from gossipchat.chat.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
-from gossipchat.chat.events import OrderKey, Persist
+from gossipchat.chat.events import Persist
 from gossipchat.chat.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
 from gossipchat.chat.spans import Bold, Mention, Text
 from gossipchat.chat.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.identity.person import AccountId, PersonKind
-from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.chat.builders import (
     ANN,
@@ -40,8 +39,6 @@ from tests.unit.chat.builders import (
     CARL,
     FakeChatNode,
     key_of,
-    lobby_entry,
-    next_batch,
     of_type,
     owner_of,
     say,
@@ -251,55 +248,6 @@ def test_oversized_broadcast_is_rejected() -> None:
     request = events.BroadcastRequest(request_id=1, topic="t", payload=payload)
     (rejection,) = of_type(RequestRejected, FakeChatNode().feed(request))
     assert "30001 bytes" in rejection.reason
-
-
-def test_only_the_first_local_message_after_a_remote_one_lists_it_as_a_dependency() -> (
-    None
-):
-    ann = FakeChatNode()
-    ann.receive(next_batch(Author(BOB, 9), "a question"))
-    published = of_type(
-        effects.Publish, ann.feed(say("yes")) + ann.feed(say("and more"))
-    )
-    references = [effect.batch.entries()[-1].after for effect in published]
-    assert references == [((key_of(BOB), 9, 1),), ()]
-
-
-@pytest.mark.parametrize("position_of_reference", range(3))
-def test_new_message_omits_a_causal_reference_that_is_implied_by_another_one(
-    position_of_reference: int,
-) -> None:
-    """
-    Some message in Bob's batch references Carl's question. Ann's next message therefore
-    needs to reference only the last message in Bob's batch.
-    """
-    question = next_batch(Author(CARL, 9), "a question")
-    entries = [lobby_entry(Say(text="an answer"))] * 3
-    entries[position_of_reference] = replace(
-        entries[0], after=(question.feed.entry(1),)
-    )
-    answers = Author(BOB, 9).compose(entries)
-    ann = FakeChatNode()
-    ann.receive(question, answers)
-
-    ann.feed(say("thanks"))
-
-    assert ann.published[-1].entries()[-1].after == (answers.feed.entry(3),)
-
-
-def test_first_message_after_a_restart_depends_on_the_last_entry_of_recent_feeds() -> (
-    None
-):
-    """
-    The authors may not have seen each other's messages.
-
-    The new message must therefore reference the latest message in each feed.
-    """
-    positions = (9, 2), (8, 1), (9, 1)
-    last = [OrderKey(9 - age, key_of(BOB), *at) for age, at in enumerate(positions)]
-    ann = FakeChatNode(stored={"conversations": {"#lobby": last}})
-    (published,) = of_type(effects.Publish, ann.feed(say("yes")))
-    assert published.batch.entries()[-1].after == (last[1].id, last[0].id)
 
 
 def test_person_can_send_a_burst_of_twenty_and_then_five_per_second() -> None:

@@ -174,7 +174,7 @@ def bob() -> Node:
 
 
 def register_batch(author: Author, body: bytes) -> Batch:
-    entry = Entry(hlc=1, wall_ms=1, after=(), kind=EntryKind.PRESENCE, body=body)
+    entry = Entry(hlc=1, wall_ms=1, kind=EntryKind.PRESENCE, body=body)
     return author.compose([entry])
 
 

@@ -13,7 +13,7 @@ from gossipchat.chat.replies import (
     excerpt_of,
 )
 from gossipchat.chat.spans import Text
-from gossipchat.log.entry import MAX_AFTER, MAX_WALL_MS
+from gossipchat.log.entry import MAX_WALL_MS
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference
 from tests.unit.chat.builders import (
@@ -34,28 +34,6 @@ PARENT_ID = EntryId(key_of(CARL), 1, 1)
 
 def reply_to(parent: ChatMessage) -> Say:
     return Say(text="answer", reply_to=Reference(parent.id, parent.hlc))
-
-
-def test_reply_waits_for_its_parent_even_if_newer_messages_are_concurrent() -> None:
-    """
-    A message lists only a few of the newest messages as dependencies. Here, the reply's
-    parent is too old to be among them, and no newer message depends on the parent.
-    """
-    question = next_batch(Author(BOB, 1), "question")
-    others = [
-        next_batch(Author(BOB, epoch), "other", wall_ms=WALL + epoch)
-        for epoch in range(2, 2 + MAX_AFTER)
-    ]
-    ann = FakeChatNode()
-    ann.receive(question, *others)
-    ann.feed(say(reply_to(ann.messages[0])))
-    carl = FakeChatNode(CARL)
-
-    carl.receive(*others, *ann.published)
-    assert "answer" not in [message.text for message in carl.messages]
-    carl.receive(question)
-
-    assert [message.text for message in carl.messages][-2:] == ["question", "answer"]
 
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 10**6 * HOUR_MS, 10**7 * HOUR_MS])

@@ -25,10 +25,10 @@ def run_until_wait_ends(node: FakeChatNode, *, is_backfilling: bool = False) -> 
             return node.now
 
 
-def test_idle_node_releases_a_held_reply_when_the_causal_wait_expires() -> None:
+def test_idle_node_releases_a_held_reply_when_the_reply_wait_expires() -> None:
     node = node_with_held_reply()
 
-    assert run_until_wait_ends(node) == 2
+    assert run_until_wait_ends(node) == 4
     node.feed(events.Revealed(messages=()))
     assert not node.timers
 
@@ -39,7 +39,7 @@ def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
     step = events.RereadDone(messages=(), has_held_replies=True)
     node.feed(step, after=1.5)
 
-    assert run_until_wait_ends(node) == 3.5
+    assert run_until_wait_ends(node) == 5.5
 
 
 def test_endless_backfill_does_not_hold_a_reply_forever() -> None:

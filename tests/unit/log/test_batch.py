@@ -28,11 +28,10 @@ PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 FEED = Author(PRIVATE_KEY, epoch=0xFEDCBA9876543210).feed
 AUTHOR = FEED.author
 
-ENTRY = Entry(hlc=5, wall_ms=6, after=(), kind="say", body=b"hi")
+ENTRY = Entry(hlc=5, wall_ms=6, kind="say", body=b"hi")
 FIELDS: dict[str, object] = {
     "hlc": 5,
     "wall_ms": 6,
-    "after": [],
     "kind": "say",
     "target": None,
     "lock": None,
@@ -69,21 +68,20 @@ def test_entry_encoding_matches_the_documented_format() -> None:
     entry = Entry(
         hlc=0x0102030405060708,
         wall_ms=0x0102030405,
-        after=(EntryId(AUTHOR, epoch=2**64 - 1, seq=MAX_SEQ),),
         kind="say",
         body=b"hi",
+        target=EntryId(AUTHOR, epoch=2**64 - 1, seq=MAX_SEQ),
     )
     assert entry.encode() == bytes.fromhex(
-        f"00 0050 97 cf0102030405060708 cf0000000102030405 91 93 c420{AUTHOR.hex()}"
-        " cfffffffffffffffff cf7fffffffffffffff a3736179 c0 c0 c0 6869"
+        f"00 004e 96 cf0102030405060708 cf0000000102030405 a3736179"
+        f" 93 c420{AUTHOR.hex()}"
+        " cfffffffffffffffff cf7fffffffffffffff c0 c0 6869"
     )
     assert Entry.decode(entry.encode()) == entry
 
 
 def test_entry_with_the_largest_field_values_round_trips() -> None:
-    entry = Entry(
-        hlc=2**64 - 1, wall_ms=MAX_WALL_MS, after=(), kind="a-9z" * 8, body=b""
-    )
+    entry = Entry(hlc=2**64 - 1, wall_ms=MAX_WALL_MS, kind="a-9z" * 8, body=b"")
 
     assert Entry.decode(entry.encode()) == entry
 
@@ -97,10 +95,6 @@ def entry_ids(*seqs: int) -> list[list[object]]:
     [
         ("hlc", [-1, True, 1.0]),
         ("wall_ms", [-1, MAX_WALL_MS + 1]),
-        ("after", [None, {}, [[AUTHOR, 0]], [[AUTHOR, -1, 1]]]),
-        ("after", [[[AUTHOR[:31], 0, 1]], [[AUTHOR.hex(), 0, 1]]]),
-        ("after", [entry_ids(0), entry_ids(2**63), entry_ids(True)]),
-        ("after", [entry_ids(1, 2, 3, 4, 5), entry_ids(2, 1), entry_ids(1, 1)]),
         ("kind", ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
         ("target", [[], *entry_ids(0), [AUTHOR[:31], 0, 1]]),
         ("lock", [b"", bytes(15), bytes(17), "x" * 16]),
@@ -121,12 +115,12 @@ def test_entry_with_an_invalid_field_is_rejected(
 @pytest.mark.parametrize(
     "header",
     [
-        pytest.param(b"\xdc\0\7" + HEADER[1:], id="overlong-array-header"),
-        pytest.param(b"\x97\xcc\5" + HEADER[2:], id="overlong-integer"),
+        pytest.param(b"\xdc\0\6" + HEADER[1:], id="overlong-array-header"),
+        pytest.param(b"\x96\xcc\5" + HEADER[2:], id="overlong-integer"),
         pytest.param(HEADER + b"\0", id="trailing-byte"),
         pytest.param(b"", id="empty"),
-        pytest.param(b"\x97", id="truncated"),
-        pytest.param(packb(list(FIELDS.values())[:6]), id="missing-field"),
+        pytest.param(b"\x96", id="truncated"),
+        pytest.param(packb(list(FIELDS.values())[:5]), id="missing-field"),
         pytest.param(b"\xdd\xff\xff\xff\xff", id="huge-array"),
         pytest.param(b"\x81" * 5000, id="nested-maps"),
         pytest.param(b"\x91" * 5000, id="nested-arrays"),

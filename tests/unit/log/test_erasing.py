@@ -20,7 +20,7 @@ KEYS = {lock_of(KEY): KEY}
 SALT = b"s" * 16
 PASSWORD = b"hunter2"
 
-PERMANENT = Entry(hlc=5, wall_ms=6, after=(), kind="say", body=b"hello")
+PERMANENT = Entry(hlc=5, wall_ms=6, kind="say", body=b"hello")
 ERASABLE = replace(PERMANENT, body=PASSWORD, lock=lock_of(KEY), salt=SALT)
 TARGET = EntryId(*Author(PRIVATE_KEY, epoch=1).feed, seq=1)
 
@@ -31,7 +31,7 @@ def compose(*entries: Entry) -> Batch:
 
 def test_erasable_and_erased_entries_match_the_documented_format() -> None:
     lock = sha256(b"gossipchat lock 1\0" + KEY).digest()[:16]
-    header = packb([5, 6, [], "say", None, lock, None])
+    header = packb([5, 6, "say", None, lock, None])
     body_hash = sha256(SALT + PASSWORD).digest()
 
     intact = ERASABLE.encode()

@@ -36,7 +36,20 @@ from tests.teams import TeamBuilder
 T = TypeVar("T")
 
 _EPOCHS = count(1)
-_MILLISECONDS = count(1_700_000_000_000)
+
+
+class _WallClock:
+    """The wall clock of all devices, which no device's monotonic clock outruns."""
+
+    def __init__(self) -> None:
+        self.ms = 1_700_000_000_000
+
+    def read(self) -> int:
+        self.ms += 1
+        return self.ms
+
+
+_WALL_CLOCK = _WallClock()
 
 
 def result_of(deferred: Deferred[T]) -> T:
@@ -59,7 +72,7 @@ class Device(FakeNode):
         self.key = self._builder.device(self.name)
         identity = self._builder.identities[self.name]
         self.store = InlineStore(self.settings.data / "messages.db")
-        stored = self.store.open(next(_MILLISECONDS), self.key)
+        stored = self.store.open(_WALL_CLOCK.read(), self.key)
         chat = Chat(
             Author(identity, next(_EPOCHS), resume=stored.local_end),
             AuthorIntroduction(self.name),
@@ -71,7 +84,7 @@ class Device(FakeNode):
             roster=self._roster,
             person=self._builder.person(self.name),
         )
-        peer = ChatOnlyPeer(chat, self._log, _MILLISECONDS.__next__, self._transmit)
+        peer = ChatOnlyPeer(chat, self._log, _WALL_CLOCK.read, self._transmit)
         self.peer = cast(Any, peer)
         self.transport = cast(Any, InlineTransport(self.clock))
         cast(Any, self.transport).identity = identity
@@ -107,7 +120,9 @@ class Device(FakeNode):
 
     def settle(self, seconds: float = 3.0) -> None:
         """Advance this device's clock in steps of 0.1 seconds, so that timers fire."""
-        self.clock.pump([0.1] * round(seconds * 10))
+        for _ in range(round(seconds * 10)):
+            _WALL_CLOCK.ms += 100
+            self.clock.advance(0.1)
 
     # --- Input from other nodes -------------------------------------------------------
 

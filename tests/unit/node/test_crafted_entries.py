@@ -42,7 +42,6 @@ def crafted(node: FakeNode, *bodies: SendableBody, epoch: int = 50) -> Batch:
         Entry(
             hlc=(node.wall_ms << 16) + 1000 + index,
             wall_ms=node.wall_ms,
-            after=(),
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
         )

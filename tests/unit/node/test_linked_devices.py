@@ -295,7 +295,6 @@ def test_edit_of_someone_elses_message_is_ignored_even_if_its_device_was_unknown
     forged = Entry(
         hlc=original.hlc + 1,
         wall_ms=original.wall_ms,
-        after=(),
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=edit, room=LOBBY.name)),
     )
@@ -363,7 +362,6 @@ def test_removed_device_cannot_erase_messages_even_through_an_accomplice(
     forged = Entry(
         hlc=original.hlc + 1,
         wall_ms=original.wall_ms,
-        after=(),
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
         target=earlier,
@@ -397,7 +395,6 @@ def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     forged = Entry(
         hlc=original.hlc + 1,
         wall_ms=original.wall_ms,
-        after=(),
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
         target=message,

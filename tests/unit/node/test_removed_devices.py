@@ -515,7 +515,7 @@ def test_person_and_their_messages_are_hidden_if_their_invitation_is_undone(
 
 
 def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
-    config = replace_field(CHAT_CONFIG, causal_wait=30.0)
+    config = replace_field(CHAT_CONFIG, reply_wait=30.0)
     team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
     remove_carl_unnoticed(team)
     question = team["carl"].say("question")
@@ -527,24 +527,6 @@ def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
     (answer,) = team["anna"].api.items_of("history", room="#lobby")
     assert (answer["text"], answer["quote"]["state"]) == ("answer", "unavailable")
     assert "gap" not in answer
-
-
-def test_message_held_for_ordering_is_never_shown_if_its_author_is_removed() -> None:
-    config = replace_field(CHAT_CONFIG, causal_wait=5.0)
-    team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
-    thief = team.thief("carl")
-    remove_carl_unnoticed(team)
-    team.disconnect("bert")
-    bert = team["bert"]
-    forge(thief, "withheld", bert.wall_ms)
-    team.inject("bert", forge(thief, "waiting", bert.wall_ms))
-
-    team.announce("bert")
-    team.run(10)
-
-    assert bert.peer.replication.holds(thief.feed.entry(thief.next_seq - 1))
-    assert not bert.stored_messages
-    assert bert.texts() == []
 
 
 def test_private_room_message_sent_after_its_authors_removal_is_hidden(

@@ -160,11 +160,9 @@ def flooder_key(number: int) -> Ed25519PrivateKey:
     return Ed25519PrivateKey.from_private_bytes(number.to_bytes(32))
 
 
-def signed(
-    writer: Author, *contents: Body, after: tuple[EntryId, ...] = ()
-) -> FrameReceived:
+def signed(writer: Author, *contents: Body) -> FrameReceived:
     entries = [
-        Entry(hlc=WALL_MS << 16, wall_ms=WALL_MS, after=after, kind=kind, body=body)
+        Entry(hlc=WALL_MS << 16, wall_ms=WALL_MS, kind=kind, body=body)
         for kind, body in contents
     ]
     return FrameReceived(LINK, Batches((writer.compose(entries).encoded,)))
@@ -266,11 +264,6 @@ def new_feeds(target: Target, step: int) -> Iterator[object]:
         yield signed(writer, ("x", b""))
 
 
-def missing_dependencies(target: Target, step: int) -> Iterator[object]:
-    after = tuple(EntryId(AuthorKey(bytes(32)), step, seq) for seq in range(1, 5))
-    yield signed(target.writers[step % FLOODERS], *[("x", b"")] * 8, after=after)
-
-
 def direct_messages(target: Target, step: int) -> Iterator[object]:
     writer = target.writers[step % FLOODERS]
     cipher = cipher_of(writer.signing_key)
@@ -359,7 +352,6 @@ FLOODS: dict[str, Flood] = {
     "new-people": new_people,
     "new-feeds": new_feeds,
     "revocations": revocations,
-    "missing-dependencies": missing_dependencies,
     "direct-messages": direct_messages,
     "rooms-of-strangers": private_rooms(invites_us=False),
     "invitations": private_rooms(invites_us=True),

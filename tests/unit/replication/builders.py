@@ -55,10 +55,7 @@ def next_batch(writer: Author, entries: int = 1, size: int = 20) -> Batch:
     """Append a batch to an author's feed. ``size`` is the length of each body."""
     body = bytes(size)
     return writer.compose(
-        [
-            Entry(hlc=hlc, wall_ms=0, after=(), kind="say", body=body)
-            for hlc in range(entries)
-        ]
+        [Entry(hlc=hlc, wall_ms=0, kind="say", body=body) for hlc in range(entries)]
     )
 
 

@@ -29,9 +29,7 @@ SMALL_WINDOW: dict[str, Any] = {
 def write(number: int, hlcs: Iterable[int]) -> list[Batch]:
     """Sign one batch for each timestamp."""
     writer = author(number)
-    entries = (
-        Entry(hlc=hlc, wall_ms=0, after=(), kind="say", body=b"") for hlc in hlcs
-    )
+    entries = (Entry(hlc=hlc, wall_ms=0, kind="say", body=b"") for hlc in hlcs)
     return [writer.compose([entry]) for entry in entries]
 
 

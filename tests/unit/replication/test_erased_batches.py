@@ -15,7 +15,6 @@ KEY = b"k" * 16
 ENTRY = Entry(
     hlc=1,
     wall_ms=0,
-    after=(),
     kind="message",
     body=b"the password is correct horse 42",
     lock=lock_of(KEY),

@@ -49,7 +49,7 @@ LINKS = (1, 2)
 def write_batch(rng: Random, writer: Author, entry_count: int) -> Batch:
     return writer.compose(
         [
-            Entry(hlc=hlc, wall_ms=0, after=(), kind="say", body=rng.randbytes(8))
+            Entry(hlc=hlc, wall_ms=0, kind="say", body=rng.randbytes(8))
             for hlc in range(entry_count)
         ]
     )

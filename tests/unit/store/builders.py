@@ -94,7 +94,6 @@ def make_entry(
     return Entry(
         hlc=wall_ms << 16 if hlc is None else hlc,
         wall_ms=wall_ms,
-        after=(),
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(payload),
     )

@@ -58,7 +58,7 @@ from tests.unit.store.builders import expire_at
 
 WALL = 1_790_000_000_000
 ROOM = PrivateRoom(RoomName("&family"))
-CONFIG = ChatConfig(say_rate=0, signing_interval=0, causal_wait=0, speaker_linger=0)
+CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
 
 TICKS = count(1)
 """The source of times, in milliseconds after ``WALL``, and of epochs."""
@@ -66,7 +66,7 @@ TICKS = count(1)
 
 def backdated(draft: EntryDraft) -> Entry:
     """Build an entry that is dated before all honest ones."""
-    return Entry(hlc=1, wall_ms=WALL, after=(), kind=draft.kind, body=draft.body)
+    return Entry(hlc=1, wall_ms=WALL, kind=draft.kind, body=draft.body)
 
 
 class Node:

@@ -380,7 +380,6 @@ def test_flood_of_deletions_counts_toward_its_authors_disk_usage(
             Entry(
                 hlc=WALL << 16,
                 wall_ms=WALL,
-                after=(),
                 kind="unknown",
                 body=b"",
                 target=bob.feed.entry(MAX_SEQ),

@@ -295,7 +295,7 @@ def test_failing_query_reports_its_error_to_the_caller(store: BlockingStore) -> 
 def test_non_message_entry_uses_up_an_arrival_number_but_has_no_database_row(
     store: BlockingStore,
 ) -> None:
-    store.write(Entry(1, 1, (), "open", b"\x80"), "hi")
+    store.write(Entry(1, 1, "open", b"\x80"), "hi")
 
     assert [(message.n, message.text) for message in store.messages()] == [(2, "hi")]
     assert store.reader.message(FIRST_ID) is None

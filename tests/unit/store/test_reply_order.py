@@ -12,7 +12,7 @@ from gossipchat.types import Reference, RoomName
 from tests.unit.store.room_nodes import CONFIG, ROOM, Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))
-PATIENT = replace(CONFIG, causal_wait=3600)
+PATIENT = replace(CONFIG, reply_wait=3600)
 
 
 def answer(node: Node, room: Room) -> None:

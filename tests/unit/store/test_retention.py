@@ -234,8 +234,8 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
 def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     store: BlockingStore,
 ) -> None:
-    old = store.write(Entry(1 << 16, 1, (), "x-unknown", b""))
-    store.write(Entry(WALL << 16, WALL, (), "x-unknown", b""))
+    old = store.write(Entry(1 << 16, 1, "x-unknown", b""))
+    store.write(Entry(WALL << 16, WALL, "x-unknown", b""))
 
     assert store.trim(max_age=DAY) == [
         FloorRaised(feed=old.feed, floor=1, tip=old.tip, hlc=old.entries()[-1].hlc)

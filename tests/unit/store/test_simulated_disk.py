@@ -87,7 +87,6 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
         and store_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters
-        and state.conversations == disk.newest
         and state.highest_hlc == disk.highest_hlc
         and state.has_due_messages == bool(disk.due_messages)
     )

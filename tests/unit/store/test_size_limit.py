@@ -72,7 +72,7 @@ def new_feed(key: Ed25519PrivateKey, rng: Random, entries: Sequence[Entry]) -> B
 
 
 def raw_entry(kind: str, body: bytes) -> Entry:
-    return Entry(WALL << 16, WALL, (), kind, body)
+    return Entry(WALL << 16, WALL, kind, body)
 
 
 def change_entry(signer: Author, room: bytes, padding: bytes = b"") -> Entry:

@@ -7,7 +7,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.heads import MAX_ACTIVE_CONVERSATIONS
 from gossipchat.errors import StoreError
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.feed import Feed, Segment
@@ -20,7 +19,6 @@ from gossipchat.types import Address, NodeName, batched
 from tests.unit.store.builders import (
     ANN,
     BOB,
-    LOBBY,
     WALL,
     BlockingStore,
     make_author,
@@ -76,23 +74,6 @@ def test_feeds_are_restored_with_their_gaps_in_order_of_first_arrival(
     assert [(feed.id, list(feed.segments)) for feed in feeds] == expected
 
 
-def test_latest_messages_of_each_room_are_restored_in_display_order(
-    store: BlockingStore,
-) -> None:
-    """Times and epochs must compare as unsigned. The most recent room comes last."""
-    ann = make_author(ANN, 2**64 - 1)
-    bob = make_author(BOB)
-    newest = make_entry(room="#new", hlc=2**64 - 1)
-    store.write(make_entry(hlc=9), make_entry(hlc=2**63), newest, by=ann)
-    store.write(make_entry(hlc=2**63), make_entry(room="#old", hlc=0), by=bob)
-
-    rooms = store.restart().conversations
-
-    assert list(rooms) == ["#old", LOBBY.id, "#new"]
-    assert rooms[LOBBY.id][0] == max((2**63, *ann.feed, 2), (2**63, *bob.feed, 1))
-    assert rooms[LOBBY.id][2:] == [(9, *ann.feed, 1)]
-
-
 @pytest.mark.parametrize(
     ("boot_id_sql", "jump"),
     [
@@ -127,17 +108,16 @@ def test_arrival_numbers_do_not_overflow_after_a_batch_with_the_maximum_sequence
     assert store.restart().last_n == 1501
 
 
-def test_number_of_rooms_is_limited_in_the_room_list_and_at_startup(
+def test_number_of_rooms_is_limited_in_the_room_list(
     store: BlockingStore,
 ) -> None:
-    """Both have the rooms that were active most recently."""
+    """The list has the rooms that were active most recently."""
     names = [f"#{number:05}" for number in range(MAX_CONVERSATIONS + 256)]
     for chunk in batched(names, 256):
         store.write(*(make_entry(room=name) for name in chunk))
 
     listed = store.reader.conversations(scope=None)
     assert [summary.conversation.id for summary in listed] == names[256:]
-    assert list(store.restart().conversations) == names[-MAX_ACTIVE_CONVERSATIONS:]
 
 
 def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(

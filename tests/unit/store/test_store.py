@@ -19,7 +19,6 @@ from gossipchat.types import EntryId
 from tests.unit.store.builders import (
     BOB,
     DUE,
-    LOBBY,
     TIMEOUT,
     BlockingStore,
     make_author,
@@ -261,7 +260,6 @@ def test_withheld_message_is_revealed_once_with_a_new_arrival_number(
 
     state = store.restart()
     assert state.has_due_messages
-    assert list(state.conversations) == [LOBBY.id]
     assert len(store.reader.conversations(scope=None)) == 1
     assert store.reader.message(withheld_id) is None
     assert store.reader.batches(batch.feed, 1, 2, max_bytes=10**6) == [batch]

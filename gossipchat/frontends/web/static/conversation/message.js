@@ -182,7 +182,6 @@ function Notes({ message }) {
   const notes = [
     message.edited && "(edited)",
     message.late && delay > NOTICEABLE_DELAY_MS && `Arrived ${formatTime(message.arrived)}`,
-    // History arrives newest first, so much of it was ahead of earlier messages for a moment.
     message.gap && !message.late && "An earlier message is missing",
     message.claimed_time && `The sender’s clock said ${formatTime(message.claimed_time)}`,
     message.fork && "Sent by a copy of this device",
