@@ -656,6 +656,7 @@ class SimulatedNode(Process):
             PersistPeople: self._persist_people,
             chat.Reveal: self._reveal,
             chat.ApplyRemoval: self._apply_removal,
+            chat.JudgeActions: self._judge_actions,
             chat.Deliver: self._deliver,
             team_events.VerifyStatements: self._verify_statements,
             team_events.PersistTeam: self._persist_team,
@@ -887,7 +888,8 @@ class SimulatedNode(Process):
             restricted_devices=tuple(disk.restricted_devices),
             has_due_messages=bool(disk.due_messages),
             has_held_replies=bool(disk.held_replies),
-            rules=Rules(disk.rules),
+            rules=Rules(disk.counting_actions()),
+            has_due_actions=bool(disk.actions),
         )
         config = self.cluster.chat_config
         machine = self.cluster.components.chat(
@@ -1080,6 +1082,9 @@ class SimulatedNode(Process):
 
     def _apply_removal(self, effect: chat.ApplyRemoval) -> None:
         self._queue_write(lambda: self.handle(self.disk.apply_removal(effect)))
+
+    def _judge_actions(self, effect: chat.JudgeActions) -> None:
+        self._queue_write(lambda: self.handle(self.disk.judge_actions(effect)))
 
     def _queue_write(self, write: Callable[[], object]) -> None:
         """Run a write after the disk's latency, and after all earlier writes."""

@@ -14,8 +14,8 @@ from typing import NamedTuple, Self
 
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import RuleChange
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.authority import Judge, changes_operators, is_action
+from gossipchat.chat.conversation import Conversation, ConversationId
 from gossipchat.chat.deletions import (
     deletions_in,
     erase_batch,
@@ -24,7 +24,9 @@ from gossipchat.chat.deletions import (
     without_content,
 )
 from gossipchat.chat.events import (
+    ActionsJudged,
     ApplyRemoval,
+    JudgeActions,
     Persist,
     Persisted,
     RemovalApplied,
@@ -84,6 +86,8 @@ class SimulatedDisk:
         held_replies: Replies that are hidden until their parents are visible.
         hidden_messages: Messages that are hidden because their device has left the
             team's roster.
+        actions: The actions of moderators. Those that count are also in ``messages``,
+            until retention deletes them.
         restricted_devices: The devices whose messages may have been hidden.
         newest: The position of each conversation's last message.
         highest_hlc: The value from which the order key continues after a restart.
@@ -103,6 +107,8 @@ class SimulatedDisk:
         self.due_messages: dict[EntryId, ChatMessage] = {}
         self.held_replies: dict[EntryId, ChatMessage] = {}
         self.hidden_messages: dict[EntryId, ChatMessage] = {}
+        self.actions: dict[EntryId, ChatMessage] = {}
+        self._counting: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
         self.newest: dict[ConversationId, SortPosition] = {}
         self.highest_hlc = 0
@@ -159,14 +165,13 @@ class SimulatedDisk:
                 first_n = self._next_arrival_number
                 arrivals += messages_of(stored, first_n, request.arrived_ms)
             self._next_arrival_number += batch.count
-            for message in stored.messages:
-                entry_id = EntryId(*batch.feed, message.id.seq)
-                if message.is_withheld:
-                    self.due_messages[entry_id] = replace(message, is_withheld=False)
+            self._set_aside(stored, is_local=request.is_local)
 
         self.highest_hlc = max(self.highest_hlc, request.highest_hlc)
         if request.is_local:
             self._last_written = FeedEnd.of(batches[-1].batch)
+        else:
+            arrivals = [each for each in arrivals if not is_action(each)]
         shown, held = self._show_or_hold(arrivals, request)
         return Persisted(
             number=request.number,
@@ -175,8 +180,20 @@ class SimulatedDisk:
             erased=erased_arrivals(batches, first_arrival_number),
             held=frozenset(held),
             late=frozenset(message.n for message in shown if message.late),
+            has_due_actions=bool(self.actions),
             has_due_replies=self._wake_replies(shown),
         )
+
+    def _set_aside(self, stored: StoredBatch, *, is_local: bool) -> None:
+        """Store a batch's actions, and its messages that cannot be shown yet."""
+        for message in stored.messages:
+            entry_id = EntryId(*stored.batch.feed, message.id.seq)
+            if is_action(message):
+                self.actions[entry_id] = message
+                if is_local:
+                    self._counting[entry_id] = message
+            elif message.is_withheld:
+                self.due_messages[entry_id] = replace(message, is_withheld=False)
 
     def rename(self, request: Rename) -> None:
         """
@@ -242,8 +259,10 @@ class SimulatedDisk:
                 request.valid, entry_id
             )
 
-        hidden = [message for message in self.messages if hides(message.id)]
-        self.messages = [message for message in self.messages if not hides(message.id)]
+        hidden = [
+            each for each in self.messages if hides(each.id) and not is_action(each)
+        ]
+        self._take_out({message.id for message in hidden})
         for entry_id in list(filter(hides, self.held_replies)):
             self.hidden_messages[entry_id] = self.held_replies.pop(entry_id)
         unseen = self.hidden_messages | self.due_messages
@@ -254,11 +273,9 @@ class SimulatedDisk:
                 self.due_messages.pop(entry_id, None)
                 table = self.hidden_messages if hides(entry_id) else self.due_messages
                 table[entry_id] = message
-        rules = [each for each in self.rules if each.conversation.id in request.rooms]
         return RemovalApplied(
             hidden=tuple(message.as_void() for message in hidden),
             has_due_messages=bool(self.due_messages),
-            rules=tuple(Rules(rules)),
             names=tuple(
                 name
                 for batch in self.batches()
@@ -266,6 +283,43 @@ class SimulatedDisk:
                 for name in valid_names(batch, request.name_sources[batch.feed.author])
             ),
         )
+
+    def judge_actions(self, request: JudgeActions) -> ActionsJudged:
+        """
+        Show the actions that count, and retract those that do not.
+
+        Unlike the real store, this judges every action each time.
+        """
+        if self.write_error:
+            return ActionsJudged(failed=True)
+        before = self._counting
+        actions = [replace(action, id=id) for id, action in self.actions.items()]
+        # The first pass settles appointments, and the second what operators did.
+        for _ in range(2):
+            judge = Judge(request.admins, request.is_discarded, self)
+            self._counting = {
+                each.id: each for each in actions if judge.verdict(each).counts
+            }
+        lost = before.keys() - self._counting.keys()
+        self._take_out(lost)
+        counted = [each for each in self._counting.values() if each.id not in before]
+        shown = []
+        for action in counted:
+            if self.holds(action.id):
+                shown.append(
+                    action.with_arrival(self._next_arrival_number, request.wall_ms)
+                )
+                self._next_arrival_number += 1
+                self._show(shown[-1])
+        return ActionsJudged(
+            counted=tuple(counted),
+            shown=tuple(shown),
+            retracted=tuple(each.as_void() for each in actions if each.id in lost),
+            rules=Rules(self.counting_actions()) if lost else None,
+        )
+
+    def _take_out(self, ids: set[EntryId]) -> None:
+        self.messages = [message for message in self.messages if message.id not in ids]
 
     def remember(self, write: Fact) -> None:
         """
@@ -447,7 +501,8 @@ class SimulatedDisk:
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
-        for table in (self.due_messages, self.held_replies, self.hidden_messages):
+        unseen = (self.due_messages, self.held_replies, self.hidden_messages)
+        for table in (*unseen, self.actions, self._counting):
             for old_id in list(table):
                 if old_id.feed == request.old and old_id.seq in moved:
                     table[new_id.entry(old_id.seq)] = table.pop(old_id)
@@ -537,14 +592,32 @@ class SimulatedDisk:
             for seq, content in enumerate(batch.contents, batch.first)
         )
 
+    def operator_changes(self, room: Conversation) -> list[ChatMessage]:
+        """Return a room's actions that count, and that begin or end appointments."""
+        return [
+            action
+            for action in self.counting_actions()
+            if action.conversation == room and changes_operators(action.body)
+        ]
+
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed was signed with. A branch has a different ID."""
+        return self._feeds[feed].signed if feed in self._feeds else feed
+
+    def branches(self, signed: FeedId) -> list[Feed]:
+        """Return a feed, along with its branches if it has forked."""
+        return [feed for feed in self._feeds.values() if feed.signed == signed]
+
+    def tip(self, feed: FeedId, last: int) -> bytes | None:
+        """Return the hash of the batch that ends at an entry, if it is stored."""
+        batches = self._batches.get(feed, {}).values()
+        return next((batch.tip for batch in batches if batch.last == last), None)
+
     # --- State that a node loads at startup -------------------------------------------
 
-    @property
-    def rules(self) -> list[ChatMessage]:
-        """The messages that change a room's rules, such as its modes and bans."""
-        return [
-            message for message in self.messages if isinstance(message.body, RuleChange)
-        ]
+    def counting_actions(self) -> list[ChatMessage]:
+        """Return the actions of moderators that count, in order of arrival."""
+        return list(self._counting.values())
 
     def stored_members(self) -> list[PersistMember]:
         """Return the persisted members, with the most recently alive first."""
@@ -665,6 +738,12 @@ class WriteBackDisk(SimulatedDisk):
         if not self.write_error:
             self._journal.append(lambda disk: disk.apply_removal(request))
         return super().apply_removal(request)
+
+    def judge_actions(self, request: JudgeActions) -> ActionsJudged:
+        """Show or retract the actions of moderators, and journal the change."""
+        if not self.write_error:
+            self._journal.append(lambda disk: disk.judge_actions(request))
+        return super().judge_actions(request)
 
     def remember(self, write: Fact) -> None:
         """Persist and journal a change to the stored members, counters or people."""

@@ -174,11 +174,12 @@ class RosterBuilder:
         *,
         by: str | None = None,
         view: TeamRoster | None = None,
+        tips: TipsByDevice | None = None,
     ) -> RosterStatement:
         """Change the role of the person who owns the device ``name``."""
         view = view or self.roster
         devices = list(view.people[self.person(name)].devices)
-        return self._grant(by, name, role, devices, view=view)
+        return self._grant(by, name, role, devices, view=view, tips=tips)
 
     # --- Stored state -----------------------------------------------------------------
 

@@ -143,6 +143,7 @@ class MessageRenderer:
             is_muted=view.is_muted(message),
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),
+            hidden_by=self._nick_of(message.hidden_by) if message.hidden_by else "",
             reactions=self._reactions(message),
             reply_to=None if reply_to is None else str(reply_to.id),
             quote=None if parent is None else self._quote(parent, message.conversation),
@@ -180,7 +181,8 @@ class MessageRenderer:
         is_muted = parent.sender and self._view.is_person_muted(parent.sender)
         # A person who opens the direct conversation with a muted person can read it.
         is_direct = isinstance(conversation, DirectConversation)
-        if is_muted and not is_direct and parent.state is not ParentState.DELETED:
+        has_text = parent.state not in (ParentState.DELETED, ParentState.HIDDEN)
+        if is_muted and not is_direct and has_text:
             parent = ReplyParent(state=ParentState.MUTED, sender=parent.sender)
         return schema.QuoteInfo(
             state=parent.state,

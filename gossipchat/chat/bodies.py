@@ -14,13 +14,19 @@ from msgspec import Meta, Struct, field
 
 from gossipchat.chat.attachments import Attachment
 from gossipchat.identity.person import CheckedPersonId
-from gossipchat.types import Reference
+from gossipchat.log.chains import CutoffTip
+from gossipchat.types import AuthorKey, Reference
 
 MAX_MENTIONS = 50
 """Maximum number of different people that one message can mention."""
 
 MAX_MODE_CHANGES = 32
 """Maximum number of changes in one message, which are applied in one reactor turn."""
+
+AS_MEMBER = b""
+"""The ``authority`` of an action that a team's member takes without an appointment."""
+
+AppointmentId = Annotated[bytes, Meta(max_length=32)]
 
 Mentions = Annotated[dict[str, CheckedPersonId], Meta(max_length=MAX_MENTIONS)]
 """The person that each casefolded nick in a text meant when the text was written."""
@@ -38,6 +44,7 @@ class MessageKind(StrEnum):
     REACT = "react"
     REDACT = "redact"
     HIDE = "hide"
+    UNHIDE = "unhide"
     MODE = "mode"
     INVITE = "invite"
     KICK = "kick"
@@ -120,12 +127,27 @@ class Redaction(_Body, frozen=True, kw_only=True, tag="redact"):
     show a placeholder for it."""
 
 
-class Hide(_Body, frozen=True, kw_only=True, tag="hide"):
-    """A room operator's request to hide someone's message. Nothing is erased."""
+class _Action(_Body, frozen=True, kw_only=True):
+    """A message that counts only if its sender has authority. See ``authority``."""
+
+    authority: AppointmentId | None = None
+    """In a team's public room, the ID of the sender's grant as an admin or of their
+    appointment as an operator, or else ``AS_MEMBER``."""
+
+
+class Hide(_Action, frozen=True, kw_only=True, tag="hide"):
+    """A moderator's decision to hide someone's message. Nothing is erased."""
 
     kind = MessageKind.HIDE
     target: Reference
     reason: str = ""
+
+
+class Unhide(_Action, frozen=True, kw_only=True, tag="unhide"):
+    """A moderator's decision to show a hidden message again."""
+
+    kind = MessageKind.UNHIDE
+    target: Reference
 
 
 class ModeChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -138,16 +160,22 @@ class ModeChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The key, the limit or the mask, if the mode has one."""
     person: CheckedPersonId | None = None
     """The person that a rank, a ban or an exception applies to."""
+    appointment: AppointmentId = b""
+    """In a team's public room, the appointment that ``+o`` begins or ``-o`` ends."""
 
 
-class ModeChanges(_Body, frozen=True, kw_only=True, tag="mode"):
+class ModeChanges(_Action, frozen=True, kw_only=True, tag="mode"):
     """Changes to a room's modes."""
 
     kind = MessageKind.MODE
     changes: Annotated[tuple[ModeChange, ...], Meta(max_length=MAX_MODE_CHANGES)]
+    cutoffs: dict[AuthorKey, tuple[CutoffTip, ...]] = field(default_factory=dict)
+    """The last entries that the appointments which end here still authorize."""
+    is_archived: bool | None = None
+    """Confirms whether the room is archived. See ``RoomRules.is_archived``."""
 
 
-class Invitation(_Body, frozen=True, kw_only=True, tag="invite"):
+class Invitation(_Action, frozen=True, kw_only=True, tag="invite"):
     """An invitation to a room."""
 
     kind = MessageKind.INVITE
@@ -156,7 +184,7 @@ class Invitation(_Body, frozen=True, kw_only=True, tag="invite"):
     """Whether the person can also read a private room's earlier messages."""
 
 
-class Kick(_Body, frozen=True, kw_only=True, tag="kick"):
+class Kick(_Action, frozen=True, kw_only=True, tag="kick"):
     """The removal of a person from a room."""
 
     kind = MessageKind.KICK
@@ -164,7 +192,7 @@ class Kick(_Body, frozen=True, kw_only=True, tag="kick"):
     reason: str = ""
 
 
-class Archive(_Body, frozen=True, kw_only=True, tag="archive"):
+class Archive(_Action, frozen=True, kw_only=True, tag="archive"):
     """A change that archives a room, which hides it from all lists, or restores it."""
 
     kind = MessageKind.ARCHIVE
@@ -186,7 +214,7 @@ MarkedUp = Written | Edit
 WithText = MarkedUp | Topic
 """The messages that have a ``text`` field, which is indexed for search."""
 
-Amendment = Edit | Reaction | Redaction | Hide
+Amendment = Edit | Reaction | Redaction | Hide | Unhide
 """The messages that change how another message is shown."""
 
 Deletable = Written | TagsOnly | Reaction
@@ -194,6 +222,9 @@ Deletable = Written | TagsOnly | Reaction
 
 RuleChange = ModeChanges | Invitation | Kick | Archive
 """The messages that change a room's rules."""
+
+Action = Hide | Unhide | RuleChange
+"""The messages with which rooms are moderated."""
 
 SendableBody = Written | Topic | TagsOnly | Amendment | RuleChange
 """Every body that can be in a log entry."""

@@ -9,13 +9,12 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from gossipchat.chat.bodies import (
+    Action,
     Amendment,
     Body,
     Edit,
-    Hide,
     MarkedUp,
     Redaction,
-    RuleChange,
     Topic,
     Void,
     Written,
@@ -32,7 +31,7 @@ from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId, Reference
 
-RoomOnlyBody = Topic | Hide | RuleChange
+RoomOnlyBody = Topic | Action
 """The bodies that have no meaning in a direct conversation."""
 
 _AUTHOR_KEY_BYTES = 32

@@ -22,9 +22,10 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.room_roster import Standing
 from gossipchat.chat.room_view import PrivateRoomSummary
-from gossipchat.chat.rules import RoomRule, Rules
+from gossipchat.chat.rules import Rules
 from gossipchat.chat.shared_items import HeldItem, SharedItem, SharedRoomKeys
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.admins import Admins
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
@@ -63,10 +64,14 @@ class PreferencesChanged(Struct, frozen=True):
 
 
 class MessagesHidden(Struct, frozen=True):
-    """A notification that the removal of a device has hidden some of its messages."""
+    """A notification that a removal or a loss of authority has voided messages."""
 
     messages: tuple[ChatMessage, ...]
     """The messages, each with a ``Void`` body in place of its content."""
+
+
+class RulesReloaded(Struct, frozen=True):
+    """A notification that any room's rules may have changed without a new message."""
 
 
 class PersonTyping(Struct, frozen=True):
@@ -258,6 +263,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """The items that the owner's devices share, except the keys of direct messages."""
     has_due_room_messages: bool = False
     """Whether stored messages are waiting for a ``Reread``."""
+    has_due_actions: bool = False
+    """Whether stored actions are waiting for a ``JudgeActions``."""
 
 
 # --- Events ---------------------------------------------------------------------------
@@ -392,6 +399,9 @@ class Persisted(Struct, frozen=True):
     has_due_room_messages: bool = False
     """Whether the write has left messages of private rooms for a ``Reread``."""
     changed_rooms: tuple[ChangedRoom, ...] = ()
+    has_due_actions: bool = False
+    """Whether the write has left actions for a ``JudgeActions``. A remote action is not
+    shown until it has been judged, and then gets a new arrival number."""
     held: frozenset[int] = frozenset()
     """The arrival numbers of the replies that must not be shown yet, because their
     parents are not visible. ``Reveal`` later gives them new numbers."""
@@ -433,9 +443,8 @@ class RereadDone(Struct, frozen=True):
     has_more: bool = False
     needed_room: bytes | None = None
     """The room of the next due message, if it was missing from ``Reread.owners``."""
-    rules: tuple[tuple[PrivateRoom, Rules], ...] = ()
-    """The private rooms in which a rule change turned out to be invalid, each with its
-    rules that are still valid."""
+    has_due_actions: bool = False
+    """Whether the step has left actions for a ``JudgeActions``."""
     has_due_messages: bool = False
     """Whether any stored message waits for a ``Reveal``."""
     has_held_replies: bool = False
@@ -456,15 +465,27 @@ class RemovalApplied(Struct, frozen=True, kw_only=True):
     """The position for the next step, or None if this step was the last."""
     has_due_messages: bool = False
     """Whether any stored message, such as a restored one, waits for a ``Reveal``."""
-    rules: tuple[RoomRule, ...] = ()
-    """The current rules of the requested rooms, and of those in which a change has
-    become valid again. Only the last step returns them."""
     names: tuple[StoredName, ...] = ()
     """The latest name statements of the requested devices that are not hidden. Only the
     last step returns them."""
     branch_records: frozenset[bytes] = frozenset()
     """The digests of the device's private room records that remain valid but are stored
     in a branch of a forked feed. Only the last step returns them."""
+    failed: bool = False
+
+
+class ActionsJudged(Struct, frozen=True, kw_only=True):
+    """The response to ``JudgeActions``."""
+
+    counted: tuple[ChatMessage, ...] = ()
+    """The actions that have begun to count."""
+    shown: tuple[ChatMessage, ...] = ()
+    """The actions that have become visible, with new arrival numbers."""
+    retracted: tuple[ChatMessage, ...] = ()
+    """The actions that no longer count, each with a ``Void`` body."""
+    rules: Rules | None = None
+    """The rules of all rooms, if they have been derived again after a retraction."""
+    has_more: bool = False
     failed: bool = False
 
 
@@ -522,7 +543,7 @@ _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | Roster
 _FromStore = Persisted | PersistFailed | Revealed | RereadDone
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
-_AboutRemovals = effects.ValidEntriesChanged | RemovalApplied
+_AboutRemovals = effects.ValidEntriesChanged | RemovalApplied | ActionsJudged
 Event = (
     _FromUsers
     | _FromDevices
@@ -594,11 +615,26 @@ class ApplyRemoval(Struct, frozen=True, kw_only=True):
     position: int = 0
     """Where to resume: 0 at first, then the ``resume_from`` of the previous
     response."""
-    rooms: frozenset[str] = frozenset()
-    """The names of the rooms whose rule changes the last step reads."""
     name_sources: Mapping[AuthorKey, ValidRanges | None] = field(default_factory=dict)
     """The devices whose name statements the store reads in the last step. Each is
     mapped to its valid entries, or to None if all of its entries are valid."""
+
+
+class JudgeActions(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to judge the next few actions whose verdicts may have changed.
+
+    The store responds with ``ActionsJudged``. See ``authority``.
+    """
+
+    admins: Admins | None
+    """The team's admins, or None outside a team. If they differ from those of the
+    previous request, all actions are judged again."""
+    is_discarded: Callable[[EntryId], bool]
+    """Returns whether a removal has discarded an entry. It must be thread-safe."""
+    devices: frozenset[AuthorKey] = frozenset()
+    """The devices whose actions must all be judged again."""
+    wall_ms: int
 
 
 class KeyRecipient(Struct, frozen=True, kw_only=True):
@@ -718,6 +754,7 @@ _ToStore = (
     Persist
     | Reveal
     | ApplyRemoval
+    | JudgeActions
     | Reread
     | RememberRoom
     | FindRoomKeys

@@ -6,6 +6,7 @@ A device's removal lists the entries that remain valid. The device's other entri
 """
 
 from collections.abc import Iterator
+from copy import copy
 from hashlib import sha256
 
 from gossipchat.chat.entries import EntryKind
@@ -47,6 +48,14 @@ class HiddenEntries:
         but are stored in a branch of a forked feed."""
         if roster is not None:
             self.follow(roster)
+
+    def copy(self) -> "HiddenEntries":
+        """Return a snapshot, which another thread can use."""
+        snapshot = copy(self)
+        snapshot._from_roster = dict(self._from_roster)
+        snapshot._reported = dict(self._reported)
+        snapshot._branch_records = dict(self._branch_records)
+        return snapshot
 
     def hides(self, entry: EntryId) -> bool:
         """

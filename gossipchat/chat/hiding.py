@@ -1,16 +1,18 @@
 """
-Undo the effects of a removed device's hidden entries on messages, rules and names.
+Undo the effects of a removed device's hidden entries on messages and names.
 
 When a device is removed from a team, the removal lists which of the device's log
 entries remain valid. The rest are *hidden*, because a thief may have written them. The
 ``hidden`` module decides which entries those are. This module updates the stored
-messages, the rules of rooms and the names of people to match, for one device at a time:
+messages and the names of people to match, for one device at a time:
 
 1. The store moves the hidden messages to the table of withheld messages, where no
    query sees them. Messages that are no longer hidden are released from there, and are
    then delivered like held replies whose parents have arrived.
-2. The store reads the rule changes and name statements that the hidden entries
-   overrode, and chat applies them again.
+2. The store reads the name statements that the hidden entries overrode, and chat
+   applies them again.
+
+Rule changes and other actions of moderators are left to ``judging``.
 
 Both parts proceed in small steps. The work is repeated at every start, which is cheap
 if there is nothing left to move. It is skipped for a device whose stored entries are
@@ -28,7 +30,6 @@ from gossipchat.chat.events import (
     RemovalApplied,
     StoredName,
 )
-from gossipchat.chat.rules import RoomRule
 from gossipchat.chat.state import ChatState
 from gossipchat.effects import Notify, ValidEntriesChanged
 from gossipchat.identity.person import PersonId
@@ -36,11 +37,11 @@ from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersonRecord
 from gossipchat.log.chains import ValidRanges
 from gossipchat.log.ranges import NO_RANGES, span
-from gossipchat.types import AuthorKey, RoomName
+from gossipchat.types import AuthorKey
 
 REPAIRS_PER_TURN = 16
-"""Maximum number of names and rule changes that are reapplied in one reactor turn after
-a device's entries have been hidden or restored."""
+"""Maximum number of names that are reapplied in one reactor turn after a device's
+entries have been hidden or restored."""
 
 RETRY_DELAY = 5.0
 """Seconds before a step is repeated after a disk error."""
@@ -48,7 +49,7 @@ RETRY_DELAY = 5.0
 
 class Hiding:
     """
-    Update messages, room rules and names when a device is removed from the team.
+    Update messages and names when a device is removed from the team.
 
     The device's log entries are *hidden* (treated as if they had never been written),
     except for those that the removal lists as valid. They become visible again if the
@@ -82,9 +83,6 @@ class Hiding:
         self._needs_names: set[AuthorKey] = set()
         """The devices whose name statements must be read again, because statements that
         were ignored may now be valid."""
-        self._rooms: set[RoomName] = set()
-        """The rooms in which a rule change was hidden, so earlier changes must be
-        reapplied."""
         self._repairs: deque[Callable[[], None]] = deque()
 
     @property
@@ -197,16 +195,12 @@ class Hiding:
         device = next(filter(self._hidden.is_reported, self._queue), None)
         if device is None:
             return []
-        state = self._state
         position = self._queue[device]
-        if position == 0:
-            self._rooms |= state.rules.forget(device, self._hidden.hides)
         self._is_outdated = False
         self._running = ApplyRemoval(
             device=device,
             valid=self._hidden.valid_ranges(device),
             position=position,
-            rooms=frozenset(self._rooms),
             name_sources=self._name_sources(device),
         )
         return [self._running]
@@ -244,7 +238,6 @@ class Hiding:
         device = request.device
         del self._queue[device]
         self._needs_names.discard(device)
-        self._rooms -= request.rooms
         if request.valid is None:
             del self._restricted[device]
 
@@ -261,7 +254,6 @@ class Hiding:
         self._repairs.extend(
             partial(self._repair_name, *item) for item in names.items()
         )
-        self._repairs.extend(partial(self._repair_rule, rule) for rule in applied.rules)
 
         effects = self._repair()
         if self._hidden.set_branch_records(device, applied.branch_records):
@@ -272,10 +264,6 @@ class Hiding:
         for _ in range(min(REPAIRS_PER_TURN, len(self._repairs))):
             self._repairs.popleft()()
         return self._state.call_later(0, self._repair) if self._repairs else []
-
-    def _repair_rule(self, rule: RoomRule) -> None:
-        if not self._hidden.hides(rule.entry):
-            self._state.rules.put(rule)
 
     def _repair_name(self, person: PersonId, names: Iterable[StoredName]) -> None:
         people = self._state.people

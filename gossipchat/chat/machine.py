@@ -10,7 +10,6 @@ and ``private_rooms`` tracks who can read each private room. Their shared state 
 ``state``.
 """
 
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, get_args
 
@@ -19,9 +18,10 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events, incoming
-from gossipchat.chat.bodies import Kick, RuleChange
+from gossipchat.chat.authority import is_action
+from gossipchat.chat.bodies import Kick
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import PrivateRoom, PublicRoom
+from gossipchat.chat.conversation import PrivateRoom, Room
 from gossipchat.chat.deletions import erasable_devices, hide_erased
 from gossipchat.chat.encryption import NodeCipher
 from gossipchat.chat.entries import (
@@ -33,6 +33,7 @@ from gossipchat.chat.entries import (
 from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.handovers import Handovers
 from gossipchat.chat.hiding import Hiding
+from gossipchat.chat.judging import Judging
 from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.moderation import Moderation
@@ -45,6 +46,7 @@ from gossipchat.chat.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.room_actions import RoomActions
 from gossipchat.chat.room_sharing import RoomSharing
+from gossipchat.chat.rules import Rules
 from gossipchat.chat.shared_items import read_room_keys
 from gossipchat.chat.state import ChatState, ChatTimer, LogView
 from gossipchat.chat.typing_hints import TypingHints
@@ -75,10 +77,6 @@ MAX_WRITE_BYTES = 256 * 1024
 MAX_WRITE_ENTRIES = 512
 """Maximum number of entries in one ``Persist`` request, which the store writes in one
 transaction."""
-
-RULE_ENTRIES_PER_TURN = 8
-"""Number of rule entries from one write that are applied in one reactor turn. The order
-in which rules are applied does not affect the result."""
 
 REREAD_RETRY_DELAY = 5.0
 """Seconds before a reread or the check of a room is retried after a disk error."""
@@ -134,7 +132,6 @@ class Chat:
         self._state = state
         self._log = log
         self.people = state.people
-        self.rules = state.rules
         self.hidden = state.hidden
         self.presence = PresenceTable(state)
         cipher = NodeCipher(state.local_key, encryption_key, random_bytes, seal)
@@ -148,7 +145,9 @@ class Chat:
             state, self.private_rooms, self.handovers, self._append_entries
         )
         self.room_actions = RoomActions(state, self.private_rooms)
-        self.moderation = Moderation(state, self.presence, self.room_actions)
+        self.moderation = Moderation(
+            state, self.presence, self.room_actions, random_bytes
+        )
         self.receipts = Receipts(
             state, self._persisted_range, self.room_actions.access.member_nodes
         )
@@ -170,11 +169,8 @@ class Chat:
         self._had_held_replies = stored.has_held_replies
         self._pending_writes: dict[int, Persist] = {}
         """The writes in progress, by number."""
-        self._rule_backlog: deque[ChatMessage | effects.BatchesPersisted] = deque()
-        """Rule changes that have yet to be applied. Each write's changes are followed
-        by its ``BatchesPersisted``. Replication counts the batches as pending until it
-        receives that effect, which limits the size of the backlog."""
         self._next_write_number = 1
+        self._judging = Judging(state, has_due_actions=stored.has_due_actions)
         self._hiding = Hiding(
             state, self._hidden_entries_changed, stored.restricted_devices
         )
@@ -191,6 +187,11 @@ class Chat:
         if self.people.has_changes:
             return [*result, *self._flush_people()]
         return result
+
+    @property
+    def rules(self) -> Rules:
+        """The current rules of all rooms."""
+        return self._state.rules
 
     def is_hidden(self, entry: EntryId) -> bool:
         """
@@ -232,6 +233,7 @@ class Chat:
             events.PersistFailed: self._handle_persist_failed,
             events.Revealed: self._handle_revealed,
             events.RemovalApplied: self._handle_removal_applied,
+            events.ActionsJudged: self._handle_actions_judged,
             events.RereadDone: self._handle_reread_done,
             events.RoomKeysFound: self._handle_room_keys_found,
             events.UnsharedKeysFound: self.handovers.handle_keys_found,
@@ -258,6 +260,7 @@ class Chat:
             *self._flush_people(),
             *self._sign(),
             *self._hiding.start(),
+            *self._judging.start(),
             *self._reveal(),
             *self._continue_room_changes(),
             *self.handovers.start(),
@@ -279,7 +282,8 @@ class Chat:
         self.receipts.forget_removed()
         self.private_rooms.handle_roster_changed()
         handovers = self.handovers.handle_roster_changed()
-        return handovers + self._continue_room_changes()
+        judging = self._judging.follow(change.roster)
+        return handovers + judging + self._continue_room_changes()
 
     def _handle_member_identified(
         self, member: effects.MemberIdentified
@@ -302,7 +306,7 @@ class Chat:
 
     def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
         self._hiding.handle_rename(rename.old.author)
-        return []
+        return self._judging.judge_due()
 
     def _flush_people(self) -> list[Effect]:
         """
@@ -327,7 +331,7 @@ class Chat:
     def _handle_send(self, request: events.SendRequest) -> list[Effect]:
         try:
             self.moderation.authorize(request)
-            self._local_feed.enqueue(request)
+            self._local_feed.enqueue(self.moderation.with_authority(request))
         except UsageError as exc:
             return [_rejection(request, exc)]
         if isinstance(request.conversation, PrivateRoom):
@@ -386,6 +390,8 @@ class Chat:
     def _finish_local_write(self, write: Persist, shown: list[Effect]) -> list[Effect]:
         """Publish a persisted batch, complete its requests and sign the next batch."""
         (stored,) = write.batches
+        for message in stored.messages:
+            self.rules.add(message)
         result: list[Effect] = [effects.Publish(stored.batch)]
         result += self._local_feed.handle_write_done(stored.batch)
         result += shown
@@ -451,15 +457,7 @@ class Chat:
         )
         receipts = self.receipts.handle_persisted(feeds)
 
-        result: list[Effect] = []
-        persisted = effects.BatchesPersisted(_batches_of(write))
-        if self._rule_backlog and isinstance(self._rule_backlog[-1], ChatMessage):
-            # This write has queued rule changes, so report it only after those have
-            # been applied.
-            self._rule_backlog.append(persisted)
-            result += self._state.call_later(0, self._apply_rule_backlog)
-        else:
-            result.append(persisted)
+        result: list[Effect] = [effects.BatchesPersisted(_batches_of(write))]
         result += shown
         if self.people.roster is not None:
             batches = map(self._log.with_current_feed, _batches_of(write))
@@ -472,10 +470,10 @@ class Chat:
 
     def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
         """
-        Update private rooms after the set of a device's hidden entries has changed.
+        Update private rooms and actions after a device's hidden entries have changed.
         """
         self.private_rooms.handle_hidden_entries_changed(device)
-        return self._continue_room_changes()
+        return self._judging.judge_device(device) + self._continue_room_changes()
 
     def _handle_removal_applied(self, applied: events.RemovalApplied) -> list[Effect]:
         if not applied.failed:
@@ -530,15 +528,8 @@ class Chat:
         if done.failed:
             return self._state.call_later(REREAD_RETRY_DELAY, self._reread)
         shown = self._redeliver(done.messages)
-        for room, rules in done.rules:
-            counting = (rule for rule in rules if not self.is_hidden(rule.entry))
-            self.rules.replace(room.name, counting)
-            # The backlog may contain a rule change that has just become invalid.
-            self._rule_backlog = deque(
-                item
-                for item in self._rule_backlog
-                if not isinstance(item, ChatMessage) or item.conversation != room
-            )
+        if done.has_due_actions:
+            shown += self._judging.judge_due()
         self._has_due_messages |= done.has_due_messages
         if done.has_held_replies:
             self._reply_wait.extend()
@@ -602,6 +593,8 @@ class Chat:
         self.private_rooms.handle_persisted(write, done)
         shown += self._room_sharing.handle_persisted(write)
         shown += self._apply_handovers(write, done)
+        if done.has_due_actions:
+            shown += self._judging.judge_due()
         finish = (
             self._finish_local_write if write.is_local else self._finish_remote_write
         )
@@ -613,11 +606,10 @@ class Chat:
     def _deliver_persisted(
         self, write: Persist, done: events.Persisted
     ) -> list[Effect]:
-        """Deliver the persisted entries, and apply their rule changes."""
+        """Deliver the persisted entries, except for remote actions."""
         next_n = done.first_n
         new_messages: list[ChatMessage] = []
         new_broadcasts: list[events.Broadcast] = []
-        rule_changes: list[ChatMessage] = []
         for index, stored in enumerate(map(self._with_current_feed, write.batches)):
             # A removal may have been invalidated while the batch was being written.
             self._has_due_messages |= any(each.is_withheld for each in stored.messages)
@@ -625,9 +617,10 @@ class Chat:
             if done.erased:
                 messages = hide_erased(messages, done.erased)
             next_n += stored.batch.count
-            rule_changes += filter(_changes_rules, messages)
             if index in done.already_stored:
                 continue
+            if not write.is_local:
+                messages = [each for each in messages if not is_action(each)]
             if done.held:
                 messages = [each for each in messages if each.n not in done.held]
             if done.late:
@@ -640,7 +633,7 @@ class Chat:
         result: list[Effect] = [Deliver(tuple(new_messages))]
         if new_broadcasts:
             result.append(events.DeliverBroadcasts(tuple(new_broadcasts)))
-        return result + self._apply_rules(rule_changes, is_local=write.is_local)
+        return result + self._apply_kicks(new_messages)
 
     def _handle_persist_failed(self, failure: events.PersistFailed) -> list[Effect]:
         write = self._pending_writes.pop(failure.number, None)
@@ -674,46 +667,28 @@ class Chat:
                 segment = replace(segment, last=batch.first - 1, tip=batch.prev)
         return segment if segment.first <= segment.last else None
 
-    # --- Rules ------------------------------------------------------------------------
+    # --- Actions ----------------------------------------------------------------------
 
-    def _apply_rules(
-        self, changes: list[ChatMessage], *, is_local: bool
-    ) -> list[Effect]:
-        """
-        Apply the changes to room rules that a completed write contains.
+    def _handle_actions_judged(self, judged: events.ActionsJudged) -> list[Effect]:
+        result = self._judging.handle_judged(judged)
+        if judged.shown:
+            result += self._redeliver(judged.shown)
+        return result + self._apply_kicks(judged.shown)
 
-        Only ``RULE_ENTRIES_PER_TURN`` remote changes are applied now. The rest are
-        queued.
-        """
-        if not is_local:
-            self._rule_backlog += changes[RULE_ENTRIES_PER_TURN:]
-            changes = changes[:RULE_ENTRIES_PER_TURN]
-        return [effect for change in changes for effect in self._apply_rule(change)]
-
-    def _apply_rule_backlog(self) -> list[Effect]:
+    def _apply_kicks(self, messages: Iterable[ChatMessage]) -> list[Effect]:
+        """Remove local people from the rooms that they have been kicked out of."""
         result: list[Effect] = []
-        for _ in range(min(RULE_ENTRIES_PER_TURN, len(self._rule_backlog))):
-            item = self._rule_backlog.popleft()
-            if isinstance(item, ChatMessage):
-                result += self._apply_rule(item)
-            else:
-                result.append(item)
-        if self._rule_backlog:
-            result += self._state.call_later(0, self._apply_rule_backlog)
+        for message in messages:
+            kick = message.body
+            room = message.conversation
+            if not isinstance(kick, Kick) or not isinstance(room, Room):
+                continue
+            is_local = self.people.local_account(kick.person) is not None
+            if is_local and not self.is_hidden(message.id):
+                result += self.presence.kick(
+                    kick.person, room.name, kick.reason, message.hlc
+                )
         return result
-
-    def _apply_rule(self, message: ChatMessage) -> list[Effect]:
-        """Apply a rule change. A kick removes a local person from the room."""
-        if self.is_hidden(message.id):
-            return []
-        self.rules.add(message)
-        kick = message.body
-        room = message.conversation
-        if not isinstance(kick, Kick) or not isinstance(room, PublicRoom | PrivateRoom):
-            return []
-        if self.people.local_account(kick.person) is None:
-            return []
-        return self.presence.kick(kick.person, room.name, kick.reason, message.hlc)
 
     # --- Held replies and restored messages -------------------------------------------
 
@@ -752,8 +727,6 @@ class Chat:
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
         """Show stored messages that have just become due or been decrypted."""
         shown = tuple(each for each in messages if not self.is_hidden(each.id))
-        for message in shown:
-            self.rules.add(message)
         return [Deliver(shown), *self._hide_stragglers(each.id for each in messages)]
 
 
@@ -771,10 +744,6 @@ def _parents_in(batches: Iterable[StoredBatch]) -> Iterator[EntryId]:
         for message in stored.messages:
             if message.reply_to is not None:
                 yield message.reply_to.id
-
-
-def _changes_rules(message: ChatMessage) -> bool:
-    return isinstance(message.body, RuleChange)
 
 
 def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:

@@ -69,8 +69,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     edited: bool = False
     redacted: bool = False
     """Whether the message has been deleted or hidden. Its text is then empty."""
-    is_hidden: bool = False
-    """Whether an operator hid the message. Its sender can then still delete it."""
+    hidden_by: PersonId | None = None
+    """The moderator who hid the message, unless its sender has also deleted it."""
     reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
     """Each emoji and the people who reacted with it, in message order."""
     parent: ReplyParent | None = None
@@ -108,7 +108,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
 
     @property
     def target(self) -> Reference | None:
-        """The message that an edit, reaction, redaction or ``hide`` applies to."""
+        """The message that an edit, a reaction, a deletion or hiding applies to."""
         return self.body.target if isinstance(self.body, Amendment) else None
 
     @property
@@ -130,6 +130,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     def people(self) -> set[PersonId]:
         """The sender, and everyone else whose name is shown with the message."""
         people = {self.sender}
+        if self.hidden_by is not None:
+            people.add(self.hidden_by)
         if self.formatting is not None:
             people.update(mentioned_people(self.formatting))
         if isinstance(self.conversation, DirectConversation):
@@ -154,6 +156,8 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
 
     def as_parent(self) -> ReplyParent:
         """Return the message as it is quoted in the replies to it."""
+        if self.hidden_by is not None:
+            return ReplyParent(state=ParentState.HIDDEN, sender=self.sender)
         if self.redacted or isinstance(self.body, Void):
             return ReplyParent(state=ParentState.DELETED, sender=self.sender)
         if not isinstance(self.body, Written):

@@ -1,10 +1,18 @@
 """
 Check a local person's actions against a room's rules, before anything is sent.
 
-The rules and their meanings are defined in ``rules``.
+The rules and their meanings are defined in ``rules``. In a team, receivers check the
+actions of moderators again (see ``authority``).
 """
 
+from collections.abc import Callable, Iterator
+
+from msgspec.structs import replace
+
+from gossipchat.chat.authority import changes_operators
 from gossipchat.chat.bodies import (
+    AS_MEMBER,
+    Action,
     Archive,
     Hide,
     Invitation,
@@ -15,6 +23,7 @@ from gossipchat.chat.bodies import (
     RuleChange,
     SendableBody,
     Topic,
+    Unhide,
 )
 from gossipchat.chat.conversation import (
     DirectConversation,
@@ -39,6 +48,9 @@ from gossipchat.chat.state import ChatState
 from gossipchat.chat.validation import MAX_REASON_BYTES
 from gossipchat.errors import NotAdmittedError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.log.chains import appointment_cutoffs, cutoff_tips
+
+APPOINTMENT_ID_BYTES = 16
 
 REFUSAL_REASONS = {
     "b": "you are banned",
@@ -54,11 +66,16 @@ class Moderation:
     """Enforce the rules of rooms on the people who use this node."""
 
     def __init__(
-        self, state: ChatState, presence: PresenceTable, room_actions: RoomActions
+        self,
+        state: ChatState,
+        presence: PresenceTable,
+        room_actions: RoomActions,
+        random_bytes: Callable[[int], bytes],
     ) -> None:
         self._state = state
         self._presence = presence
         self._room_actions = room_actions
+        self._random_bytes = random_bytes
 
     def rules(self, room: Room) -> RoomRules:
         """Return the current rules of a public or private room."""
@@ -72,7 +89,21 @@ class Moderation:
 
         A room's operators may, and so may the team's admins if the room is public.
         """
-        return self._is_admin_in(person, room) or self.rules(room).is_operator(person)
+        if self._is_in_team(room):
+            return self._authority_of(person, room) != AS_MEMBER
+        return self.rules(room).is_operator(person)
+
+    def may_appoint(self, person: PersonId, room: Room) -> bool:
+        """
+        Return whether a person may make someone the operator of a public room.
+
+        In a team only admins may. Elsewhere, anyone may claim a room without operators.
+        """
+        if not isinstance(room, PublicRoom):
+            return False
+        if self._is_in_team(room):
+            return self._is_admin_in(person, room)
+        return self.is_operator(person, room) or not self._is_restricted(room)
 
     def check_join(self, person: PersonId, room: Room, key: str | None) -> None:
         """Raise NotAdmittedError if a local person may not join a room."""
@@ -111,10 +142,74 @@ class Moderation:
                 self._authorize_public(sender, conversation, body)
             case PrivateRoom():
                 self._authorize_private(sender, conversation, body)
-            case DirectConversation() if isinstance(body, RuleChange | Hide):
+            case DirectConversation() if isinstance(body, Action):
                 raise UsageError(f"cannot use '{body.kind}' in a direct message")
         if isinstance(body, RuleChange) and isinstance(conversation, Room):
             self._check_room_for_rules(conversation, body)
+
+    def with_authority(self, request: SendRequest) -> SendRequest:
+        """
+        Add what receivers need in order to check an action in a public room.
+
+        Raises:
+            UsageError: The result would be too large.
+        """
+        room = request.conversation
+        body = request.body
+        if not isinstance(room, PublicRoom) or not isinstance(body, Action):
+            return request
+        if isinstance(body, ModeChanges):
+            body = self._with_appointments(room, body)
+        if self._is_in_team(room):
+            body = replace(body, authority=self._authority_of(request.sender, room))
+        return replace(request, body=body)
+
+    def _authority_of(self, person: PersonId, room: Room) -> bytes:
+        roster = self._state.people.roster
+        if roster is not None and self._is_admin_in(person, room):
+            return roster.people[person].grant
+        return min(self.rules(room).appointments_of(person), default=AS_MEMBER)
+
+    def _with_appointments(self, room: PublicRoom, body: ModeChanges) -> ModeChanges:
+        """Name the appointments that mode changes begin or end, and add the cutoffs."""
+        people = self._state.people
+        rules = self.rules(room)
+        changes = tuple(
+            named for change in body.changes for named in self._name(room, change)
+        )
+        tips = {
+            device: cutoff_tips(self._state.log.feeds_by(device))
+            for change in changes
+            if change.appointment and change.person and not change.is_set
+            for device in (
+                *people.devices_of(change.person),
+                *people.former_devices_of(change.person),
+            )
+        }
+        completed = ModeChanges(
+            changes=changes,
+            cutoffs=appointment_cutoffs(tips),
+            is_archived=rules.is_archived if rules.needs_archive_confirmation else None,
+        )
+        validate_mode_changes(completed)
+        return completed
+
+    def _name(self, room: PublicRoom, change: ModeChange) -> Iterator[ModeChange]:
+        """Yield a change once for each appointment that it concerns, or unchanged."""
+        if change.mode != "o" or change.person is None:
+            yield change
+            return
+        rules = self.rules(room)
+        current = rules.appointments_of(change.person)
+        if change.is_set and self._is_in_team(room):
+            # Repeating an appointment tells the nodes that joined after it had expired.
+            id = current[0] if current else self._random_bytes(APPOINTMENT_ID_BYTES)
+            yield replace(change, appointment=id)
+        elif change.is_set or not current:
+            yield change
+        else:
+            # Two admins may have appointed the person at the same time.
+            yield from (replace(change, appointment=id) for id in current)
 
     def _check_room_for_rules(self, room: Room, body: RuleChange) -> None:
         if isinstance(body, Kick):
@@ -130,7 +225,7 @@ class Moderation:
         self, sender: PersonId, room: PublicRoom, body: SendableBody
     ) -> None:
         rules = self.rules(room)
-        if rules.created_ms is None and not isinstance(body, RuleChange | Hide):
+        if rules.created_ms is None and not isinstance(body, Action):
             return  # The common case: the room has no rules.
         _check_not_archived(room, rules, body)
         match body:
@@ -140,9 +235,7 @@ class Moderation:
                 self._check_operator(sender, room)
             case Invitation():
                 self._check_invitation(sender, room)
-            case Archive() if self._has_operator(room) or self._is_admin_in(
-                sender, room
-            ):
+            case Archive() if self._is_restricted(room):
                 self._check_operator(sender, room)
             case _:
                 # This case includes archiving a room that has no operator, such as a
@@ -157,7 +250,7 @@ class Moderation:
         if isinstance(body, Invitation | Kick):
             return
         access = self._room_actions.access
-        if not access.has_rules(room) and not isinstance(body, RuleChange | Hide):
+        if not access.has_rules(room) and not isinstance(body, Action):
             return
         access.require_member(room, sender)
         _check_not_archived(room, self.rules(room), body)
@@ -179,33 +272,29 @@ class Moderation:
         if mode:
             reason = REFUSAL_REASONS[mode]
             raise RefusedError(f"cannot send to {room.name}: {reason} (+{mode})")
-        if isinstance(body, Hide) or (isinstance(body, Topic) and rules.has("t")):
+        is_protected_topic = isinstance(body, Topic) and rules.has("t")
+        if isinstance(body, Hide | Unhide) or is_protected_topic:
             self._check_operator(sender, room)
         if isinstance(body, Hide) and isinstance(room, PublicRoom):
             self._check_may_hide(sender, room, body)
 
     def _check_may_hide(self, operator: PersonId, room: PublicRoom, body: Hide) -> None:
         """
-        Stop untrusted operators from hiding messages that predate their promotion.
+        Stop a guest from hiding messages that predate their claim to a room.
 
-        Anyone can make themselves the operator of a room that has none, and could
-        otherwise hide its whole history. The restriction applies to guests and, in a
-        team, to operators whom no admin appointed.
+        Outside a team, anyone can become the operator of a room that has none, and
+        could otherwise hide its whole history.
         """
-        people = self._state.people
-        rank = self.rules(room).registers[RuleKey(name="o", person=operator)]
-        promoted_hlc, _ = rank.position
-        if (body.target.hlc or 0) >= promoted_hlc:
+        is_guest = self._state.people.get(operator).kind is PersonKind.GUEST
+        claim = self.rules(room).registers.get(RuleKey(name="o", person=operator))
+        if not is_guest or claim is None:
             return
-        problem = (
-            "you cannot hide messages that were sent before you became an operator of"
-            f" {room.name}"
-        )
-        if people.get(operator).kind is PersonKind.GUEST:
-            raise RefusedError(f"as a guest, {problem}")
-        is_appointed = rank.sender is not None and people.is_team_admin(rank.sender)
-        if people.roster is not None and not is_appointed:
-            raise RefusedError(f"{problem}; ask one of the team's admins")
+        claimed_hlc, _ = claim.position
+        if (body.target.hlc or 0) < claimed_hlc:
+            raise RefusedError(
+                "as a guest, you cannot hide messages that were sent before you became"
+                f" an operator of {room.name}"
+            )
 
     def _check_invitation(self, sender: PersonId, room: PublicRoom) -> None:
         rules = self.rules(room)
@@ -216,6 +305,11 @@ class Moderation:
     def _check_mode_changes(
         self, sender: PersonId, room: Room, body: ModeChanges
     ) -> None:
+        needs_admin = self._is_in_team(room) and changes_operators(body)
+        if needs_admin and not self._is_admin_in(sender, room):
+            raise RefusedError(
+                f"only the team's admins can change the operators of {room.name}"
+            )
         claim = ModeChange(mode="o", is_set=True, person=sender)
         self._check_operator(sender, room, is_claiming=claim in body.changes)
         rules = self.rules(room)
@@ -235,11 +329,15 @@ class Moderation:
         Raise RefusedError unless the person is an operator or may make themselves one.
 
         ``is_claiming`` means that the person is giving themselves mode ``+o``. Anyone
-        may do that in a public room that has no operator.
+        outside a team may do that in a public room that has no operator.
         """
         if self.is_operator(person, room):
             return
-        if isinstance(room, PrivateRoom) or self._has_operator(room):
+        if self._is_in_team(room):
+            raise RefusedError(
+                f"you are not an operator of {room.name}; ask one of the team's admins"
+            )
+        if isinstance(room, PrivateRoom) or self._is_restricted(room):
             raise RefusedError(f"you are not an operator of {room.name}")
         if not is_claiming:
             raise RefusedError(
@@ -247,22 +345,24 @@ class Moderation:
                 " give yourself mode +o first"
             )
 
-    def _has_operator(self, room: PublicRoom) -> bool:
+    def _is_restricted(self, room: PublicRoom) -> bool:
         """
-        Return whether a room has an operator. If not, anyone may become one.
+        Return whether only moderators may archive a room, or claim it.
 
-        Outside a team, only an operator who is in the room and reachable counts, since
-        there is no other way to replace one who has gone. In a team, an admin can
-        replace an absent operator.
+        Outside a team, that takes an operator who is in the room and reachable, since
+        there is no other way to replace one who has gone.
         """
         rules = self.rules(room)
-        people = self._state.people
-        if people.roster is not None:
-            return any(people.get(person).role for person in rules.operators)
+        if self._is_in_team(room):
+            return rules.is_restricted
         return any(
             present.reachable and rules.is_operator(present.person)
             for present in self._presence.in_room(room.name)
         )
+
+    def _is_in_team(self, room: Room) -> bool:
+        """Return whether a room is one of a team's public rooms."""
+        return isinstance(room, PublicRoom) and self._state.people.roster is not None
 
     def _is_admin_in(self, person: PersonId, room: Room) -> bool:
         """Return whether a room is public, and the person is an admin of the team."""
@@ -315,7 +415,8 @@ def _validate(body: SendableBody) -> None:
 
 def _check_not_archived(room: Room, rules: RoomRules, body: SendableBody) -> None:
     """Refuse everything in an archived room except restoring and moderating it."""
-    if rules.is_archived and not isinstance(body, Archive | Hide | Kick | ModeChanges):
+    is_moderation = isinstance(body, Action) and not isinstance(body, Invitation)
+    if rules.is_archived and not is_moderation:
         raise RefusedError(f"{room.name} is archived; restore it to send messages")
 
 

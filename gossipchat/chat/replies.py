@@ -35,7 +35,9 @@ class ParentState(StrEnum):
     PRESENT = "present"
     EDITED = "edited"
     DELETED = "deleted"
-    """The parent has been deleted, hidden or voided."""
+    """The parent has been deleted or voided."""
+    HIDDEN = "hidden"
+    """A moderator has hidden the parent."""
     MUTED = "muted"
     """The reader has muted the parent's sender."""
     UNAVAILABLE = "unavailable"
@@ -57,7 +59,7 @@ class ReplyParent(Struct, frozen=True, kw_only=True):
         if self.sender is None:
             return "a message that is not available"
         nick = nick_of(self.sender)
-        if self.state in (ParentState.DELETED, ParentState.MUTED):
+        if self.state in (ParentState.DELETED, ParentState.HIDDEN, ParentState.MUTED):
             return f"a {self.state} message from {nick}"
         text = self.excerpt_text(nick_of)
         line = f"* {nick} {text}" if self.is_emote else f"{nick}: {text}"

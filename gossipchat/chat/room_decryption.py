@@ -6,7 +6,7 @@ These functions change nothing, so the store can call them from its own thread.
 
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges
+from gossipchat.chat.bodies import Archive, Hide, Kick, ModeChanges, Unhide
 from gossipchat.chat.decoding import Senders, build_message, decode_payload
 from gossipchat.chat.encryption import KeyId, MessageCipher, key_id_in
 from gossipchat.chat.entries import EntryKind, MessagePayload
@@ -17,7 +17,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 
-OperatorBody = ModeChanges | Kick | Hide | Archive
+OperatorBody = ModeChanges | Kick | Hide | Unhide | Archive
 """The messages that are void unless their author is, or was, an operator."""
 
 

@@ -6,22 +6,22 @@ rank is a separate last-writer-wins register, decided by the total order of entr
 two sides of a partition therefore merge rule by rule, regardless of the order of
 arrival. Rules refer to people by ID, so they survive a rename.
 
-The sender's node checks permissions before it sends anything (see ``moderation``).
-Rules keep order among people who share a cluster key. They do not restrain anyone who
-runs a modified node.
+Only the changes that count are applied (see ``authority``). A table is never rolled
+back: if a change stops counting, the store derives a new one from those that remain.
+Ordinary messages are checked against the rules only by their sender (see
+``moderation``), so a ban never hides what was written across a partition.
 """
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
 from gossipchat.chat.bodies import (
+    AS_MEMBER,
     Archive,
     Invitation,
     Kick,
-    MessageKind,
     ModeChange,
     ModeChanges,
     RuleChange,
@@ -32,14 +32,6 @@ from gossipchat.chat.message import ChatMessage
 from gossipchat.identity.person import PersonId
 from gossipchat.memory import KIB, MIB, MemoryCap, text_size
 from gossipchat.types import AuthorKey, EntryId, RoomName
-
-RULE_KINDS = (
-    MessageKind.MODE,
-    MessageKind.INVITE,
-    MessageKind.KICK,
-    MessageKind.ARCHIVE,
-)
-"""The kinds of message that change a room's rules."""
 
 FLAG_MODES = tuple("imnst")
 """Invite-only, moderated, no external messages, secret, and topic set by operators."""
@@ -72,7 +64,7 @@ RULE_BYTES = 600
 """Approximate memory for one rule, without its text."""
 
 ROOM_BYTES = 400
-"""Approximate memory for each room in which an author has rules, without its name."""
+"""Approximate memory for each room that has rules, without its name."""
 
 SENDING_MARGIN_BYTES = 256 * KIB
 """Room that must be left for a device to add a rule. Other nodes may already have rules
@@ -80,6 +72,10 @@ that this node lacks, and would then ignore a rule that only just fits here."""
 
 _INVITED = "invited"
 _ARCHIVED = "archived"
+
+# What a team's ordinary members do is kept apart, so it cannot override moderators.
+_INVITED_BY_MEMBER = "invited by a member"
+_ARCHIVED_BY_MEMBER = "archived by a member"
 
 _NO_ENTRY = EntryId(author=AuthorKey(b""), epoch=0, seq=0)
 
@@ -100,12 +96,16 @@ class RuleKey(NamedTuple):
     person: PersonId | None = None
     mask: str = ""
     """The casefolded mask of a list item that does not name a person."""
+    appointment: bytes = b""
+    """In a team, the ID of an operator's appointment."""
 
     @classmethod
     def of(cls, change: ModeChange) -> RuleKey:
         """Return the key of the rule that a mode change sets or unsets."""
         if change.mode in LIST_MODES and change.person is None:
             return cls(name=change.mode, mask=change.value.casefold())
+        if change.mode == "o":
+            return cls(name="o", person=change.person, appointment=change.appointment)
         return cls(name=change.mode, person=change.person)
 
 
@@ -131,6 +131,13 @@ class Register(NamedTuple):
         """The node that made the change."""
         return self.position[1].author
 
+    def replaces(self, known: Register, key: RuleKey) -> bool:
+        """Return whether this change to a rule wins over another one."""
+        if key.appointment and self.is_set != known.is_set:
+            # An appointment that has ended stays ended, whatever the timestamps say.
+            return not self.is_set
+        return known.position <= self.position
+
     def applies_to(self, subject: RuleSubject) -> bool:
         """Return whether this ban or exception matches a person, by ID or by mask."""
         return self.person == subject.id or matches(self.value, subject.mask)
@@ -146,6 +153,7 @@ class RoomRules:
 
     def __init__(self) -> None:
         self._registers: dict[RuleKey, Register] = {}
+        self._appointments: dict[PersonId, set[bytes]] = {}
         self.created_ms: int | None = None
 
     @property
@@ -155,8 +163,30 @@ class RoomRules:
 
     @property
     def is_archived(self) -> bool:
-        """Whether the room has been archived, and so refuses new messages."""
+        """
+        Whether the room has been archived, and so refuses new messages.
+
+        What ordinary members have decided is ignored while the room is restricted. A
+        moderator's mode change therefore confirms the current state, so that
+        restricting a room does not archive or restore it.
+        """
+        if self.needs_archive_confirmation and not self.is_restricted:
+            return self.has(_ARCHIVED_BY_MEMBER)
         return self.has(_ARCHIVED)
+
+    @property
+    def needs_archive_confirmation(self) -> bool:
+        """Whether an ordinary member was the last to archive or restore the room."""
+        by_member = self._registers.get(RuleKey(name=_ARCHIVED_BY_MEMBER))
+        if by_member is None:
+            return False
+        by_moderator = self._registers.get(RuleKey(name=_ARCHIVED))
+        return by_moderator is None or by_moderator.position < by_member.position
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether only moderators may archive this room, if it is in a team."""
+        return self.has("m") or self.has("t") or any(self._appointments.values())
 
     @property
     def flags(self) -> str:
@@ -175,6 +205,8 @@ class RoomRules:
 
     def has(self, mode: str, person: PersonId | None = None) -> bool:
         """Return whether a mode is set for the room, or for the given person."""
+        if mode == "o" and person is not None and self._appointments.get(person):
+            return True
         register = self._registers.get(RuleKey(name=mode, person=person))
         return register is not None and register.is_set
 
@@ -205,9 +237,13 @@ class RoomRules:
         """Return whether a person is an operator of the room."""
         return self.has("o", person)
 
+    def appointments_of(self, person: PersonId) -> list[bytes]:
+        """Return the IDs of a person's current appointments as an operator, sorted."""
+        return sorted(self._appointments.get(person, ()))
+
     def is_invited(self, person: PersonId) -> bool:
         """Return whether a person has been invited."""
-        return self.has(_INVITED, person)
+        return self.has(_INVITED, person) or self.has(_INVITED_BY_MEMBER, person)
 
     def is_overruled(self, change: ModeChange, by: EntryId) -> bool:
         """
@@ -215,6 +251,8 @@ class RoomRules:
 
         ``by`` is the ID of the message that made the change.
         """
+        if change.appointment:
+            return self.has("o", change.person) != change.is_set
         register = self._registers.get(RuleKey.of(change))
         return register is not None and register.position[1] != by
 
@@ -227,11 +265,12 @@ class RoomRules:
         return self.matches_list("b", subject) and not self.matches_list("e", subject)
 
     def _people_with(self, rank: str) -> list[PersonId]:
-        return sorted(
+        people = {
             key.person
             for key, register in self._registers.items()
             if key.name == rank and key.person is not None and register.is_set
-        )
+        }
+        return sorted(people)
 
     # --- Permissions ------------------------------------------------------------------
 
@@ -246,7 +285,7 @@ class RoomRules:
             key: The room key that they gave, if any.
             users: The number of other people in the room.
         """
-        if self.is_operator(subject.id) or self.is_invited(subject.id):
+        if self.is_operator(subject.id) or self.has(_INVITED, subject.id):
             return ""
         if self.is_banned(subject):
             return "b"
@@ -323,33 +362,23 @@ class RoomRules:
         if self.created_ms is None or register.wall_ms < self.created_ms:
             self.created_ms = register.wall_ms
         known = self._registers.get(key)
-        if known is None or known.position <= register.position:
-            self._registers[key] = register
-
-    def forget(self, key: RuleKey) -> None:
-        """Remove a rule, as if it had never been set."""
-        del self._registers[key]
+        if known is not None and not register.replaces(known, key):
+            return
+        self._registers[key] = register
+        if key.appointment and key.person is not None:
+            appointments = self._appointments.setdefault(key.person, set())
+            if register.is_set:
+                appointments.add(key.appointment)
+            else:
+                appointments.discard(key.appointment)
 
 
 NO_RULES = RoomRules()
 
 
-class RoomRule(NamedTuple):
-    """The current value of one rule of one room."""
-
-    room: RoomName
-    key: RuleKey
-    register: Register
-
-    @property
-    def entry(self) -> EntryId:
-        """The ID of the message that set the value."""
-        return self.register.position[1]
-
-
 class Rules:
     """
-    The current rules of all rooms, derived from the messages on this node's disk.
+    The current rules of all rooms, derived from the changes that count.
 
     They all stay in memory, because every message and every join is checked against
     them. A rule is never evicted, since that could lift a ban. If an author floods the
@@ -361,17 +390,9 @@ class Rules:
 
     def __init__(self, known: Iterable[ChatMessage] = ()) -> None:
         self._rooms: dict[RoomName, RoomRules] = {}
-        self._counts: dict[AuthorKey, Counter[RoomName]] = {}
-        """The number of rules that each author has in each room."""
         self.memory = MemoryCap[AuthorKey]("room_rules", MAX_RULE_BYTES)
         for message in known:
             self.add(message)
-
-    def __iter__(self) -> Iterator[RoomRule]:
-        """Iterate over the rules of all rooms."""
-        for room, rules in self._rooms.items():
-            for key, register in rules.registers.items():
-                yield RoomRule(room=room, key=key, register=register)
 
     def for_room(self, room: RoomName) -> RoomRules:
         """Return the current rules of a room."""
@@ -392,30 +413,6 @@ class Rules:
         free = self.memory.limit - self.memory.used
         return self.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
 
-    def replace(self, room: RoomName, rules: Iterable[RoomRule]) -> None:
-        """Replace all of a room's rules."""
-        for key in list(self.for_room(room).registers):
-            self._remove(room, key)
-        for rule in rules:
-            self.put(rule)
-
-    def forget(
-        self, author: AuthorKey, is_hidden: Callable[[EntryId], bool]
-    ) -> set[RoomName]:
-        """
-        Remove the room rules that were set by a removed device's invalid entries.
-
-        Returns the names of the affected rooms.
-        """
-        rooms = set()
-        for room in list(self._counts.get(author, ())):
-            for key, register in list(self._rooms[room].registers.items()):
-                _, entry = register.position
-                if entry.author == author and is_hidden(entry):
-                    self._remove(room, key)
-                    rooms.add(room)
-        return rooms
-
     def add(self, message: ChatMessage) -> None:
         """Apply a persisted message. Messages that are not about rules are ignored."""
         room = message.conversation
@@ -430,48 +427,24 @@ class Rules:
                 sender=message.sender,
                 wall_ms=message.wall_ms,
             )
-            self.put(
-                RoomRule(room=room.name, key=RuleKey.of(change), register=register)
-            )
+            self._put(room.name, RuleKey.of(change), register)
 
-    def put(self, rule: RoomRule) -> None:
+    def _put(self, room: RoomName, key: RuleKey, register: Register) -> None:
         """Set a rule, unless it has a later change or there is no room for it."""
-        room, key, register = rule
         rules = self._rooms.get(room) or RoomRules()
         previous = rules.registers.get(key)
-        if previous is None or previous.position <= register.position:
-            growth = _size_of(key, register)
-            if previous is not None:
-                growth -= _size_of(key, previous)
-            if not self.memory.admits_from(register.author, growth):
+        if previous is None or register.replaces(previous, key):
+            size = _size_of(key, register)
+            if room not in self._rooms:
+                size += ROOM_BYTES + text_size(room)
+            freed = 0 if previous is None else _size_of(key, previous)
+            if not self.memory.admits_from(register.author, size - freed):
                 return
             if previous is not None:
-                self._charge(room, key, previous, count=-1)
-            self._charge(room, key, register, count=1)
+                self.memory.grow(previous.author, -freed)
+            self.memory.grow(register.author, size)
         rules.write(key, register)
         self._rooms[room] = rules
-
-    def _remove(self, room: RoomName, key: RuleKey) -> None:
-        rules = self._rooms[room]
-        self._charge(room, key, rules.registers[key], count=-1)
-        rules.forget(key)
-        if not rules.registers:
-            del self._rooms[room]
-
-    def _charge(
-        self, room: RoomName, key: RuleKey, register: Register, *, count: int
-    ) -> None:
-        """Add a rule to its author's totals, or subtract it if ``count`` is -1."""
-        author = register.author
-        counts = self._counts.setdefault(author, Counter())
-        rooms_before = len(counts)
-        counts[room] += count
-        if not counts[room]:
-            del counts[room]
-        if not counts:
-            del self._counts[author]
-        room_bytes = (len(counts) - rooms_before) * (ROOM_BYTES + text_size(room))
-        self.memory.grow(author, count * _size_of(key, register) + room_bytes)
 
 
 def is_well_formed(change: ModeChange) -> bool:
@@ -499,23 +472,31 @@ def is_well_formed(change: ModeChange) -> bool:
 
 def _size_of(key: RuleKey, register: Register) -> int:
     texts = (key.mask, register.value, register.person or "")
-    return RULE_BYTES + sum(map(text_size, texts))
+    size = RULE_BYTES + sum(map(text_size, texts))
+    # An appointment is also in a set of its own.
+    return 2 * size if key.appointment else size
 
 
 def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
     """Yield one ``ModeChange`` for each rule that a message sets or unsets."""
+    is_by_member = body.authority == AS_MEMBER
     match body:
         case ModeChanges():
             yield from filter(is_well_formed, body.changes)
+            if body.is_archived is not None:
+                yield ModeChange(mode=_ARCHIVED, is_set=body.is_archived)
         case Archive():
-            yield ModeChange(mode=_ARCHIVED, is_set=body.is_archived)
+            name = _ARCHIVED_BY_MEMBER if is_by_member else _ARCHIVED
+            yield ModeChange(mode=name, is_set=body.is_archived)
         case _ if isinstance(room, PrivateRoom):
             pass  # Access to a private room depends only on its member list.
         case Invitation():
-            yield ModeChange(mode=_INVITED, is_set=True, person=body.person)
+            name = _INVITED_BY_MEMBER if is_by_member else _INVITED
+            yield ModeChange(mode=name, is_set=True, person=body.person)
         case Kick():
             # A kick cancels any earlier invitation.
-            yield ModeChange(mode=_INVITED, is_set=False, person=body.person)
+            for name in (_INVITED, _INVITED_BY_MEMBER):
+                yield ModeChange(mode=name, is_set=False, person=body.person)
 
 
 def _initial_register(change: ModeChange, hlc: int) -> Register:

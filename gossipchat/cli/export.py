@@ -125,6 +125,9 @@ def _message_html(message: schema.Message) -> str:
     if message.name:
         header += f" {_note(message.name)}"
     header += f" {time}"
+    if message.hidden_by:
+        note = _note(f"Hidden by a moderator ({message.hidden_by})")
+        return f"{header}<div>{note}</div>"
     if message.redacted:
         return f"{header}<div>{_note('This message was deleted.')}</div>"
 

@@ -59,6 +59,8 @@ SECTIONS: dict[str, list[click.Command]] = {
         rooms.mode,
         rooms.invite_to,
         rooms.kick,
+        sending.hide,
+        sending.unhide,
         rooms.archive,
         rooms.unarchive,
     ],

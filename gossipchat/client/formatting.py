@@ -94,6 +94,7 @@ _TEMPLATES = {
     MessageKind.REACT: "-- {nick} reacted: {text}",
     MessageKind.REDACT: "-- {nick} deleted a message",
     MessageKind.HIDE: "-- {nick} hid a message",
+    MessageKind.UNHIDE: "-- {nick} unhid a message",
 }
 """The IRC-style format of each kind of message that has no ``summary``."""
 
@@ -137,13 +138,22 @@ def format_quote(quote: schema.QuoteInfo) -> str:
     return f"      ┌ in reply to {escape_controls(quote.text)}"
 
 
+def format_placeholder(message: schema.Message) -> str:
+    """Format the line that takes the place of a deleted or hidden message."""
+    nick = escape_invisible(message.nick)
+    if message.hidden_by:
+        moderator = escape_invisible(message.hidden_by)
+        return f"-- a message from {nick} was hidden by a moderator ({moderator})"
+    return f"-- a message from {nick} was deleted"
+
+
 def _format_body(message: schema.Message) -> str | None:
     nick = escape_invisible(message.nick)
     if message.summary:
         return f"-- {_format_text(message.summary)}"
     if message.redacted:
         is_amendment = message.target is not None
-        return None if is_amendment else f"-- a message from {nick} was deleted"
+        return None if is_amendment else format_placeholder(message)
     template = _TEMPLATES.get(message.kind)
     lines = lay_out(displayed_spans(message))
     text = "\n".join("".join(map(_mark_fragment, line)) for line in lines)

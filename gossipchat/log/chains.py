@@ -13,6 +13,7 @@ from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct
 
+from gossipchat.errors import RefusedError
 from gossipchat.log.feed import REGISTERS, Feed, Root
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.types import AuthorKey, EntryId, FeedId
@@ -36,6 +37,10 @@ class CutoffTip(Struct, frozen=True, array_like=True, order=True):
 
 TipsByDevice = Mapping[AuthorKey, Sequence[CutoffTip]]
 """The cutoff tips of some devices, with each device's most important tips first."""
+
+MAX_APPOINTMENT_TIPS = 800
+"""Maximum number of cutoff tips that end an appointment, so that they fit in one log
+entry. A person needs one for each feed, which is usually one for each device."""
 
 
 class Anchor(NamedTuple):
@@ -94,6 +99,22 @@ def cutoff_tips(feeds: Iterable[Feed]) -> list[CutoffTip]:
         if feed.floor and feed.floor_tip and not feed.holds(feed.floor + 1):
             sizes[CutoffTip(epoch=epoch, seq=feed.floor, hash=feed.floor_tip)] = 0
     return sorted(sizes, key=lambda tip: (-sizes[tip], tip))
+
+
+def appointment_cutoffs(tips: TipsByDevice) -> dict[AuthorKey, tuple[CutoffTip, ...]]:
+    """
+    Return the cutoffs to record when an admin is demoted or an operator is dismissed.
+
+    Raises:
+        RefusedError: There are more than ``MAX_APPOINTMENT_TIPS``.
+    """
+    cutoffs = {device: tuple(listed) for device, listed in tips.items() if listed}
+    if sum(map(len, cutoffs.values())) > MAX_APPOINTMENT_TIPS:
+        raise RefusedError(
+            "this person's devices have more separate logs than the change can record;"
+            " remove the person from the team instead"
+        )
+    return cutoffs
 
 
 def anchors_by_feed(

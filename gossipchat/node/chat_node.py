@@ -255,6 +255,7 @@ class ChatNode(RunningMember):
     def _handle_chat_event(self, event: object) -> None:
         if isinstance(event, RosterChanged) and self.team_admin is not None:
             self.team_admin.roster_changed()
+            self._refreshes.mark_all_changed()  # Admins moderate every public room.
         elif isinstance(event, events.PrivateRoomChanged):
             self._refreshes.mark_changed(PrivateRoom(event.room))
             if self._shared_preferences is not None:
@@ -265,6 +266,9 @@ class ChatNode(RunningMember):
             return
         elif isinstance(event, events.MessagesHidden):
             self._messages_hidden(event.messages)
+        elif isinstance(event, events.RulesReloaded):
+            self._refreshes.mark_all_changed()
+            return
 
         watchers = self._watching.get(type(event))
         if watchers is not None:

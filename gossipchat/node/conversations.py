@@ -88,6 +88,8 @@ class ConversationState(Struct, frozen=True, kw_only=True):
     is_muted: bool = False
     notify: NotifyLevel = NotifyLevel.MENTIONS
     is_archived: bool = False
+    is_moderator: bool = False
+    """Whether the person may hide messages here, and change the room's rules."""
     is_gone: bool = False
     """True only in the update that removes the conversation from the list."""
     unread: int = 0
@@ -263,10 +265,11 @@ class ConversationList:
         conversation = counted.summary.conversation
         bookmark = self._preferences.bookmark(conversation)
         is_muted = self.is_muted(conversation)
-        is_archived = (
-            not isinstance(conversation, DirectConversation)
-            and self._rooms.rules(conversation).is_archived
-        )
+        is_archived = False
+        is_moderator = False
+        if not isinstance(conversation, DirectConversation):
+            is_archived = self._rooms.rules(conversation).is_archived
+            is_moderator = self._rooms.is_operator(self._access.person, conversation)
         unread = counted.unread
         if is_muted or is_archived:
             unread = replace(unread, messages=(), mentions=())
@@ -280,6 +283,7 @@ class ConversationList:
             is_muted=is_muted,
             notify=bookmark.notify or NotifyLevel.MENTIONS,
             is_archived=is_archived,
+            is_moderator=is_moderator,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
             read_marker=unread.query.read_marker,

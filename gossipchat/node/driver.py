@@ -320,6 +320,7 @@ class Driver:
             chat.Persist: self._persist,
             chat.Reveal: self._reveal,
             chat.ApplyRemoval: self._apply_removal,
+            chat.JudgeActions: self._judge_actions,
             chat.Reread: self._reread,
             chat.FindRoomKeys: self._find_room_keys,
             chat.FindUnsharedKeys: self._find_unshared_keys,
@@ -494,6 +495,10 @@ class Driver:
     def _apply_removal(self, request: chat.ApplyRemoval) -> None:
         failed = chat.RemovalApplied(failed=True)
         self._store.apply_removal(request, partial(self._feed_result, on_error=failed))
+
+    def _judge_actions(self, request: chat.JudgeActions) -> None:
+        failed = chat.ActionsJudged(failed=True)
+        self._store.judge_actions(request, partial(self._feed_result, on_error=failed))
 
     def _reread(self, request: chat.Reread) -> None:
         failed = chat.RereadDone(messages=(), failed=True)

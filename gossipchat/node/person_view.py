@@ -21,6 +21,8 @@ from gossipchat.chat.bodies import (
     Redaction,
     Say,
     SendableBody,
+    TagsOnly,
+    Unhide,
     Written,
     attachment_of,
 )
@@ -198,10 +200,10 @@ class PersonView:
             fails with ``RateLimitError`` if the person is sending too fast.
         """
         if isinstance(body, Amendment):
-            # Only edit, react and delete check that the person may amend the target.
+            # The methods for these check that the person may amend the target.
             raise UsageError(
                 f"a '{body.kind}' message cannot be sent directly;"
-                " use edit(), react() or delete()"
+                " use edit(), react(), delete() or hide()"
             )
         if isinstance(body, Written) and body.reply_to is not None:
             raise UsageError("send() does not accept a reply; use reply() instead")
@@ -313,32 +315,50 @@ class PersonView:
 
     @deferred
     async def delete(
-        self,
-        target: EntryId,
-        token: str | None = None,
-        tags: str = "",
-        reason: str = "",
+        self, target: EntryId, token: str | None = None, tags: str = ""
     ) -> EntryId:
-        """
-        Delete one of the person's messages, which erases it on every node.
+        """Delete one of the person's messages, which erases it on every node."""
 
-        A room's operator can also pass someone else's message. That message is only
-        hidden, and the reason is sent along.
-        """
-
-        def build(message: ChatMessage) -> Redaction | Hide:
+        def build(message: ChatMessage) -> Redaction:
             if not isinstance(message.body, Deletable):
                 raise _wrong_kind("delete", message)
             if message.sender == self.id:
                 return Redaction(
                     target=_reference_to(message), target_kind=message.kind
                 )
-            room = message.conversation
-            if isinstance(room, Room) and self._rooms.is_operator(self.id, room):
-                return Hide(target=_reference_to(message), reason=reason)
-            raise self._not_own("delete", message)
+            refusal = self._not_own("delete", message)
+            if isinstance(message.conversation, Room):
+                raise RefusedError(f"{refusal}, but a moderator can use `hide` on it")
+            raise refusal
 
-        return await self._amend(target, build, token, tags)
+        # Hiding erases nothing, so the sender must still be able to delete the message.
+        return await self._amend(target, build, token, tags, allow_hidden=True)
+
+    @deferred
+    async def hide(
+        self, target: EntryId, token: str | None = None, reason: str = ""
+    ) -> EntryId:
+        """Hide a message in a room, as a moderator. Nothing is erased."""
+
+        def build(message: ChatMessage) -> Hide:
+            if not isinstance(message.body, Written | TagsOnly):
+                raise _wrong_kind("hide", message)
+            return Hide(target=_reference_to(message), reason=reason)
+
+        return await self._amend(target, build, token, tags="")
+
+    @deferred
+    async def unhide(self, target: EntryId, token: str | None = None) -> EntryId:
+        """Show a hidden message again, as a moderator."""
+        if token and (earlier := await self._messages.find_by_token(self.id, token)):
+            return earlier
+
+        def build(message: ChatMessage) -> Unhide:
+            if message.hidden_by is None:
+                raise RefusedError(f"message {target} is not hidden")
+            return Unhide(target=_reference_to(message))
+
+        return await self._amend(target, build, token, tags="", allow_hidden=True)
 
     async def _amend(
         self,
@@ -346,21 +366,19 @@ class PersonView:
         build: Callable[[ChatMessage], Amendment],
         token: str | None,
         tags: str,
+        *,
+        allow_hidden: bool = False,
     ) -> EntryId:
         # Every node enforces the same rules again when it reads the message.
         message = await self._require_message(target)
-        if not message.redacted:
+        is_hidden = message.hidden_by is not None
+        if not message.redacted or (is_hidden and allow_hidden):
             return await self._send_amendment(message, build(message), token, tags)
-        if message.is_hidden and message.sender == self.id:
-            # Hiding erases nothing, so the sender must still be able to delete the
-            # message.
-            body = build(message)
-            if isinstance(body, Redaction):
-                return await self._send_amendment(message, body, token, tags)
-        # This may be a retry of the request that deleted the message.
+        # This may be a retry of the request that deleted or hid the message.
         if token and (earlier := await self._messages.find_by_token(self.id, token)):
             return earlier
-        raise RefusedError(f"message {target} has been deleted")
+        state = "hidden by a moderator" if is_hidden else "deleted"
+        raise RefusedError(f"message {target} has been {state}")
 
     async def _send_amendment(
         self, target: ChatMessage, body: Amendment, token: str | None, tags: str
@@ -671,9 +689,14 @@ class PersonView:
         return self._rooms.rules(room)
 
     def is_operator(self, room: Room) -> bool:
-        """Return whether the person is an operator of a room."""
+        """Return whether the person may moderate a room."""
         self._access.require(room)
         return self._rooms.is_operator(self.id, room)
+
+    def may_appoint(self, room: Room) -> bool:
+        """Return whether the person may make someone the operator of a public room."""
+        self._access.require(room)
+        return self._rooms.may_appoint(self.id, room)
 
     def parse_modes(self, room: Room, text: str) -> ModeChanges:
         """Parse an IRC mode change such as ``+mo bert`` into a body for ``send``."""

@@ -94,6 +94,10 @@ class RoomService:
         """Return whether a person has the powers of an operator in a room."""
         return self._member.peer.chat.moderation.is_operator(person, room)
 
+    def may_appoint(self, person: PersonId, room: Room) -> bool:
+        """Return whether a person may make someone the operator of a public room."""
+        return self._member.peer.chat.moderation.may_appoint(person, room)
+
     def invitations(self, person: PersonId) -> list[PublicRoom]:
         """Return the public rooms to which a person has been invited."""
         return self._member.peer.chat.rules.invitations(person)

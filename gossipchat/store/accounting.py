@@ -47,7 +47,7 @@ PERMANENT_TABLES = {
     "revocations": f"{ROW_BYTES}",
     "room_senders": f"{ROW_BYTES}",
     "shared_room_keys": f"{2 * ROW_BYTES}",
-    "old_rules": f"{ROW_BYTES} + length({{row}}.body)",
+    "actions": f"{{row}}.is_rule * ({2 * ROW_BYTES} + length({{row}}.message))",
     "people": f"{8 * ROW_BYTES}",  # A rename can grow a record to this size.
 }
 """The tables whose rows outlive their batches, with an SQL expression for the size of a

@@ -44,16 +44,22 @@ def has_other_entry(
     return batch is not None and batch.prev != change.part.prev
 
 
-def move_entries(
-    database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
-) -> int:
-    """Move a range of entries to another feed, and return the number of batches."""
-    names = {"old": old_row, "new": new_row, "first": part.first, "last": part.last}
+def last_to_move(database: sqlite3.Connection, old_row: int, part: Segment) -> int:
+    """Return the last entry that ``move_entries`` will move."""
     # The range can end in a clone's batch that was never written, because we had just
     # written a longer one in its place. Our batch stays, with all of its entries.
     final = _find_batch(database, old_row, part.last)
     if final is not None and final.last > part.last:
-        names["last"] = final.first - 1
+        return final.first - 1
+    return part.last
+
+
+def move_entries(
+    database: sqlite3.Connection, old_row: int, new_row: int, part: Segment
+) -> int:
+    """Move a range of entries to another feed, and return the number of batches."""
+    last = last_to_move(database, old_row, part)
+    names = {"old": old_row, "new": new_row, "first": part.first, "last": last}
     moved = database.execute(
         "UPDATE OR IGNORE runs SET feed = :new"
         " WHERE feed = :old AND first BETWEEN :first AND :last",

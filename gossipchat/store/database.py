@@ -60,9 +60,6 @@ _MARK_SHARD_STALE = f"""
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the tip of the previous batch."""
 
-IS_RULE_CHANGE = "kind IN ('mode', 'invite', 'kick', 'archive')"
-"""An SQL condition on ``entries`` for the messages that change a room's rules."""
-
 IS_SEARCHED = "kind IN ('say', 'emote', 'notice', 'topic', 'edit') AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
@@ -230,7 +227,6 @@ SCHEMA = f"""
     CREATE INDEX entries_by_order ON entries (conversation, hlc);
     CREATE INDEX entries_by_time ON entries (conversation, wall);
     CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
-    CREATE INDEX rules ON entries (conversation, hlc) WHERE {IS_RULE_CHANGE};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
@@ -287,21 +283,34 @@ SCHEMA = f"""
     ) STRICT;
     CREATE INDEX loaded_people ON people (is_loaded) WHERE is_loaded;
 
-    -- Changes to room rules whose entries have been deleted by retention. In a table
-    -- without row IDs, each row over 1 kB would take up a whole overflow page.
-    CREATE TABLE old_rules (
+    -- Rule changes and the hiding of messages, whether they count or not. See actions.
+    CREATE TABLE actions (
+        id INTEGER PRIMARY KEY,
         author BLOB NOT NULL,
         epoch INTEGER NOT NULL,
         seq INTEGER NOT NULL,
-        hlc INTEGER NOT NULL,
-        wall INTEGER NOT NULL,
         room TEXT NOT NULL,
-        sender TEXT NOT NULL,
-        body BLOB NOT NULL,
-        is_hidden INTEGER NOT NULL DEFAULT 0,  -- by the removal of its device
-        PRIMARY KEY (author, epoch, seq)
+        authority BLOB,  -- the grant or appointment that it names
+        is_rule INTEGER NOT NULL,
+        changes_operators INTEGER NOT NULL,
+        verdict INTEGER NOT NULL,  -- see authority.Verdict
+        message BLOB NOT NULL,  -- as MessagePack
+        UNIQUE (author, epoch, seq)
     ) STRICT;
-    CREATE INDEX old_rules_by_room ON old_rules (room);
+    CREATE INDEX actions_by_authority ON actions (authority) WHERE authority NOT NULL;
+    CREATE INDEX rules ON actions (id) WHERE is_rule AND verdict;
+    CREATE INDEX appointments ON actions (room) WHERE changes_operators AND verdict;
+    CREATE INDEX unproven ON actions (author) WHERE verdict = 2;
+    CREATE TABLE due_actions (id INTEGER PRIMARY KEY) STRICT;
+    CREATE TRIGGER action_deleted AFTER DELETE ON actions BEGIN
+        DELETE FROM due_actions WHERE id = old.id;
+    END;
+    CREATE TRIGGER actions_expired AFTER DELETE ON runs BEGIN
+        DELETE FROM actions
+        WHERE (author, epoch) = (SELECT author, epoch FROM feeds WHERE id = old.feed)
+            AND seq BETWEEN old.first AND old.last
+            AND NOT (is_rule AND (verdict OR id IN due_actions));
+    END;
 
     -- Membership changes and keys of private rooms, which outlive their batches.
     CREATE TABLE room_records (
@@ -493,6 +502,8 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``salvage``: the name of an old database file that is still being salvaged.
     - ``unerased``: set while deleted text may still be present in the files.
     - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
+    - ``admins``: a hash of the team's admins that the actions were judged with.
+    - ``stale_rules``: set when a rule change is retracted, until chat has new rules.
     - ``probe``: random bytes that are written to force a sync, or to test a disk
       that has failed.
     """

@@ -51,6 +51,12 @@ A device that is in many rooms of a large team writes a few thousand in a year."
 _NAME_HEADER_END = msgpack.encode([EntryKind.PERSON, None, None, None])[1:]
 """The last bytes of a name statement's header. Few other batches contain them."""
 
+_IS_ACTION = """EXISTS (
+    SELECT 1 FROM actions
+    WHERE author = feeds.author AND epoch = feeds.epoch AND seq = entries.seq
+)"""
+"""An SQL condition on ``SELECT_MESSAGES`` for the rows that ``actions`` looks after."""
+
 _ALL_ENTRIES = span(1, MAX_SEQ)
 
 
@@ -122,7 +128,8 @@ class HidingStep:
     def _move_out(self, feed_row: int, first: int, last: int) -> None:
         execute = self._database.execute
         cursor = execute(
-            f"{SELECT_MESSAGES} WHERE feed = ? AND seq BETWEEN ? AND ? ORDER BY seq",
+            f"{SELECT_MESSAGES} WHERE feed = ? AND seq BETWEEN ? AND ?"
+            f" AND NOT {_IS_ACTION} ORDER BY seq",
             (feed_row, first, last),
         )
         numbers = []

@@ -31,6 +31,7 @@ from gossipchat.chat.bodies import (
     Redaction,
     TagsOnly,
     Topic,
+    Unhide,
     Written,
 )
 from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
@@ -131,7 +132,7 @@ _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
 
 _AMENDMENT_QUERIES = [
     ("kind = 'react' ORDER BY n", MAX_LOADED_REACTIONS),
-    ("kind = 'hide'", 1),
+    (f"kind IN ('hide', 'unhide') {NEWEST_FIRST}", 1),
     ("kind = 'redact' AND sender = :sender", 1),
     (f"kind = 'edit' AND sender = :sender {NEWEST_FIRST}", 1),
 ]
@@ -701,11 +702,11 @@ class Reader:
     # --- Amendments: edits, redactions and reactions ----------------------------------
     #
     # Amendments can arrive in any order, so they are applied when a message is read.
-    # Only the person who sent a message can edit or redact it, and the room's operators
-    # can hide it. An amendment counts only in its target's conversation. The last edit
-    # in display order wins, and a redaction is permanent. An edit is also a message, so
-    # it takes the latest text when it is superseded, and loses its text when its target
-    # is redacted.
+    # Only the person who sent a message can edit or redact it, and moderators can hide
+    # it. An amendment counts only in its target's conversation. The last edit in
+    # display order wins, as does the last decision to hide or unhide, and a redaction
+    # is permanent. An edit is also a message, so it takes the latest text when it is
+    # superseded, and loses its text when its target is redacted or hidden.
 
     def apply_amendments(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Return the current state of messages, including the parents of replies."""
@@ -888,11 +889,13 @@ def _amend(
         return message
 
     its_amendments = in_display_order(amendments[message.id])
-    if isinstance(message.body, Deletable) and _has_removal(its_amendments):
-        is_deleted = any(isinstance(each.body, Redaction) for each in its_amendments)
-        return replace(
-            _without_content(message), redacted=True, is_hidden=not is_deleted
-        )
+    if isinstance(message.body, Deletable):
+        if _is_deleted(its_amendments):
+            return replace(_without_content(message), redacted=True)
+        if moderator := _hidden_by(its_amendments):
+            return replace(
+                _without_content(message), redacted=True, hidden_by=moderator
+            )
     edit = _latest_edit(message, its_amendments)
     if edit is not None and isinstance(message.body, Written):
         message = _with_text_of(message, edit)
@@ -906,7 +909,7 @@ def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> Chat
 
     If that message has been deleted or hidden, the edit's content is removed.
     """
-    if _has_removal(target_amendments):
+    if _is_deleted(target_amendments) or _hidden_by(target_amendments):
         return replace(_without_content(edit), redacted=True)
     latest = _latest_edit(edit, in_display_order(target_amendments))
     if latest is None or latest.text == edit.text:
@@ -914,8 +917,16 @@ def _amend_edit(edit: ChatMessage, target_amendments: list[ChatMessage]) -> Chat
     return _with_text_of(edit, latest)
 
 
-def _has_removal(amendments: Iterable[ChatMessage]) -> bool:
-    return any(isinstance(each.body, Redaction | Hide) for each in amendments)
+def _is_deleted(amendments: Iterable[ChatMessage]) -> bool:
+    return any(isinstance(each.body, Redaction) for each in amendments)
+
+
+def _hidden_by(amendments: Iterable[ChatMessage]) -> PersonId | None:
+    """Return the moderator who has hidden a message, unless it was unhidden later."""
+    for amendment in reversed(in_display_order(amendments)):
+        if isinstance(amendment.body, Hide | Unhide):
+            return amendment.sender if isinstance(amendment.body, Hide) else None
+    return None
 
 
 def _latest_edit(

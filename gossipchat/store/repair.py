@@ -21,12 +21,15 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
+from gossipchat.chat.entries import try_decode
 from gossipchat.chat.events import RoomRecord
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.private_rooms import RECORD_KINDS
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.platforms import move_file
 from gossipchat.store import tables
+from gossipchat.store.actions import ACTION_COLUMNS
 from gossipchat.store.database import (
     FILE_SUFFIXES,
     connect,
@@ -144,7 +147,9 @@ def move_aside(path: Path, wall_ms: int) -> Path:
         for rule in rules:
             with suppress(sqlite3.IntegrityError):
                 new.execute(
-                    f"INSERT INTO old_rules VALUES ({', '.join('?' * 9)})", rule
+                    f"INSERT INTO actions ({ACTION_COLUMNS})"
+                    f" VALUES ({', '.join('?' * len(rule))})",
+                    rule,
                 )
         for author, keys in deletions.items():
             write_deletions(new, author, keys)
@@ -221,12 +226,16 @@ def _recover_old_rules(old: sqlite3.Connection) -> list[tables.Row]:
     """
     rules: list[tables.Row] = []
     with suppress(Exception):
-        rules.extend(
-            old.execute(
-                "SELECT author, epoch, seq, hlc, wall, room, sender, body, is_hidden"
-                " FROM old_rules WHERE length(author) = 32 AND seq > 0"
-            )
+        rows = old.execute(
+            f"""
+            SELECT {ACTION_COLUMNS} FROM actions
+            WHERE is_rule AND verdict IN (1, 2) AND NOT EXISTS (
+                SELECT 1 FROM feeds WHERE author = actions.author
+                AND epoch = actions.epoch AND floor < seq
+            ) ORDER BY id
+            """
         )
+        rules.extend(row for row in rows if try_decode(row[-1], ChatMessage))
     return rules
 
 

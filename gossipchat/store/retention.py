@@ -30,7 +30,6 @@ from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.database import to_unsigned
 from gossipchat.store.retention_clock import RetentionClock
-from gossipchat.store.rules import keep_rules
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_DELETIONS_PER_STEP = 256
@@ -206,7 +205,6 @@ class Retention:
         """Delete a feed's batches up to ``newest``, and all rows derived from them."""
         execute = self._database.execute
         parameters = {"feed": feed_row, "last": newest.last, "tip": newest.tip}
-        keep_rules(self._database, feed_row, newest.last)
         below_floor = "WHERE feed = :feed AND seq <= :last"
         (conversations,) = execute(
             "SELECT json_group_array(DISTINCT conversation)"

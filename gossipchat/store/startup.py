@@ -18,6 +18,7 @@ from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.accounting import read_received
+from gossipchat.store.actions import has_due_actions, read_rules
 from gossipchat.store.database import (
     fetch_value,
     get_mark,
@@ -35,7 +36,6 @@ from gossipchat.store.room_records import (
     read_rooms_checked,
     read_summaries,
 )
-from gossipchat.store.rules import read_rules
 from gossipchat.types import AuthorKey, FeedId
 
 ARRIVAL_NUMBER_JUMP = 1_000_000
@@ -108,6 +108,7 @@ def read_state(
         has_due_messages=tables.has_due_withheld(database),
         has_held_replies=has_held_replies(database),
         rules=read_rules(database),
+        has_due_actions=has_due_actions(database),
         private_rooms=read_summaries(database),
         room_source=RoomRecords(database),
         rooms_checked=read_rooms_checked(database),

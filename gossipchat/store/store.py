@@ -414,6 +414,12 @@ class Store:
         """
         self._queue_write(lambda: self._tables.apply_removal(request), done)
 
+    def judge_actions(
+        self, request: events.JudgeActions, done: Callback[events.ActionsJudged]
+    ) -> None:
+        """Show or retract the next few actions whose verdicts may have changed."""
+        self._queue_write(lambda: self._tables.judge_actions(request), done)
+
     def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
         """
         Decode stored private-room messages again with the current room keys.

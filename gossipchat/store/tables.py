@@ -20,7 +20,9 @@ from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
 
 from gossipchat.chat import events
-from gossipchat.chat.conversation import Conversation, PrivateRoom
+from gossipchat.chat.authority import is_action
+from gossipchat.chat.bodies import MessageKind, Void
+from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.deletions import erased_arrivals
 from gossipchat.chat.entries import try_decode
 from gossipchat.chat.events import (
@@ -30,7 +32,6 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.rules import RULE_KINDS, RoomRule
 from gossipchat.chat.spans import Spans, plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
@@ -45,7 +46,8 @@ from gossipchat.store.accounting import (
     Charge,
     charge_batches,
 )
-from gossipchat.store.branches import has_other_entry, move_entries
+from gossipchat.store.actions import ActionTable, has_due_actions
+from gossipchat.store.branches import has_other_entry, last_to_move, move_entries
 from gossipchat.store.database import (
     IS_DUE,
     fetch_value,
@@ -75,7 +77,6 @@ from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
 )
-from gossipchat.store.rules import hide_old_rules, read_rules
 from gossipchat.store.search import split_words
 from gossipchat.types import AuthorKey, FeedId, Reference
 
@@ -175,6 +176,7 @@ class LogTables:
         self.room_keys = RoomKeyTables(database)
         self._shared = SharedItemTables(database)
         self._held = HeldReplies(database)
+        self._actions = ActionTable(database)
         self._local_author = local_author
         self._committed_next_n = next_n
         self._committed_written_bytes = 0
@@ -208,7 +210,8 @@ class LogTables:
         Store batches together with their messages.
 
         Every entry takes an arrival number. If a batch is already stored, its numbers
-        are left unused. So is the number of a reply that has to wait for its parent.
+        are left unused. So is the number of a reply that has to wait for its parent,
+        and that of a remote action, which has to be judged.
 
         Raises:
             StoreError: A different batch is stored at the same position, or a local
@@ -253,6 +256,7 @@ class LogTables:
                     _Arrival(offset + message.id.seq, feed.id, message)
                     for message in stored.messages
                     if not message.is_withheld
+                    and (request.is_local or not is_action(message))
                 ]
             self.next_n += batch.count
 
@@ -280,11 +284,25 @@ class LogTables:
             erased=erased_arrivals(batches, first_n),
             has_new_keys=has_new_keys,
             has_due_room_messages=has_due_room_messages,
+            has_due_actions=self._add_actions(new_batches, is_local=request.is_local),
             changed_rooms=changed_rooms,
             held=held,
             late=late,
             has_due_replies=has_due_replies,
         )
+
+    def _add_actions(self, batches: Sequence[NewBatch], *, is_local: bool) -> bool:
+        """Store the actions in new batches, and return whether any action is due."""
+        actions = [
+            replace(message, id=stored.batch.feed.entry(message.id.seq))
+            for stored, _ in batches
+            for message in filter(is_action, stored.messages)
+        ]
+        for action in actions:
+            self.written_bytes += self._actions.add(action, is_local=is_local)
+        self.written_bytes += WAL_BYTES_PER_ROW * len(actions)
+        authors = {stored.batch.feed.author for stored, _ in batches}
+        return self._actions.retry_unproven(authors) or bool(actions)
 
     def erase_queued(self) -> None:
         """Erase deleted messages from a few of the batches that ``put`` left queued."""
@@ -398,7 +416,7 @@ class LogTables:
         for file_row in file_record_rows(batch, self.next_n):
             yield "file_records", file_row
         for message in stored.messages:
-            if message.is_withheld:
+            if message.is_withheld and not is_action(message):
                 encoded = msgpack.encode(replace(message, is_withheld=False))
                 yield "future", (feed.id, message.id.seq, False, encoded, None)
 
@@ -505,27 +523,21 @@ class LogTables:
         A key that arrives late can make an encrypted message readable, and a removal
         can invalidate one. A message that is new, or whose kind changes, gets a new
         arrival number.
-
-        Returns:
-            The changed messages, and all rule changes of each room in which a rule
-            change was invalidated.
         """
         step = self.room_keys.reread(request)
         changed: list[tuple[int, ChatMessage]] = []
-        rooms: dict[PrivateRoom, None] = {}
         for feed_row, message in step.messages:
             previous_kind = self._stored_kind(feed_row, message)
             if previous_kind == message.kind:
                 continue
+            if is_action(message):
+                self._actions.add(message, is_local=False)
+                continue
+            if isinstance(message.body, Void):
+                self._actions.forget(message.id)
             if previous_kind is None and self._update_if_withheld(feed_row, message):
                 continue
-            room = message.conversation
-            if previous_kind in RULE_KINDS and isinstance(room, PrivateRoom):
-                rooms[room] = None
-            self.database.execute(
-                "DELETE FROM entries WHERE feed = ? AND seq = ?",
-                (feed_row, message.id.seq),
-            )
+            self._delete_entry(feed_row, message)
             changed.append((feed_row, message))
         shown = self._show_late(changed, request.wall_ms)
         return events.RereadDone(
@@ -533,11 +545,54 @@ class LogTables:
             ciphers=step.ciphers,
             has_more=step.has_more,
             needed_room=step.needed_room,
-            rules=tuple(
-                (room, read_rules(self.database, [room.name])) for room in rooms
-            ),
+            has_due_actions=has_due_actions(self.database),
             has_due_messages=has_due_withheld(self.database),
             has_held_replies=self._held.exist(),
+        )
+
+    def judge_actions(self, request: events.JudgeActions) -> events.ActionsJudged:
+        """Show the next few due actions that count, and retract those that do not."""
+        results = self._actions.judge(request)
+        self.written_bytes += WAL_BYTES_PER_ROW * len(results)
+        counted = []
+        retracted = []
+        to_show = []
+        for action, counts, counted_before, feed_row in results:
+            if counts and not counted_before:
+                counted.append(action)
+            elif counted_before and not counts:
+                retracted.append(action.as_void())
+                self._retract(feed_row, action)
+            if feed_row is None or not counts:
+                continue
+            # In a private room, the action may have been void before.
+            if self._stored_kind(feed_row, action) in (None, MessageKind.VOID):
+                self._delete_entry(feed_row, action)
+                to_show.append((feed_row, action))
+        return events.ActionsJudged(
+            counted=tuple(counted),
+            shown=self._show_late(to_show, request.wall_ms),
+            retracted=tuple(retracted),
+            rules=self._actions.take_fresh_rules(),
+            has_more=has_due_actions(self.database),
+        )
+
+    def _retract(self, feed_row: int | None, action: ChatMessage) -> None:
+        if feed_row is None:
+            return
+        # The action may have the highest arrival number, and be its room's only entry.
+        set_mark(self.database, "n", self.next_n - 1)
+        self._delete_entry(feed_row, action)
+        self.database.execute(
+            "DELETE FROM conversations WHERE name = ? AND NOT EXISTS"
+            " (SELECT 1 FROM entries WHERE conversation = conversations.id)",
+            (action.conversation.id,),
+        )
+        self._conversation_row.cache_clear()
+
+    def _delete_entry(self, feed_row: int, message: ChatMessage) -> None:
+        self.database.execute(
+            "DELETE FROM entries WHERE feed = ? AND seq = ?", (feed_row, message.id.seq)
         )
 
     def find_unshared_keys(
@@ -640,7 +695,7 @@ class LogTables:
         Hide or restore the next few messages of a device that was removed from a team.
 
         The request says which of the device's entries are still valid. The
-        last step also returns the room rules and names that chat has to reevaluate.
+        last step also returns the names that chat has to reevaluate.
         """
         step = hiding.HidingStep(self.database, request)
         resume_from = step.run()
@@ -660,19 +715,11 @@ class LogTables:
             return applied
         return replace(
             applied,
-            rules=self._rules_to_apply_again(request),
             names=hiding.read_names(self.database, request.name_sources),
             branch_records=hiding.read_branch_records(
                 self.database, request.device, request.valid
             ),
         )
-
-    def _rules_to_apply_again(
-        self, request: events.ApplyRemoval
-    ) -> tuple[RoomRule, ...]:
-        restored = hide_old_rules(self.database, request.device, request.valid)
-        rooms = request.rooms | restored
-        return tuple(read_rules(self.database, rooms)) if rooms else ()
 
     # --- Forks ------------------------------------------------------------------------
 
@@ -686,6 +733,7 @@ class LogTables:
             return
         old_row, signed_epoch = row
         new_row = self._feed_row(change.new, to_unsigned(signed_epoch)).id
+        self._actions.move(change, last_to_move(self.database, old_row, change.part))
         moved_batches = move_entries(self.database, old_row, new_row, change.part)
         self.written_bytes += WAL_BYTES_PER_ROW * moved_batches
         self._feed_row.cache_clear()

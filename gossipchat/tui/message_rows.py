@@ -23,6 +23,7 @@ from gossipchat.client.formatting import (
     displayed_spans,
     escape_controls,
     format_annotations,
+    format_placeholder,
     format_quote,
     format_time,
     wrap_text,
@@ -176,8 +177,7 @@ def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
     if message.summary:
         return [("notice", "-- ")], (Text(message.summary),)
     if message.redacted:
-        text = f"-- a message from {escape_invisible(message.nick)} was deleted"
-        return [("notice", text)], ()
+        return [("notice", format_placeholder(message))], ()
     if message.kind not in _NICK_BRACKETS:
         return None
     before, after = _NICK_BRACKETS[message.kind]

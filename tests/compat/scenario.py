@@ -127,7 +127,10 @@ def _use_public_rooms(anna: NodeProcess, bert: NodeProcess, cara: NodeProcess) -
     anna.request("invite_to", room="#ops", user="bert")
     spam = cara.say("spam", "#ops")
     _wait_for_text(anna, "spam", "#ops")
-    anna.request("redact", target=spam)
+    for action in ("hide", "unhide", "hide"):
+        anna.request(action, target=spam)
+    anna.request("mode", room="#ops", text="+o bert")
+    anna.request("mode", room="#ops", text="-o bert")
     anna.request("kick", room="#ops", user="cara", text="no spam")
     anna.request("create_room", room="old")
     anna.request("archive", room="#old")

@@ -111,7 +111,7 @@ class CountTests(ViewTestCase):
         await sidebar.shows(LOBBY, unread=1, mentions=0)
         await bert.edit(sent, "look, @anna")
         await sidebar.shows(LOBBY, unread=1, mentions=1)
-        await anna.delete(sent)
+        await anna.hide(sent)
         await sidebar.shows(LOBBY, unread=0, mentions=0)
 
         sent = await say(bert, bert.conversation("@anna"), "psst")
@@ -332,6 +332,8 @@ def calls_about(
         "react": lambda: view.react(target, "+"),
         "unreact": lambda: view.unreact(target, "+"),
         "delete": lambda: view.delete(target),
+        "hide": lambda: view.hide(target),
+        "unhide": lambda: view.unhide(target),
         "receipt": lambda: view.receipt(target),
         "messages": lambda: view.messages(conversation, None, 9),
         "history": lambda: view.history(conversation),
@@ -340,6 +342,7 @@ def calls_about(
         "topic": lambda: view.topic(conversation),
         "rules": lambda: view.rules(conversation),
         "is_operator": lambda: view.is_operator(conversation),
+        "may_appoint": lambda: view.may_appoint(conversation),
         "parse_modes": lambda: view.parse_modes(conversation, "+m"),
         "recreate_private_room": lambda: view.recreate_private_room(conversation, []),
         "join_private_room": lambda: view.join_private_room(conversation),

@@ -163,6 +163,7 @@ def _conversation_info(
         is_muted=state.is_muted,
         notify=state.notify,
         is_archived=state.is_archived,
+        is_moderator=state.is_moderator,
         unread=state.unread,
         mentions=state.mentions,
         read=state.read_marker,
@@ -231,7 +232,8 @@ async def _create_public_room(caller: Caller, name: str) -> PublicRoom:
     if not isinstance(created, PublicRoom):
         raise UsageError(f"{name} is not the name of a public room")
     refuse_ambiguous_room(view, name, counts_invitations=False)
-    if not await view.history(created, limit=1, all_kinds=True):
+    is_new = not await view.history(created, limit=1, all_kinds=True)
+    if is_new and view.may_appoint(created):
         promotion = ModeChange(mode="o", is_set=True, person=view.id)
         await view.send(created, ModeChanges(changes=(promotion,)))
     return created

@@ -120,9 +120,21 @@ async def _unreact(caller: Caller, request: schema.UnreactRequest) -> schema.Sen
 
 
 async def redact(caller: Caller, request: schema.RedactRequest) -> schema.Sent:
-    """Delete the caller's own message, or hide someone else's as a room operator."""
+    """Delete the caller's own message."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).delete(target, request.token))
+
+
+async def hide(caller: Caller, request: schema.HideRequest) -> schema.Sent:
+    """Hide a message, as a moderator."""
+    target = EntryId.parse(request.target)
+    return sent(await caller.view_as(request.nick).hide(target, request.token))
+
+
+async def unhide(caller: Caller, request: schema.UnhideRequest) -> schema.Sent:
+    """Show a hidden message again, as a moderator."""
+    target = EntryId.parse(request.target)
+    return sent(await caller.view_as(request.nick).unhide(target, request.token))
 
 
 def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
@@ -237,6 +249,8 @@ HANDLERS: Handlers = {
     schema.ReactRequest: react,
     schema.UnreactRequest: _unreact,
     schema.RedactRequest: redact,
+    schema.HideRequest: hide,
+    schema.UnhideRequest: unhide,
     schema.TailRequest: _tail,
     schema.HistoryRequest: _history,
     schema.SearchRequest: _search,

@@ -49,6 +49,8 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     notify: NotifyLevel = NotifyLevel.MENTIONS
     """The messages to show notifications for, unless the conversation is muted."""
     is_archived: bool = False
+    is_moderator: bool = False
+    """Whether the person may hide messages here, and change the room's rules."""
     unread: int = 0
     mentions: int = 0
     read: int = 0
@@ -232,7 +234,12 @@ class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="ro
 class CreateRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="create_room"
 ):
-    """Create and join a room. The creator of a new public room becomes its operator."""
+    """
+    Create and join a room.
+
+    The creator of a new public room becomes its operator, unless they are an ordinary
+    member of a team.
+    """
 
     room: str
     private: bool = False

@@ -107,8 +107,10 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Whether the reader has muted the sender or the conversation."""
     edited: bool = False
     redacted: bool = False
-    """Whether the message was deleted by its sender, hidden by an operator, or
+    """Whether the message was deleted by its sender, hidden by a moderator, or
     invalidated by its sender's removal."""
+    hidden_by: str = ""
+    """The current nick of the moderator who hid the message, if it is hidden."""
     reactions: tuple[ReactionInfo, ...] = ()
     reply_to: MessageId | None = None
     """The message that this one answers."""
@@ -221,7 +223,19 @@ class UnreactRequest(WriteRequest, frozen=True, kw_only=True, tag="unreact"):
 
 
 class RedactRequest(WriteRequest, frozen=True, kw_only=True, tag="redact"):
-    """Delete one of your messages, or as a room's operator, hide someone else's."""
+    """Delete one of your messages, which erases it on every node."""
+
+    target: MessageId
+
+
+class HideRequest(WriteRequest, frozen=True, kw_only=True, tag="hide"):
+    """Hide a message in a room that you moderate. Nothing is erased."""
+
+    target: MessageId
+
+
+class UnhideRequest(WriteRequest, frozen=True, kw_only=True, tag="unhide"):
+    """Show a hidden message again, in a room that you moderate."""
 
     target: MessageId
 

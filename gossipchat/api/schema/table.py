@@ -76,6 +76,8 @@ _ROWS = [
         messages.ReplyRequest,
         messages.UnreactRequest,
         messages.RedactRequest,
+        messages.HideRequest,
+        messages.UnhideRequest,
         messages.TailRequest,
         messages.HistoryRequest,
         messages.SearchRequest,

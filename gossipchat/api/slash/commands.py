@@ -245,6 +245,22 @@ async def delete(call: CommandCall) -> InputResult:
     return InputResult(sent=await messages.redact(call.caller, request))
 
 
+async def hide(call: CommandCall) -> InputResult:
+    """Hide the last message from a given person, as a moderator."""
+    sender = call.caller.resolve_person(call.arguments).id
+    target = await _last_message(call, sender, verb="hide")
+    request = schema.HideRequest(target=target, token=call.token)
+    return InputResult(sent=await messages.hide(call.caller, request))
+
+
+async def unhide(call: CommandCall) -> InputResult:
+    """Show the last hidden message from a given person again, as a moderator."""
+    sender = call.caller.resolve_person(call.arguments).id
+    target = await _last_message(call, sender, verb="unhide", is_hidden=True)
+    request = schema.UnhideRequest(target=target, token=call.token)
+    return InputResult(sent=await messages.unhide(call.caller, request))
+
+
 async def react(call: CommandCall) -> InputResult:
     """React to the last message, or to the last message from a given person."""
     emoji, nick = call.split()
@@ -280,10 +296,12 @@ async def _send_direct_message(
 
 
 async def _last_message(
-    call: CommandCall, sender: PersonId | None, *, verb: str
+    call: CommandCall, sender: PersonId | None, *, verb: str, is_hidden: bool = False
 ) -> schema.MessageId:
     """
     Return the conversation's newest message, or the newest from ``sender`` if given.
+
+    ``is_hidden`` selects among the hidden messages instead of the visible ones.
     """
     view = call.caller.view
     recent = await view.span(
@@ -299,7 +317,8 @@ async def _last_message(
             is_wanted = not view.is_muted(message)
         else:
             is_wanted = message.sender == sender
-        if is_wanted and not message.redacted:
+        has_state = bool(message.hidden_by) if is_hidden else not message.redacted
+        if is_wanted and has_state:
             return str(message.id)
     raise RefusedError(f"there is no recent message to {verb}")
 

@@ -244,6 +244,18 @@ COMMANDS = (
         run=commands.invite,
     ),
     SlashCommand(
+        name="/hide",
+        usage="NICK",
+        description="Hide NICK's last message, as a moderator",
+        run=commands.hide,
+    ),
+    SlashCommand(
+        name="/unhide",
+        usage="NICK",
+        description="Show NICK's last hidden message again",
+        run=commands.unhide,
+    ),
+    SlashCommand(
         name="/kick",
         usage="NICK [REASON]",
         description="Remove a person from the room",

@@ -162,12 +162,41 @@ def redact(
     """
     Delete one of your messages or reactions.
 
-    Every node erases the message and its edits. A room's operator can also use this to
-    hide someone else's message, which is not erased. To find a message's ID, run
-    `gossipchat history ROOM --json`.
+    Every node erases the message and its edits. To find a message's ID, run
+    `gossipchat history ROOM --json`. For someone else's message, see `gossipchat hide`.
     """
     request = schema.RedactRequest(target=target, nick=nick, token=token)
     session.print_result(session.client.request(request), "Deleted.")
+
+
+@click.command()
+@id_argument
+@token_option
+@pass_session
+def hide(session: NodeSession, target: str, token: str | None) -> None:
+    """
+    Hide someone's message, as a moderator.
+
+    Everyone sees that you hid it. Nothing is erased, and `gossipchat unhide` shows it
+    again. A room's moderators are its operators and, if it is public, the team's
+    admins. To find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    request = schema.HideRequest(target=target, token=token)
+    session.print_result(session.client.request(request), "Hidden.")
+
+
+@click.command()
+@id_argument
+@token_option
+@pass_session
+def unhide(session: NodeSession, target: str, token: str | None) -> None:
+    """
+    Show a hidden message again, as a moderator.
+
+    To find a message's ID, run `gossipchat history ROOM --json`.
+    """
+    request = schema.UnhideRequest(target=target, token=token)
+    session.print_result(session.client.request(request), "The message is shown again.")
 
 
 @click.command()

@@ -30,6 +30,7 @@ from gossipchat.chat.bodies import (
     Redaction,
     RuleChange,
     Topic,
+    Unhide,
     Void,
     Written,
 )
@@ -126,6 +127,8 @@ class RenderedMessage(NamedTuple):
     """The contents of the multiline batch, or empty if no batch is needed."""
     without_tags: "RenderedMessage | None" = None
     """For a reply, the form that quotes its parent in the text."""
+    fallback: "RenderedMessage | None" = None
+    """The form for clients that lack the capability which the command needs."""
     personalize: "Callable[[IrcClient], RenderedMessage | None] | None" = None
     """For a message with a file, renders the lines with the recipient's own link."""
 
@@ -148,7 +151,9 @@ class RenderedMessage(NamedTuple):
         first = self.replies[0]
         required = _CAPABILITY_FOR_COMMAND.get(first.command)
         if required is not None and required not in client.capabilities:
-            return []
+            if self.fallback is None:
+                return []
+            return self.fallback.replies_for(client, multiline_id, batch_id)
         if self.fragments and "draft/multiline" in client.capabilities:
             return self._multiline_batch(client, multiline_id, batch_id)
         if batch_id is None:
@@ -197,8 +202,10 @@ def render_message(
     if isinstance(body, Reaction):
         tags = {REACT_TAG: body.emoji, **_reply_tags(message)}
         return envelope.with_tags(tags).single_line("TAGMSG")
-    if isinstance(body, Redaction | Hide):
+    if isinstance(body, Redaction):
         return _render_redaction(message, envelope)
+    if isinstance(body, Hide | Unhide):
+        return _render_hiding(directory, message, envelope)
     return envelope.single_line("TAGMSG")
 
 
@@ -368,10 +375,26 @@ def _render_redaction(message: ChatMessage, envelope: _Envelope) -> RenderedMess
     if isinstance(message.body, Redaction) and UNREACT_TAG in envelope.tags:
         # Removing a reaction is stored as a redaction of that reaction.
         return envelope.single_line("TAGMSG")
-    reason = message.text or parse_tags(message.tags).get(REASON_TAG)
+    reason = parse_tags(message.tags).get(REASON_TAG)
     if reason:
         return envelope.single_line("REDACT", _target_id(message), reason)
     return envelope.single_line("REDACT", _target_id(message))
+
+
+def _render_hiding(
+    directory: UserDirectory, message: ChatMessage, envelope: _Envelope
+) -> RenderedMessage:
+    nick = directory.nick_of(message.sender)
+    notice = envelope._replace(source=directory.server_name)
+    notice = notice.with_tags(_reply_tags(message))
+    if isinstance(message.body, Unhide):
+        # IRC cannot restore a message, but the client will find it in the history.
+        text = f"A message was unhidden by a moderator ({nick})"
+        return notice.single_line("NOTICE", text)
+    reason = message.text or f"Hidden by a moderator ({nick})"
+    redaction = envelope.single_line("REDACT", _target_id(message), reason)
+    text = f"A message was hidden by a moderator ({nick})"
+    return redaction._replace(fallback=notice.single_line("NOTICE", text))
 
 
 def _target_id(message: ChatMessage) -> str:

@@ -29,7 +29,8 @@ from gossipchat.identity.roster.statements import (
     StatementId,
     TeamRank,
 )
-from gossipchat.log.chains import CutoffTip, TipsByDevice
+from gossipchat.log.chains import CutoffTip, TipsByDevice, appointment_cutoffs
+from gossipchat.types import AuthorKey
 
 _Body = TypeVar("_Body", RosterGrant, DeviceList)
 
@@ -126,7 +127,8 @@ def sign_grant(
             Any others are discarded, including those that arrived during the review.
         devices: The person's devices from now on, starting with the primary device.
             Their other devices are removed. This is empty for a removal and in a room.
-        tips: The last valid log entries of each device that this change removes.
+        tips: The last valid log entries of each device that this change removes, or
+            whose person it demotes.
         revise: The devices whose ``tips`` override those of any earlier or concurrent
             removal. They may have left the roster already.
         handle: The handle of a new person. Anyone else keeps the one that they have.
@@ -158,6 +160,7 @@ def sign_grant(
         handle=_handle_of(roster, person, role) or handle,
         team_name=(team_name or roster.name) if rank is TeamRank.ROOT else "",
         terms=terms,
+        cutoffs=_demotion_cutoffs(roster, person, role, tips or {}),
     )
 
     # Evaluating a draft finds the indirect losses too, such as the devices of people
@@ -275,6 +278,23 @@ def _handle_of(roster: TeamRoster, person: PersonId, role: TeamRank | None) -> s
     if role is None and earlier and isinstance(earlier[0].body, RosterGrant):
         return earlier[0].body.handle
     return ""
+
+
+def _demotion_cutoffs(
+    roster: TeamRoster, person: PersonId, role: TeamRank | None, tips: TipsByDevice
+) -> dict[AuthorKey, tuple[CutoffTip, ...]]:
+    """Return where a person's authority as an admin ends, if ``role`` ends it."""
+    current = roster.people.get(person)
+    if current is None or role is not TeamRank.MEMBER or current.role is role:
+        return {}
+    covered: dict[AuthorKey, Sequence[CutoffTip]] = {
+        device: former.tips
+        for (owner, device), former in roster.former_devices.items()
+        if owner == person
+    }
+    for proof in current.devices:
+        covered[proof.device] = tips.get(proof.device, ())
+    return appointment_cutoffs(covered)
 
 
 def _role_of(roster: TeamRoster, person: PersonId) -> TeamRank:

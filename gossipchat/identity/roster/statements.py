@@ -207,6 +207,8 @@ class RosterGrant(_Change, frozen=True, kw_only=True, tag=1):
     terms: bytes = b""
     """In a private room's roster, the encoded ``RoomTerms``. Evaluation ignores
     them."""
+    cutoffs: dict[_Key, tuple[CutoffTip, ...]] = {}
+    """In an admin's demotion, the last entries that they wrote as an admin."""
 
 
 class DeviceList(_Change, frozen=True, kw_only=True, tag=2):

@@ -449,6 +449,7 @@ class Attacker:
             bodies.Reaction(target=target, emoji=self._word()),
             bodies.Redaction(target=target),
             bodies.Hide(target=Reference(self._invented_id()), reason=text[:100]),
+            bodies.Unhide(target=Reference(self._invented_id())),
             bodies.ModeChanges(changes=self._mode_changes(len(text) // 200 + 1)),
             bodies.Invitation(person=stranger),
             bodies.Kick(person=stranger, reason=text[:100]),

@@ -78,6 +78,8 @@ PROBES: dict[str, list[JsonObject]] = {
     "react": [AT_MESSAGE],
     "unreact": [AT_MESSAGE],
     "redact": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
+    "hide": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
+    "unhide": [{"target": MESSAGE}, {"target": MESSAGE, "token": "t"}],
     "tail": [
         {"since": 0},
         {"last": 1000, "follow": True},

@@ -4,7 +4,11 @@ import pytest
 from msgspec import convert
 
 from gossipchat.api import schema
-from gossipchat.client.formatting import format_private_room, people_table
+from gossipchat.client.formatting import (
+    format_message,
+    format_private_room,
+    people_table,
+)
 from tests.inline_team import InlineTeam
 from tests.teams import TeamBuilder
 
@@ -66,14 +70,16 @@ def test_admin_can_moderate_an_invite_only_room_that_has_banned_them(
     team: InlineTeam,
 ) -> None:
     carl = team["carl"].api
-    carl.call("mode", room="#den", text="+oimb carl anna")
+    team["anna"].api.call("mode", room="#den", text="+o carl")
+    team.run()
+    carl.call("mode", room="#den", text="+imb anna")
     insult = team["carl"].say("an insult", room="#den")
     team.run()
     assert "invite-only" in team["bert"].api.error("say", room="#den", text="stop it")
     anna = team["anna"].api
 
     anna.call("say", room="#den", text="stop it")
-    anna.call("redact", target=insult)
+    anna.call("hide", target=insult)
     anna.call("mode", room="#den", text="-oim carl")
     team.run()
 
@@ -81,43 +87,43 @@ def test_admin_can_moderate_an_invite_only_room_that_has_banned_them(
     assert "operators" not in team["bert"].api.call("mode", room="#den")
 
 
-def test_member_cannot_make_themselves_operator_while_the_operator_is_offline(
+def test_member_who_creates_a_room_does_not_become_its_operator(
     team: InlineTeam,
 ) -> None:
-    """This becomes possible once the room's operator has been removed from the team."""
-    team["carl"].api.call("mode", room="#den", text="+o carl")
-    team.run()
     bert = team["bert"].api
 
-    assert "not an operator" in bert.error("mode", room="#den", text="+o bert")
+    bert.call("create_room", room="den", topic="Bert's den")
 
-    team.remove("carl")
-    team.announce("bert")
-    assert "bert" in bert.call("mode", room="#den", text="+o bert")["operators"]
+    assert "operators" not in bert.call("mode", room="#den")
+    assert "only the team's admins" in bert.error("mode", room="#den", text="+o bert")
 
 
-def test_only_an_admin_appointed_operator_can_redact_messages_that_predate_their_role(
+def test_hidden_message_names_its_moderator_until_it_is_unhidden(
     team: InlineTeam,
 ) -> None:
-    """
-    The older message was sent before the room had an operator. Carl made himself and
-    Bert operators, which lets them redact only later messages.
-    """
-    earlier = team["anna"].say("before anyone claimed the lobby")
+    anna = team["anna"].api
+    bert = team["bert"].api
+    target = team["carl"].say("an insult", room="#den")
     team.run()
-    team["carl"].api.call("mode", room="#lobby", text="+oo carl bert")
-    team.run()
-    later = team["anna"].say("afterward")
+    bert.call("reply", target=target, text="rude")
+    assert "not an operator" in bert.error("hide", target=target)
+    assert "`hide`" in anna.error("redact", target=target)
+
+    anna.call("input", room="#den", text="/hide carl")
     team.run()
 
-    for name in ("bert", "carl"):
-        assert "ask one of" in team[name].api.error("redact", target=earlier)
-    team["carl"].api.call("redact", target=later)
+    hidden, reply = bert.items_of("history", room="#den")
+    assert (hidden["text"], hidden["hidden_by"]) == ("", "anna")
+    assert reply["quote"]["text"] == "a hidden message from carl"
+    line = format_message(convert(hidden, schema.Message))
+    assert str(line).endswith("from carl was hidden by a moderator (anna)")
+    assert "not an operator" in team["carl"].api.error("unhide", target=target)
 
-    team["anna"].api.call("mode", room="#lobby", text="-o bert")
-    team["anna"].api.call("mode", room="#lobby", text="+o bert")
+    anna.call("input", room="#den", text="/unhide carl")
     team.run()
-    team["bert"].api.call("redact", target=earlier)
+
+    assert team["bert"].texts("#den") == ["an insult", "rude"]
+    assert "not hidden" in anna.error("unhide", target=target)
 
 
 def test_private_room_member_list_shows_who_hosts_an_account(

@@ -8,13 +8,11 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.bodies import ModeChange, ModeChanges, Say
+from gossipchat.chat.bodies import Say
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
-from gossipchat.chat.machine import RULE_ENTRIES_PER_TURN
 from gossipchat.effects import BatchesPersisted
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.feed import Author
-from gossipchat.types import RoomName
 from gossipchat.wire.datagrams import (
     DatagramMessage,
     ReceiptDatagram,
@@ -263,21 +261,3 @@ def test_batches_that_arrive_together_are_written_in_groups_of_limited_size() ->
     writes = of_type(events.Persist, node.effects)
     assert max(len(write.batches) for write in writes) == 8
     assert [stored.batch for write in writes for stored in write.batches] == batches
-
-
-def test_batch_of_many_bans_is_applied_over_several_reactor_turns() -> None:
-    """
-    The batch is not reported as persisted until all of its bans are applied, so the
-    backlog cannot grow unnoticed.
-    """
-    ann = FakeChatNode()
-    bans = (ModeChange(mode="b", is_set=True, value=f"{n}!*@*") for n in range(100))
-    entries = [lobby_entry(ModeChanges(changes=(ban,))) for ban in bans]
-
-    ann.receive(Author(BOB, 9).compose(entries))
-    rules = ann.chat.rules.for_room(RoomName("#lobby"))
-    assert len(rules.masks("b")) == RULE_ENTRIES_PER_TURN
-
-    while not of_type(BatchesPersisted, ann.effects):
-        assert ann.fire_next_timer()
-    assert len(rules.masks("b")) == 100

@@ -192,6 +192,6 @@ def test_guest_cannot_hide_messages_sent_before_they_became_an_operator() -> Non
     shared.wait(guest.send(earlier.conversation, ModeChanges(changes=(claim,))))
     later = node.receive_message("#lobby", "bob", "later")
 
-    shared.wait(guest.delete(later.id))
+    shared.wait(guest.hide(later.id))
     with pytest.raises(RefusedError, match="as a guest, you cannot hide"):
-        shared.wait(guest.delete(earlier.id))
+        shared.wait(guest.hide(earlier.id))

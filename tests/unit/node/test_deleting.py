@@ -46,7 +46,7 @@ def test_sender_can_erase_a_message_that_an_operator_has_only_hidden(
     result_of(node.owner.send(LOBBY, ModeChanges(changes=(become_operator,))))
     bert = node.remote("bert")
     message_id = bert.send(LOBBY, Say(text="hunter2")).id
-    result_of(node.owner.delete(message_id))
+    result_of(node.owner.hide(message_id))
     assert not is_erased(node, message_id)
 
     result_of(bert.view.delete(message_id))

@@ -373,7 +373,7 @@ def vandalize(team: InlineTeam) -> None:
     api.call("react", target=hello, text="💩")
     api.call("topic", room="#lobby", text="hacked")
     api.call("mode", room="#lobby", text="-t+b dora")
-    api.call("redact", target=welcome)
+    api.call("hide", target=welcome)
     api.call("say", room="@bert", text="a private ransom")
     api.call("nick", nick="evil", name="Evil")
     carl.say("a new ransom", room="#hideout")

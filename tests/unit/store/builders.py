@@ -19,6 +19,7 @@ from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.decoding import build_message
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.events import (
+    JudgeActions,
     Persist,
     Persisted,
     Reveal,
@@ -223,7 +224,13 @@ class BlockingStore:
         return self.persist(persist_request(*batches, is_local=is_local))
 
     def persist(self, request: Persist) -> Persisted:
-        return cast(Persisted, call_and_wait(self.raw.persist, request))
+        """Write batches, and have their actions judged as they are outside a team."""
+        persisted = cast(Persisted, call_and_wait(self.raw.persist, request))
+        judge = JudgeActions(admins=None, is_discarded=lambda id: False, wall_ms=WALL)
+        has_more = persisted.has_due_actions
+        while has_more:
+            has_more = call_and_wait(self.raw.judge_actions, judge).has_more
+        return persisted
 
     def remember(self, *facts: Fact) -> None:
         call_and_wait(self.raw.remember, facts)

@@ -50,7 +50,7 @@ from gossipchat.store import startup
 from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.tables import LogTables, write_fact
-from gossipchat.types import AuthorKey, RoomName
+from gossipchat.types import AuthorKey, Reference, RoomName
 from simulator.encryption import encryption_key_for
 from tests.room_statements import entry_of, sign_under
 from tests.teams import TeamBuilder
@@ -189,6 +189,7 @@ class Node:
                 return self._write(item)
             case (
                 events.ApplyRemoval()
+                | events.JudgeActions()
                 | events.FindUnsharedKeys()
                 | events.OpenMessages()
             ):
@@ -237,6 +238,8 @@ class Node:
     def _run_team_step(self, request: Any) -> events.Event:
         if isinstance(request, events.ApplyRemoval):
             return self.tables.apply_removal(request)
+        if isinstance(request, events.JudgeActions):
+            return self.tables.judge_actions(request)
         if isinstance(request, events.FindUnsharedKeys):
             return self.tables.find_unshared_keys(request)
         return self.tables.open_messages(request)
@@ -336,6 +339,10 @@ class Node:
                 )
             case "kick":
                 return bodies.Kick(person=self.person(nick), reason=rest)
+            case "hide" | "unhide":
+                (message,) = self.reader.select("text = :text", 1, text=text)
+                action_type = bodies.Hide if action == "hide" else bodies.Unhide
+                return action_type(target=Reference(message.id, message.hlc))
             case "archive" | "restore":
                 return bodies.Archive(is_archived=action == "archive")
         raise ValueError(f"unknown action {action!r}")

@@ -39,8 +39,8 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
+from gossipchat.store.actions import read_rules
 from gossipchat.store.repair import move_aside
-from gossipchat.store.rules import read_rules
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables
 from gossipchat.types import AuthorKey, RoomName, batched
@@ -1234,4 +1234,4 @@ def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:
     ann, *_ = family("ann kick bob")
 
     assert not ann.chat.rules.for_room(ROOM.name).registers
-    assert not list(read_rules(ann.database))
+    assert not read_rules(ann.database).for_room(ROOM.name).registers

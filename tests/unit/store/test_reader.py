@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.chat import bodies
+from gossipchat.chat.authority import is_action
 from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, SendableBody
 from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
 from gossipchat.chat.message import ChatMessage
@@ -23,6 +24,7 @@ from gossipchat.store.reader import (
     MAX_PAGE_BYTES,
     ConversationSummary,
     Readable,
+    in_display_order,
 )
 from gossipchat.store.search import INDEX_STEP, MAX_CANDIDATES, search
 from gossipchat.types import EntryId, Reference, RoomName, SortPosition, batched
@@ -72,7 +74,9 @@ def test_stored_message_round_trips_with_all_of_its_fields(
     store.persist(persist_request_with(batch, **fields))
 
     (sent,) = stored_batch(batch).messages
-    expected = replace(sent, **fields).with_arrival(1, WALL + 5)
+    # An action gets its arrival number and time when it has been judged.
+    arrival = (2, WALL) if is_action(sent) else (1, WALL + 5)
+    expected = replace(sent, **fields).with_arrival(*arrival)
     assert store.messages() == [store.message(sent.id)] == [expected]
 
 
@@ -437,7 +441,7 @@ def test_superseded_and_redacted_text_is_hidden_in_edit_entries_too(
 
     def displayed() -> list[tuple[str, bool, bool]]:
         messages = store.reader.history(LOBBY, None, None, 9, False, None)
-        assert messages[1:] == store.reader.messages(LOBBY, 1, 9)
+        assert messages[1:] == in_display_order(store.reader.messages(LOBBY, 1, 9))
         return [
             (message.text, message.edited, message.redacted)
             for message in messages

@@ -7,16 +7,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossipchat.chat.events import ApplyRemoval
 from gossipchat.errors import StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.ranges import span
 from gossipchat.replication.allowance import batch_cost
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import connect
 from gossipchat.store.retention import Retention, fair_share
+from gossipchat.types import RoomName
 from tests.unit.store.builders import (
     BOB,
     WALL,
@@ -116,30 +115,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     store.write(make_entry("+t", kind="mode"), is_local=True)
 
     assert list(map(mode_text, store.messages())) == ["+t"]
-    assert [rule.key.name for rule in store.restart().rules] == ["m", "t"]
-
-
-def test_removal_undoes_a_rule_change_whose_batch_has_been_deleted(
-    store: BlockingStore,
-) -> None:
-    """A thief lifts the mode. Later, the removal of the device is itself undone."""
-    bob = make_author(BOB)
-    store.write(make_entry("+m", kind="mode", wall_ms=1000), by=bob)
-    store.write(make_entry("-m", kind="mode", wall_ms=2000), by=bob)
-    store.trim(max_age=DAY)
-
-    valid = {bob.feed.epoch: span(1, 1)}
-    removal = ApplyRemoval(
-        device=bob.feed.author, valid=valid, rooms=frozenset({"#lobby"})
-    )
-    (rule,) = call_and_wait(store.raw.apply_removal, removal).rules
-    assert rule.register.is_set
-    assert list(store.restart().rules) == [rule]
-
-    restoration = ApplyRemoval(device=bob.feed.author, valid=None)
-    (rule,) = call_and_wait(store.raw.apply_removal, restoration).rules
-    assert not rule.register.is_set
-    assert list(store.restart().rules) == [rule]
+    assert store.restart().rules.for_room(RoomName("#lobby")).flags == "mt"
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))

@@ -26,10 +26,10 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
+from gossipchat.store.actions import read_rules
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import get_mark
 from gossipchat.store.room_records import read_room_records
-from gossipchat.store.rules import read_rules
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName
 from tests.room_statements import entry_of, sign_statement
 from tests.unit.store.builders import (
@@ -317,10 +317,7 @@ def test_identities_that_flood_at_the_same_rate_do_not_make_the_store_refuse_oth
 
 
 def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) -> None:
-    """
-    Rules are kept only once their batches are deleted, so they exceed the flooder's
-    share. Ann has more than an equal share.
-    """
+    """Ann has more than an equal share."""
     reports: list[AuthorsPaused] = []
     store.raw.on_paused = reports.append
     for number in range(10, 40):
@@ -334,7 +331,8 @@ def test_flood_of_rules_in_a_team_pauses_only_the_flooder(store: BlockingStore) 
     for _ in range(100):
         store.write(raw_entry("x-pad", bytes(31_000)))
 
-    assert store.fetch_value("SELECT max(permanent) FROM usage") > LIMIT / 4
+    largest = store.fetch_value("SELECT max(permanent) FROM usage")
+    assert LIMIT / 10 < largest < LIMIT / 4
     assert reports == [AuthorsPaused(frozenset(devices))]
     assert not store.raw.refusal
 
@@ -484,9 +482,8 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
         store.write(raw_entry("x-pad", bytes(31_000)))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    kept = store.read(
-        lambda r: [f"+b:{rule.register.value}" for rule in read_rules(r.database)]
-    )
+    lobby = store.read(lambda r: read_rules(r.database)).for_room(RoomName("#lobby"))
+    kept = [f"+b:{register.value}" for register in lobby.registers.values()]
     assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
     assert bodies == [removal.body, key.body]
     assert kept == bans
@@ -501,7 +498,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
     assert state.recovery_notice
-    assert [rule.key.name for rule in state.rules] == ["m"]
+    assert state.rules.for_room(RoomName("#lobby")).flags == "m"
 
 
 # --- Erasure --------------------------------------------------------------------------

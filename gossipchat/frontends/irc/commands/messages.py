@@ -129,7 +129,7 @@ async def tagmsg(call: Call) -> None:
 
 
 async def redact(call: Call) -> None:
-    """Handle ``REDACT <target> <msgid> [<reason>]``."""
+    """Handle ``REDACT <target> <msgid> [<reason>]``, which hides others' messages."""
     target, msgid = call.params[:2]
     if is_channel(target) and parse_room(target) not in call.user.rooms:
         call.fail("INVALID_TARGET", target, "You're not on that channel")
@@ -142,13 +142,17 @@ async def redact(call: Call) -> None:
 
     reason = "".join(filter(str.isprintable, call.param(2)))
     tags = format_tags({REASON_TAG: reason}) if reason else ""
+    message = None
     try:
-        await write_and_echo(
-            call, lambda: call.view.delete(message_id, tags=tags, reason=reason)
-        )
+        message = await call.view.message(message_id)
+        if message is None or message.sender == call.user.id:
+            await write_and_echo(call, lambda: call.view.delete(message_id, tags=tags))
+        else:
+            await write_and_echo(
+                call, lambda: call.view.hide(message_id, reason=reason)
+            )
     except GossipChatError as exc:
-        is_known = await call.view.message(message_id) is not None
-        code = "REDACT_FORBIDDEN" if is_known else "UNKNOWN_MSGID"
+        code = "UNKNOWN_MSGID" if message is None else "REDACT_FORBIDDEN"
         call.fail(code, target, msgid, str(exc))
 
 

@@ -142,7 +142,7 @@ async def _join_channel(call: Call, channel: str, key: str) -> None:
     if isinstance(room, PrivateRoom):
         if not await _accept_invite_or_create(call, room):
             return
-    elif not room_exists(call, room):
+    elif not room_exists(call, room) and call.view.may_appoint(room):
         await _create_public_room(call, room)
 
     try:

@@ -5,6 +5,7 @@ import { Attachment } from "../files/attachment.js";
 import { PendingUpload } from "../files/sending.js";
 import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
+import { conversations } from "../state/conversations.js";
 import { openConversation, openNetworkPanel } from "../state/navigation.js";
 import { people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
@@ -165,6 +166,7 @@ function Text({ message }) {
     return { content: renderSpans(shown.spans), isTruncated: shown.isTruncated };
   }, [message, isExpanded]);
 
+  if (message.hidden_by) return html`<${HiddenText} message=${message} />`;
   if (message.redacted) {
     return html`<div class="message-text deleted"><${Icon} name="trash" />This message was deleted.</div>`;
   }
@@ -174,6 +176,14 @@ function Text({ message }) {
 
 /** Two messages that merely crossed on the network are not worth a note. */
 const NOTICEABLE_DELAY_MS = 10_000;
+
+/** @param {{message: Message}} props */
+function HiddenText({ message }) {
+  const unhide = () => moderate("unhide", message);
+  return html`<div class="message-text deleted"><${Icon} name="eyeOff" />Hidden by a moderator (<bdi>${safeName(message.hidden_by ?? "")}</bdi>)</div>
+    ${mayModerate(message) && html`<button type="button" class="link message-note" onClick=${unhide}>Unhide</button>`}
+    ${message.is_own && html`<button type="button" class="link message-note" onClick=${() => deleteMessage(message)}>Delete</button>`}`;
+}
 
 /** @param {{message: Message}} props */
 function Notes({ message }) {
@@ -247,6 +257,8 @@ function Toolbar({ message, sender }) {
     html`<${MenuItem} icon="chat" onSelect=${() => openConversation(sender.conversation)}>Message ${safeName(sender.nick)}<//>
       <${MenuItem} icon="people" onSelect=${() => openPerson(sender)}>View profile<//>
       <${MenuItem} icon="bellOff" onSelect=${() => mutePerson(sender)}>Mute ${safeName(sender.nick)}<//>`;
+  const hideItem = html`<hr />
+    <${MenuItem} icon="eyeOff" isDanger onSelect=${() => moderate("hide", message)}>Hide for everyone<//>`;
   return html`<div class="message-toolbar" role="group" aria-label="Message actions">
     ${QUICK_REACTIONS.map((emoji) => html`<button type="button" class="icon-button" aria-label="React with ${emoji}" onClick=${() => react(emoji)}>${emoji}</button>`)}
     <span class="separator" />
@@ -256,6 +268,7 @@ function Toolbar({ message, sender }) {
     <${Menu} label="More actions">
       ${message.text && html`<${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>`}
       ${message.is_own ? ownItems : senderItems}
+      ${!message.is_own && mayModerate(message) && hideItem}
     <//>
   </div>`;
 }
@@ -284,6 +297,19 @@ async function deleteMessage(message) {
   });
   if (!isConfirmed) return;
   request("redact", { target: message.id, token: newToken() }).then(focusComposer, showError);
+}
+
+/** @param {Message} message */
+function mayModerate(message) {
+  return Boolean(conversations.get(message.conversation)?.is_moderator);
+}
+
+/**
+ * @param {"hide" | "unhide"} action
+ * @param {Message} message
+ */
+function moderate(action, message) {
+  request(action, { target: message.id, token: newToken() }).then(focusComposer, showError);
 }
 
 /** @param {PersonInfo} person */

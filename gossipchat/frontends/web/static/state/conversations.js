@@ -73,6 +73,7 @@ export function unlisted(id, name, person = null) {
     is_joined: false,
     is_muted: false,
     is_archived: false,
+    is_moderator: false,
     notify: "mentions",
     unread: 0,
     mentions: 0,

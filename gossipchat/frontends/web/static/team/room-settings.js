@@ -14,6 +14,7 @@ import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { openPerson } from "./person.js";
+import { isAdmin, isTeam, runsNode } from "./state.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo, RoomMemberInfo, RoomModes } from "../api/schema.js" */
 
@@ -50,9 +51,9 @@ function RoomDialog({ room, onClose }) {
   const privateRoom = privateRooms.get(room);
   const operators = modes.value?.operators ?? [];
   const ownRank = privateRoom?.members.find(({ id }) => id === self.value?.id)?.rank;
-  const isOperator = privateRoom
-    ? ownRank === "founder" || ownRank === "operator"
-    : operators.includes(self.value?.nick ?? "");
+  const isOperator = conversation.is_moderator;
+  const flags = modes.value?.modes ?? "";
+  const isRestricted = operators.length > 0 || (isTeam.value && /[mt]/.test(flags));
 
   /** @type {RoomContext} */
   const context = {
@@ -77,11 +78,11 @@ function RoomDialog({ room, onClose }) {
       ${members}
       <h3>Settings</h3>
       <${TopicForm} ...${context} topic=${conversation.topic} />
-      ${isOperator && html`<${ModeSwitches} ...${context} flags=${modes.value?.modes ?? ""} />`}
+      ${isOperator && html`<${ModeSwitches} ...${context} flags=${flags} />`}
       <${RoomActions}
         ...${context}
         conversation=${conversation}
-        canArchive=${isOperator || (!privateRoom && operators.length === 0)}
+        canArchive=${isOperator || (!privateRoom && !isRestricted)}
         onClose=${onClose}
       />
     </div>
@@ -189,21 +190,22 @@ function PublicMembers({ room, change, modes, isOperator }) {
   const { operators = [], banned = [] } = modes ?? {};
   const present = presentIn(room);
   const setMode = (/** @type {string} */ text) => request("mode", { room, text });
+  const canAppoint = !isTeam.value || (isAdmin.value && runsNode.value);
 
   /** @param {PersonInfo} person */
   function row(person) {
-    const isAdmin = operators.includes(person.nick);
+    const isRoomAdmin = operators.includes(person.nick);
     const ban = () =>
       change(async () => {
         await setMode(`+b ${person.nick}`);
         await request("kick", { room, user: person.id });
       });
-    const actions = html`${operatorItem({ room, change }, person.id, isAdmin)}
+    const actions = html`${canAppoint && operatorItem({ room, change }, person.id, isRoomAdmin)}
       <${MenuItem} icon="remove" isDanger onSelect=${ban}>Ban from room<//>`;
     return html`<${MemberRow}
       key=${person.id}
       person=${person}
-      tags=${[isAdmin && "Admin"]}
+      tags=${[isRoomAdmin && "Admin"]}
       actions=${isOperator && !person.is_self && actions}
     />`;
   }
@@ -212,7 +214,7 @@ function PublicMembers({ room, change, modes, isOperator }) {
     <bdi class="grow">${safeName(mask)}</bdi>
     ${isOperator && html`<${Button} onClick=${() => change(() => setMode(`-b ${mask}`))}>Unban<//>`}
   </li>`;
-  const canClaim = modes && !present.some(({ nick }) => operators.includes(nick));
+  const canClaim = modes && !isTeam.value && !present.some(({ nick }) => operators.includes(nick));
   const claim = () => change(() => setMode(`+o ${self.value?.id}`));
   return html`
     <${Note} icon="hash">Everyone can find and read this room.<//>

@@ -1,0 +1,191 @@
+"""
+Decide whether a moderator's action counts.
+
+An *action* hides or unhides a message, or changes a room's rules. In a team's public
+rooms, an action names the *appointment* that authorizes it: an admin's grant in the
+roster, or the mode change with which an admin made its sender an operator. The end of
+an appointment lists cutoffs (see ``log.chains``), and later actions do not count.
+
+Operators cannot appoint anyone, so a verdict never depends on itself. It depends only
+on the roster and on which entries are stored, not on their timestamps or on their order
+of arrival. When either changes, the store judges the affected actions again.
+
+Outside a team, rules are conventions and every action counts. In a private room,
+``room_decryption`` has already voided the actions of people who are not operators.
+"""
+
+from collections.abc import Callable, Iterable, Sequence
+from enum import IntEnum
+from functools import cache
+from typing import Protocol
+
+from gossipchat.chat.bodies import (
+    AS_MEMBER,
+    Action,
+    Archive,
+    Invitation,
+    Kick,
+    ModeChanges,
+)
+from gossipchat.chat.conversation import Conversation, PublicRoom
+from gossipchat.chat.message import ChatMessage
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.admins import Admins, Appointment
+from gossipchat.log.chains import (
+    Anchor,
+    ChainTrace,
+    TipsByDevice,
+    anchors_by_feed,
+    trace_chains,
+)
+from gossipchat.log.feed import Feed
+from gossipchat.types import EntryId, FeedId
+
+_Operators = dict[tuple[PersonId, bytes], Appointment]
+"""The current and former appointments in a room, by person and ID."""
+
+
+class Verdict(IntEnum):
+    """Whether an action counts. The values are stored in the database."""
+
+    VOID = 0
+    COUNTS = 1
+    UNPROVEN = 2
+    """The action precedes a cutoff, but the hash chain between them has a gap. As after
+    a removal, it counts unless the missing entries show that it is in a fork."""
+
+    @property
+    def counts(self) -> bool:
+        """Whether the action has an effect for now."""
+        return self is not Verdict.VOID
+
+
+class StoredLog(Protocol):
+    """The stored entries that verdicts depend on."""
+
+    def operator_changes(self, room: Conversation) -> Iterable[ChatMessage]:
+        """Return a room's actions that count, and that begin or end appointments."""
+
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed was signed with. A branch has a different ID."""
+
+    def branches(self, signed: FeedId) -> Sequence[Feed]:
+        """Return a feed, along with its branches if it has forked."""
+
+    def tip(self, feed: FeedId, last: int) -> bytes | None:
+        """Return the hash of the batch that ends at an entry, if it is stored."""
+
+
+class Judge:
+    """
+    Judge actions against one state of the roster and the log.
+
+    Args:
+        admins: The team's admins, or None outside a team.
+        is_discarded: Returns whether the removal of its device has discarded an entry.
+        log: The stored entries. Create a new judge after they, or the verdict on an
+            appointment, have changed.
+    """
+
+    def __init__(
+        self,
+        admins: Admins | None,
+        is_discarded: Callable[[EntryId], bool],
+        log: StoredLog,
+    ) -> None:
+        self._admins = admins
+        self._is_discarded = is_discarded
+        self._log = log
+        self._operators = cache(self._read_operators)
+        self._trace = cache(self._trace_chains)
+
+    def verdict(self, action: ChatMessage) -> Verdict:
+        """Return whether an action counts."""
+        body = action.body
+        room = action.conversation
+        if not isinstance(body, Action) or self._is_discarded(action.id):
+            return Verdict.VOID
+        if self._admins is None or not isinstance(room, PublicRoom):
+            return Verdict.COUNTS
+        if body.authority == AS_MEMBER:
+            return Verdict.COUNTS if is_open_to_members(body) else Verdict.VOID
+
+        appointment = self._admins.get(body.authority)
+        if appointment is None and body.authority and not changes_operators(body):
+            appointment = self._operators(room).get((action.sender, body.authority))
+        if appointment is None or appointment.person != action.sender:
+            return Verdict.VOID
+        if appointment.cutoffs is None:
+            return Verdict.COUNTS
+        return self._check_cutoffs(action.id, appointment.cutoffs)
+
+    def _check_cutoffs(self, entry: EntryId, cutoffs: TipsByDevice) -> Verdict:
+        signed = self._log.signed_feed(entry.feed)
+        tips = cutoffs.get(entry.author, ())
+        anchors = anchors_by_feed(entry.author, tips).get(signed, ())
+        is_valid = self._trace(signed, anchors).verdict(entry)
+        if is_valid is None:
+            return Verdict.UNPROVEN
+        return Verdict.COUNTS if is_valid else Verdict.VOID
+
+    def _trace_chains(self, signed: FeedId, anchors: tuple[Anchor, ...]) -> ChainTrace:
+        return trace_chains(anchors, self._log.branches(signed), self._log.tip)
+
+    def _read_operators(self, room: PublicRoom) -> _Operators:
+        begun = set()
+        endings: dict[tuple[PersonId, bytes], list[TipsByDevice]] = {}
+        for message in self._log.operator_changes(room):
+            body = message.body
+            if not isinstance(body, ModeChanges):
+                continue
+            for change in body.changes:
+                if change.mode != "o" or change.person is None:
+                    continue
+                key = (change.person, change.appointment)
+                if change.is_set:
+                    begun.add(key)
+                else:
+                    endings.setdefault(key, []).append(body.cutoffs)
+        return {
+            (person, id): Appointment(person, _merge(endings.get((person, id), ())))
+            for person, id in begun
+        }
+
+
+def is_action(message: ChatMessage) -> bool:
+    """Return whether a message is an action, which has no effect until it is judged."""
+    if isinstance(message.body, Invitation | Kick):
+        # In a private room, these only announce a change to its members.
+        return isinstance(message.conversation, PublicRoom)
+    return isinstance(message.body, Action)
+
+
+def is_open_to_members(body: Action) -> bool:
+    """
+    Return whether a team's ordinary members may take an action in a public room.
+
+    ``RoomRules`` limits its effect, so that it cannot override a moderator.
+    """
+    return isinstance(body, Archive | Invitation)
+
+
+def changes_operators(body: object) -> bool:
+    """Return whether a body appoints or dismisses an operator."""
+    if not isinstance(body, ModeChanges):
+        return False
+    return any(change.mode == "o" for change in body.changes)
+
+
+def _merge(endings: Sequence[TipsByDevice]) -> TipsByDevice | None:
+    """
+    Combine the cutoffs with which admins have ended one appointment, if any have.
+
+    As with concurrent removals, an entry stands if any of the admins had received it.
+    """
+    if not endings:
+        return None
+    devices = {device for cutoffs in endings for device in cutoffs}
+    return {
+        device: [tip for cutoffs in endings for tip in cutoffs.get(device, ())]
+        for device in devices
+    }

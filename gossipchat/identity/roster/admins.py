@@ -1,0 +1,70 @@
+"""Determine who is or was an admin of a team, and where their authority ended."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import RosterGrant, StatementId, TeamRank
+from gossipchat.log.chains import TipsByDevice
+
+
+class Appointment(NamedTuple):
+    """A person's authority as an admin of a team, or as the operator of a room."""
+
+    person: PersonId
+    cutoffs: TipsByDevice | None = None
+    """If the appointment has ended, the last entries that it still authorizes."""
+
+
+Admins = Mapping[bytes | None, Appointment]
+"""The current and former appointments of admins and owners, by the ID of their grant.
+The founder's first is also listed under None, for what they did before the team
+existed."""
+
+
+def admins_of(roster: TeamRoster) -> Admins:
+    """
+    Return the appointments of a team's current and former admins and owners.
+
+    Only a demotion ends an appointment. A grant that changes an admin's devices
+    continues it, and a removal has cutoffs of its own, which apply to every entry.
+    """
+    admins: dict[bytes | None, Appointment] = {}
+    for person in sorted(roster.in_force):
+        cutoffs = None
+        for id, grant in _history_of(person, roster):
+            if grant.role is TeamRank.MEMBER:
+                cutoffs = grant.cutoffs
+            elif grant.role is not None:
+                admins[id] = Appointment(person=person, cutoffs=cutoffs)
+                if grant.rank is TeamRank.ROOT and grant.number == 0:
+                    admins[None] = admins[id]
+    return admins
+
+
+def _history_of(
+    person: PersonId, roster: TeamRoster
+) -> Iterator[tuple[StatementId, RosterGrant]]:
+    """Yield the grants from an owner or the root that led to a person's role."""
+    earlier: Iterable[StatementId] = [item.id for item in roster.in_force[person]]
+    while grants := list(_grants_above_admins(earlier, person, roster)):
+        # The statements in force are listed from the highest rank down, and each
+        # replaces the one before it.
+        id, grant = grants[-1]
+        yield id, grant
+        earlier = grant.replaces
+
+
+def _grants_above_admins(
+    ids: Iterable[StatementId], person: PersonId, roster: TeamRoster
+) -> Iterator[tuple[StatementId, RosterGrant]]:
+    # An admin's grant could claim to replace any earlier one, and so skip a demotion.
+    for id in ids:
+        if id not in roster.counting:
+            continue
+        grant = roster.counting[id].body
+        if not isinstance(grant, RosterGrant) or grant.person != person:
+            continue
+        if grant.rank > TeamRank.ADMIN:
+            yield id, grant
