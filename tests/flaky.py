@@ -29,7 +29,7 @@ ROOT = Path(__file__).parents[1]
 NO_RETRY_LISTS = (
     ROOT / "tests" / "flaky.txt",
     ROOT / "docs" / "explanation" / "fault-tolerance.md",
-    ROOT / "docs" / "explanation" / "threat-model.md",
+    ROOT / "docs" / "reference" / "security-tests.md",
 )
 """Files that name tests that must pass on the first attempt."""
 
