@@ -141,6 +141,7 @@ class MessageRenderer:
             is_own=sender.id == view.id,
             is_mention=view.is_mention(message),
             is_muted=view.is_muted(message),
+            is_new_holder=sender.is_new_holder_for(view.id),
             edited=message.edited,
             redacted=message.redacted or isinstance(message.body, Void),
             hidden_by=self._nick_of(message.hidden_by) if message.hidden_by else "",

@@ -174,6 +174,7 @@ class Drafter:
         # A deletion discloses nothing, and must remain possible in any conversation.
         if not isinstance(request.body, Redaction):
             self._require_available(recipient)
+            self._people.require_trusted(recipient.id, request.sender)
         body = self._cipher.encrypt(
             self._encode_payload(request, to=recipient.id),
             readers=self._people.encryption_keys_of(request.sender, recipient.id),
@@ -189,7 +190,6 @@ class Drafter:
             raise RefusedError(
                 f"no key is known for {recipient.nick} yet; try again later"
             )
-        self._people.require_trusted(recipient.id)
 
     def _prepare_room_message(
         self, request: SendRequest, room: PrivateRoom

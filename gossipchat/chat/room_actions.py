@@ -377,7 +377,7 @@ class RoomActions:
                 " departure; try again later"
             )
         # An invitation hands over the topic, the members and possibly all of history.
-        self._people.require_trusted(invitee)
+        self._people.require_trusted(invitee, inviter)
         if len(roster.members) >= MAX_MEMBERS:
             raise RefusedError(f"{room.name} is full ({MAX_MEMBERS} members)")
         if len(roster.readers.union(person.devices)) > MAX_READERS:

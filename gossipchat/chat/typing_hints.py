@@ -152,7 +152,7 @@ class TypingHints:
         try:
             self._moderation.authorize(request)
             if isinstance(conversation, DirectConversation):
-                self._people.require_trusted(conversation.other(person))
+                self._people.require_trusted(conversation.other(person), person)
         except UsageError:
             return False
         return True

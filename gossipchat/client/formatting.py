@@ -210,6 +210,7 @@ def is_noticeably_late(message: schema.Message) -> bool:
 def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {
+        "this nick used to be someone else's": message.is_new_holder,
         "edited": message.edited,
         "late": is_noticeably_late(message),
         "from a forked log": message.fork,

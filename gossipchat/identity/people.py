@@ -182,7 +182,8 @@ class People:
         self._is_first_start = self.owner not in self._records
         if self._team is not None:
             for id in sorted(self._team.first_devices):
-                self._name_from_roster(self._team, id)
+                # A new node has never known anyone else by these handles.
+                self._name_from_roster(self._team, id, is_news=not self._is_first_start)
         self._changed.clear()
 
     # --- Reading ----------------------------------------------------------------------
@@ -249,15 +250,15 @@ class People:
             raise _ambiguity_error(nick, candidates)
         return preferred[0]
 
-    def require_trusted(self, id: PersonId) -> None:
+    def require_trusted(self, id: PersonId, sender: PersonId) -> None:
         """
-        Check that a person's key is trusted, before sending them anything private.
+        Check that a sender trusts a person's key, before sending anything private.
 
         Raises:
             ChangedKeyError: This node knew the person's handle with another key.
         """
         person = self.get(id)
-        if person.has_changed_key:
+        if person.is_unconfirmed_by(sender):
             raise ChangedKeyError(describe_changed_key(person))
 
     def sender_of(
@@ -628,12 +629,12 @@ class People:
         statement = self._local_statement(id)
         self._revise(statement, replace(statement, is_removed=True))
 
-    def accept_key(self, id: PersonId) -> Person:
+    def accept_key(self, id: PersonId, by: PersonId) -> Person:
         """
-        Mark a person's changed key as trusted.
+        Record that a local person trusts someone's changed key.
 
-        If someone of equal priority has the same handle, this node then gives the
-        handle to the trusted person.
+        Only the owner's decision applies to everyone on this node. If someone of equal
+        priority has the same handle, it also gives the handle to the trusted person.
 
         Raises:
             UnknownPersonError: The ID is unknown.
@@ -641,6 +642,11 @@ class People:
         record = self._records.get(id)
         if record is None:
             raise UnknownPersonError(f"no user with the ID {id}")
+        if by != self.owner:
+            if self._people[id].is_unconfirmed_by(by):
+                present = filter(self.local_account, record.confirmed_by)
+                self._put(replace(record, confirmed_by=(*present, by)))
+            return self._people[id]
         # Record the acceptance only if there is a dispute now. Accepting in advance
         # would hide a later dispute, in which the user has to compare safety numbers
         # again.
@@ -695,7 +701,7 @@ class People:
         self._team = RosterIndex(roster)
         affected = self._team.people_changed_since(previous)
         for id in affected:
-            self._name_from_roster(self._team, id)
+            self._name_from_roster(self._team, id, is_news=True)
         devices = roster.devices.keys() ^ previous.devices.keys()
         pairs = roster.former_devices.keys() ^ previous.former_devices.keys()
         devices.update(device for _, device in pairs)
@@ -852,7 +858,9 @@ class People:
 
     # --- The roster -------------------------------------------------------------------
 
-    def _name_from_roster(self, team: RosterIndex, id: PersonId) -> None:
+    def _name_from_roster(
+        self, team: RosterIndex, id: PersonId, *, is_news: bool
+    ) -> None:
         """Give a person their handle from the roster, unless they have chosen one."""
         handle = team.admission_handle(id)
         known = self._records.get(id)
@@ -861,7 +869,8 @@ class People:
         if known and (known.statement.number > 0 or known.statement.handle == handle):
             return
         statement = NameStatement(number=0, handle=handle)
-        self._put(self._updated_record(known, team.first_devices[id], statement))
+        record = self._updated_record(known, team.first_devices[id], statement)
+        self._put(record if is_news else replace(record, has_changed_key=False))
 
     def _supersedes(self, statement: NameStatement, known: NameStatement) -> bool:
         # A statement with number 0 holds only a default handle. In a team, the handle
@@ -972,7 +981,7 @@ class People:
         """
         Return a person's record, updated with a new name statement.
 
-        ``has_changed_key`` is set if someone on another device has or had the handle.
+        ``has_changed_key`` is set if someone else has or had the handle.
         """
         if known is None:
             self._counter += 1
@@ -995,22 +1004,20 @@ class People:
         return replace(
             record,
             accepted=0,
+            confirmed_by=(),
             former_handles=own[-MAX_FORMER_HANDLES:],
             has_changed_key=self._is_changed_key(record, own),
         )
 
     def _is_changed_key(self, record: PersonRecord, own: Iterable[str]) -> bool:
         """
-        Return whether this node has seen a person's handle used with a different key.
+        Return whether this node has known a person's handle as someone else's.
 
-        That is the case if someone on another device has or had the handle. ``own``
+        It does not matter who approved the move or which node hosts the person. ``own``
         lists the person's own former handles, which are exempt.
         """
         statement = record.statement
-        if record.device == self._local_key or record.id == self.owner:
-            return False
-        # An admin has vouched for this handle, even if it used to be someone else's.
-        if self._is_admission_handle(record.id, statement.handle):
+        if record.id == self.owner:
             return False
         own_skeletons = {skeleton for handle in own for skeleton in skeletons(handle)}
         for skeleton in skeletons(statement.handle):
@@ -1029,12 +1036,10 @@ class People:
     def _is_held_elsewhere(
         self, record: PersonRecord, skeleton: bytes, *, among_bots: bool
     ) -> bool:
-        """Return whether a person on another device has or had a look-alike handle."""
+        """Return whether another person has or had a look-alike handle."""
         id = record.id
-        return any(
-            holder != id and self._records[holder].device != record.device
-            for holder in self._known_as.get((skeleton, among_bots), ())
-        )
+        holders = self._known_as.get((skeleton, among_bots), ())
+        return any(holder != id for holder in holders)
 
     # --- The table and its indexes ----------------------------------------------------
 
@@ -1162,6 +1167,7 @@ class People:
             role=None if self._team is None else self._team.role_of(id),
             is_removed=self._is_removed(record),
             has_changed_key=record.has_changed_key,
+            confirmed_by=record.confirmed_by,
         )
 
     def _describe_unloaded(self, record: PersonRecord) -> Person:
@@ -1184,9 +1190,14 @@ class People:
         rival = self._claims.strongest_rival(id)
         if rival is None:
             return True
-        # Anyone with the cluster key can make a claim of the highest rank, so rank
-        # alone must not let a new key appear under a familiar name.
-        is_disputed = self._records[id].has_changed_key
+        # Anyone with the cluster key can make a claim of the highest rank, so only a
+        # team's roster lets a new key take a handle from someone who still uses it.
+        record = self._records[id]
+        is_disputed = (
+            record.has_changed_key
+            and rival.rank is not ClaimRank.LAPSED
+            and not self._is_admission_handle(id, record.statement.handle)
+        )
         return self._claims.beats(id, rival) and not is_disputed
 
     def _needs_verifying(self, id: PersonId) -> bool:
@@ -1232,10 +1243,12 @@ class People:
 
 def describe_changed_key(person: Person) -> str:
     """Explain that a person's key is new, and how to accept it."""
+    nick = person.nick
     return (
-        f"{person.handle} has a new key: their node was reinstalled, or someone else is"
-        " using the name. Compare safety numbers with"
-        f" `gossipchat verify {person.nick}`, and add --accept if they match"
+        f"{person.handle} has a new key: the nick has moved to another person, or their"
+        f" node was reinstalled. Compare safety numbers with `/verify {nick}`, and"
+        f" confirm with `/verify {nick} accept` (on IRC, `/msg *status verify {nick}"
+        f" accept`; in a shell, `gossipchat verify {nick} --accept`)"
     )
 
 

@@ -71,7 +71,18 @@ class Person(Struct, frozen=True, kw_only=True):
     device that hosts the account was removed. Their messages remain."""
     has_changed_key: bool = False
     """Whether this node previously knew the handle with a different identity key, and
-    the node's user has not yet accepted the new key."""
+    the node's owner has not yet accepted the new key."""
+    confirmed_by: tuple[PersonId, ...] = ()
+    """The other local people who have accepted the changed key for themselves."""
+
+    def is_unconfirmed_by(self, reader: PersonId) -> bool:
+        """Return whether a local person has yet to accept this person's changed key."""
+        return self.has_changed_key and reader not in (self.id, *self.confirmed_by)
+
+    def is_new_holder_for(self, reader: PersonId) -> bool:
+        """Return whether a reader may mistake this person for an earlier one."""
+        has_bare_nick = self.nick == self.handle and not self.is_removed
+        return has_bare_nick and self.is_unconfirmed_by(reader)
 
 
 class PersonChanged(Struct, frozen=True):

@@ -97,6 +97,8 @@ class PersonRecord(Struct, frozen=True, kw_only=True, omit_defaults=True):
     former_handles: tuple[str, ...] = ()
     """The person's last few undisputed handles, oldest first."""
     has_changed_key: bool = False
+    confirmed_by: tuple[PersonId, ...] = ()
+    """The local people, other than the owner, who have accepted the changed key."""
     accepted: int = 0
     """When this node's user accepted the person's key, as the value of a counter that
     increases with each acceptance. It is 0 if the key was never accepted."""

@@ -111,12 +111,6 @@ class PeopleService:
         """
         return self._people.resolve_for_verification(nick)
 
-    def require_trusted(self, id: PersonId) -> None:
-        """
-        Raise ``ChangedKeyError`` if a person's key has changed and is not yet accepted.
-        """
-        self._people.require_trusted(id)
-
     def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
         """Return the person who uses an account on a device."""
         return self._people.person_on(device, account)
@@ -256,14 +250,13 @@ class PeopleService:
         self._sessions.pop(id, None)
         self._publish(id)
 
-    def accept_key(self, id: PersonId) -> Person:
+    def accept_key(self, id: PersonId, by: PersonId) -> Person:
         """
-        Mark a person's changed key as trusted.
+        Record that a local person trusts someone's changed key.
 
-        If someone else has an equally strong claim to the person's handle, this node
-        then resolves the conflict in favor of the trusted person.
+        The owner's decision applies to everyone on this node.
         """
-        person = self._people.accept_key(id)
+        person = self._people.accept_key(id, by)
         self._feed(PeopleEdited())
         return person
 

@@ -272,7 +272,7 @@ class RoomService:
             invitee = people.get(id)
             if id not in known.roster.members or invitee.is_removed:
                 raise RefusedError(f"{invitee.nick} is not a member of {room.name}")
-            people.require_trusted(id)
+            people.require_trusted(id, person)
 
     @deferred
     async def _change_members(

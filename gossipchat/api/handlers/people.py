@@ -45,7 +45,7 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
         is_self=person.id == reader,
         is_muted=caller.view.is_person_muted(person.id),
         is_removed=person.is_removed,
-        has_changed_key=person.has_changed_key,
+        has_changed_key=person.is_unconfirmed_by(reader),
     )
     presence = people.presence(person.id)
     if presence is None:
@@ -135,9 +135,7 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
     people = caller.node.people
     person = people.resolve_for_verification(request.user.removeprefix("@"))
     if request.accept:
-        # The decision applies to everyone on this node.
-        caller.require(schema.Access.OWNER, "accept a changed key")
-        person = people.accept_key(person.id)
+        person = people.accept_key(person.id, by=caller.person.id)
     return schema.Verification(
         person=person_info(caller, person),
         safety_number=people.safety_number(person.id),

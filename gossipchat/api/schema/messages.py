@@ -105,6 +105,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     """Whether the message should alert the reader."""
     is_muted: bool = False
     """Whether the reader has muted the sender or the conversation."""
+    is_new_holder: bool = False
+    """Whether the sender's nick used to be someone else's, and the reader has not yet
+    confirmed that with ``verify``."""
     edited: bool = False
     redacted: bool = False
     """Whether the message was deleted by its sender, hidden by a moderator, or

@@ -76,8 +76,8 @@ def verify(session: NodeSession, nick: str, accept: bool) -> None:
     Compare the safety numbers with the person face to face or on the phone. A person's
     number changes whenever they gain or lose a device.
 
-    Outside a team, if someone appears with a known nick and a new key, you cannot send
-    them direct messages or invite them to private rooms until you accept that key.
+    If a nick moves to another person or gets a new key, you cannot send them direct
+    messages or invite them to private rooms until you accept that key.
     """
     result = session.client.request(schema.VerifyRequest(user=nick, accept=accept))
     person = result.person

@@ -35,9 +35,13 @@ from gossipchat.node.api import (
     PrivateRoomView,
     Unsubscribe,
 )
+from gossipchat.types import BoundedDict
 
 MAX_BUFFERED_REPLIES = 64
 """Number of replies above which a labeled response is sent before it is complete."""
+
+MAX_ANNOUNCED_NICKS = 64
+"""Number of notices about moved nicks that are remembered, to avoid repeating them."""
 
 SKIP_NOTICE = (
     "Some messages and membership changes were skipped, because your connection could"
@@ -124,6 +128,8 @@ class IrcClient:
         """The multiline message that the client is in the middle of sending."""
         self.monitored_nicks: dict[str, str] = {}
         """The MONITOR list, mapping each casefolded nick to the client's spelling."""
+        self.announced_nicks = BoundedDict[Hashable, None](MAX_ANNOUNCED_NICKS)
+        """The notices from ``moved_nicks`` that the client has been sent."""
 
         self.last_active_arrival = 0
         """The node's latest arrival number when the client last sent a line."""

@@ -19,6 +19,7 @@ from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.event_pump import EventPump
+from gossipchat.frontends.irc.moved_nicks import announce_if_moved
 from gossipchat.frontends.irc.presence import PartitionNotices, PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.relay import MessageRelay
@@ -162,6 +163,7 @@ class Network:
         if local is not None and change.person.is_removed:
             for client in list(local.clients):
                 client.sign_out()
+        announce_if_moved(change.person, self.directory.clients)
 
     def _handle_user(self, user: User) -> None:
         if not self.directory.charge(user):

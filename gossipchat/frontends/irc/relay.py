@@ -32,6 +32,7 @@ from gossipchat.chat.conversation import (
 )
 from gossipchat.frontends.irc.client import IrcClient, LocalUser, Response
 from gossipchat.frontends.irc.directory import UserDirectory
+from gossipchat.frontends.irc.moved_nicks import announce_if_moved
 from gossipchat.frontends.irc.presence import PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.protocol import Reply
@@ -179,6 +180,7 @@ class MessageRelay:
         elif message.id.author != self._node.key and message.kind in TEXT_KINDS:
             self._presence.send_provisional_join(message, room)
         clients = [client for user in users for client in user.clients]
+        announce_if_moved(self._node.people.get(message.sender), clients, room.name)
         always_echo = isinstance(body, Topic | ModeChanges)
         _deliver(message, rendered, clients, origin, always_echo=always_echo)
 

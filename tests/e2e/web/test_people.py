@@ -395,3 +395,25 @@ def test_web_ui_of_a_shared_key_cluster_hides_team_features_and_shows_100_member
         assert len(ui.texts(".device-table tbody tr")) == 20
         fill(ui, "Filter devices", "DB42")
         ui.wait_for(lambda: ui.texts(".device-table bdi") == ["db42"], "one match")
+
+
+def test_moved_nick_is_announced_in_rooms_and_confirmed_with_one_click(
+    lab: Lab, ui: Browser
+) -> None:
+    anna = lab.start("anna", *WEB_UI_OPTIONS)
+    ui.sign_in(anna)
+    anna.request("add_account", account="finn")
+    anna.request("remove_account", account="finn")
+
+    anna.request("say", room="#lobby", text="hello again", nick="finn")
+
+    ui.wait_for_text("The nick finn used to be someone else’s", ".moved-nick")
+    ui.wait_for_text("This nick used to be someone else’s", ".message-note")
+    assert "used to be someone else's" in anna.run_in_process("history", "lobby").stdout
+    assert anna.run_in_process("say", "@finn", "hi").returncode == 1
+    ui.assert_accessible()
+
+    click(ui, "Confirm")
+
+    ui.wait_for(lambda: not ui.texts(".moved-nick"), "the banner is gone")
+    assert anna.run_in_process("say", "@finn", "hi").returncode == 0

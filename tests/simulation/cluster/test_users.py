@@ -217,7 +217,7 @@ def test_impostor_with_a_backdated_clock_gets_no_direct_message_until_accepted(
         anna.send(conversation, Say(text="for bert alone"), request_id=attempt)
         assert "new key" in anna.refusals[attempt]
 
-    people(anna).accept_key(impostor.owner)
+    people(anna).accept_key(impostor.owner, people(anna).owner)
     anna.send(conversation, Say(text="welcome back"), request_id="third")
     assert cluster.run_until(lambda: bool(impostor.delivered), timeout=40)
     assert [message.text for message in impostor.delivered] == ["welcome back"]

@@ -49,12 +49,11 @@ def test_account_cannot_manage_anyone_elses_credentials(
     assert "only the owner" in cara.error(do, account=victim, **fields)
 
 
-def test_account_cannot_act_under_another_nick_or_approve_a_key_change() -> None:
+def test_account_cannot_act_under_another_nick() -> None:
     _, (cara,) = node_with_accounts("cara")
 
     assert "only the" in cara.error("say", room="lobby", text="hi", nick="alice")
     assert "only the" in cara.error("login", nick="alice")
-    assert "only the" in cara.error("verify", user="alice", accept=True)
 
 
 def test_local_socket_cannot_act_as_an_account() -> None:

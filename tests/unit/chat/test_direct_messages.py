@@ -161,7 +161,7 @@ def test_direct_message_is_refused_until_the_recipients_new_key_is_accepted() ->
     conversation = DirectConversation.between(ann.owner, new_bob.owner)
     assert "key" in ann.rejection("psst", conversation)
 
-    ann.chat.people.accept_key(new_bob.owner)
+    ann.chat.people.accept_key(new_bob.owner, ann.chat.people.owner)
 
     assert not ann.rejection("psst", conversation)
 

@@ -342,10 +342,10 @@ def test_second_key_that_uses_a_known_handle_stays_untrusted_across_restarts(
     impostor = node.hear(2, handle, kind)
     node.restart()
 
-    node.people.require_trusted(bert)
+    node.people.require_trusted(bert, node.people.owner)
     for _ in range(2):
         with pytest.raises(ChangedKeyError, match="--accept"):
-            node.people.require_trusted(impostor)
+            node.people.require_trusted(impostor, node.people.owner)
 
 
 @pytest.mark.parametrize("kind", [PersonKind.OWNER, ACCOUNT, BOT])
@@ -368,6 +368,46 @@ def test_person_who_takes_someones_former_handle_gets_a_changed_key_warning(
     node.hear(1, "cara" if is_removed else "caroline", ACCOUNT, is_removed=is_removed)
     node.restart()
     assert node.is_flagged(node.hear(2, "cara"))
+
+
+@pytest.mark.parametrize("kind", [ACCOUNT, GUEST])
+@pytest.mark.parametrize("host", ["the same node", "another node", "this node"])
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_moved_nick_is_usable_but_needs_confirming_wherever_its_new_holder_is(
+    node: Node, host: str, kind: PersonKind, is_removed: bool
+) -> None:
+    people = node.people
+    node.hear(1, "cara", ACCOUNT)
+    node.hear(1, "cara" if is_removed else "caroline", ACCOUNT, is_removed=is_removed)
+
+    if host == "this node":
+        new = node.create(kind, "cara")
+    else:
+        new = node.hear(1 if host == "the same node" else 2, "cara", kind, account=2)
+    people.set_online(new, is_online=True)
+
+    assert people.find("cara") == people.get(new)
+    assert people.get(new).is_new_holder_for(people.owner)
+    with pytest.raises(ChangedKeyError, match="/verify cara accept"):
+        people.require_trusted(new, people.owner)
+    people.accept_key(new, people.owner)
+    people.require_trusted(new, people.owner)
+
+
+def test_confirmation_by_anyone_but_the_owner_counts_only_for_that_person(
+    node: Node,
+) -> None:
+    dan = node.create(ACCOUNT, "dan")
+    node.hear(1, "cara", ACCOUNT, is_removed=True)
+    new = node.create(ACCOUNT, "cara")
+
+    node.people.accept_key(new, by=new)
+    node.people.accept_key(new, by=dan)
+    node.restart()
+
+    node.people.require_trusted(new, dan)
+    with pytest.raises(ChangedKeyError):
+        node.people.require_trusted(new, node.people.owner)
 
 
 def test_returning_to_a_former_handle_causes_a_key_warning_only_for_an_impostor(
@@ -400,10 +440,12 @@ def test_accepting_a_new_key_transfers_the_handle_but_does_not_trust_later_keys(
     new = node.hear(2, "bert")
     assert "verify" in node.people.warnings()[0]
 
-    node.people.accept_key(node.people.resolve_for_verification("bert").id)
+    node.people.accept_key(
+        node.people.resolve_for_verification("bert").id, node.people.owner
+    )
     node.restart()
 
-    node.people.require_trusted(new)
+    node.people.require_trusted(new, node.people.owner)
     assert (node.nick(new), node.nick(old)) == ("bert", f"bert~{old[:4]}")
     assert node.people.warnings() == []
 
@@ -419,7 +461,9 @@ def test_reinstalled_node_takes_its_handle_back_by_accepting_its_own_key(
     (warning,) = node.people.warnings()
     assert "verify anna --accept" in warning
 
-    node.people.accept_key(node.people.resolve_for_verification("anna").id)
+    node.people.accept_key(
+        node.people.resolve_for_verification("anna").id, node.people.owner
+    )
 
     assert node.nick(node.people.owner) == "anna"
     assert node.people.warnings() == []

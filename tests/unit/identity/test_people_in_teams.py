@@ -207,7 +207,8 @@ def test_handle_assigned_by_the_roster_wins_over_an_earlier_self_chosen_one(
 ) -> None:
     """
     Carl falsely announces that he joined under the handle "dora". When the real Dora is
-    invited later, she gets the handle and Carl's nick gets a suffix.
+    invited later, she gets the handle, the move is announced, and Carl's nick gets a
+    suffix.
     """
     anna = Device(team, "anna")
     anna.hear("carl", NameStatement(number=1, handle="dora", is_renamed=False))
@@ -216,7 +217,7 @@ def test_handle_assigned_by_the_roster_wins_over_an_earlier_self_chosen_one(
     anna.follow()
 
     dora = anna.people.get(team.person("dora"))
-    assert (dora.nick, dora.has_changed_key) == ("dora", False)
+    assert (dora.nick, dora.has_changed_key) == ("dora", True)
     assert anna.people.get(team.person("carl")).nick.startswith("dora~")
 
 
@@ -254,7 +255,7 @@ def test_handle_of_a_removed_person_goes_to_the_next_one_who_is_invited_with_it(
     people = Device(team, "carl").people if is_newcomer else anna.people
 
     assert people.resolve("bert").id == successor
-    people.require_trusted(successor)
+    assert people.get(successor).is_new_holder_for(people.owner) is not is_newcomer
     removed = people.get(team.person("bert"))
     assert (removed.is_removed, removed.devices, removed.role) == (True, (), None)
     assert removed.nick.startswith("bert~")
@@ -269,7 +270,7 @@ def test_member_who_takes_a_removed_persons_handle_gets_a_changed_key_warning(
     anna.hear("carl", NameStatement(number=1, handle="bert"))
 
     with pytest.raises(ChangedKeyError):
-        anna.people.require_trusted(team.person("carl"))
+        anna.people.require_trusted(team.person("carl"), anna.people.owner)
 
 
 def test_bot_is_removed_with_its_device_and_restored_if_the_removal_is_undone(

@@ -27,6 +27,7 @@ from gossipchat.frontends.irc.commands.rooms import (
     send_room_state,
 )
 from gossipchat.frontends.irc.delivery import DIRECT_MESSAGES
+from gossipchat.frontends.irc.moved_nicks import announce_if_moved
 from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.presence import suffix_notice
 from gossipchat.frontends.irc.protocol import IrcRequest, Reply
@@ -153,6 +154,8 @@ async def catch_up(call: Call) -> None:
         return
     if user.profile.nick != user.profile.person.handle:
         call.add(suffix_notice(network.server_name, user.profile))
+    for person in call.people.all():
+        announce_if_moved(person, [client])
 
     # Take the positions before the first await, because live delivery has started.
     missed = {room: network.delivery.missed(client, room) for room in user.rooms}

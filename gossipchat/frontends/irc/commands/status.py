@@ -22,6 +22,7 @@ HELP_LINES = (
     "users: list the users and their nodes",
     "mute NICK: hide a person's messages, here and in your other clients",
     "unmute NICK: show a person's messages again",
+    "verify NICK [accept]: compare safety numbers, or confirm who now has a nick",
 )
 
 
@@ -44,6 +45,8 @@ async def handle_status_query(call: Call, text: str) -> None:
             lines = [await _set_muted(call, argument.strip(), is_muted=True)]
         case "unmute" if argument:
             lines = [await _set_muted(call, argument.strip(), is_muted=False)]
+        case "verify" if argument:
+            lines = _verify(call, argument)
         case _:
             lines = list(HELP_LINES)
 
@@ -59,6 +62,22 @@ async def _set_muted(call: Call, nick: str, *, is_muted: bool) -> str:
     except UsageError as exc:
         return str(exc)
     return f"{'Muted' if is_muted else 'Unmuted'} {person.nick}"
+
+
+def _verify(call: Call, argument: str) -> list[str]:
+    nick, _, option = argument.strip().partition(" ")
+    people = call.people
+    try:
+        person = people.resolve_for_verification(nick)
+    except UsageError as exc:
+        return [str(exc)]
+    if option.strip() == "accept":
+        accepted = people.accept_key(person.id, by=call.view.id)
+        return [f"You accepted the key of {accepted.nick}."]
+    return [
+        f"Safety number of {person.nick}: {people.safety_number(person.id)}",
+        f"Your safety number: {people.safety_number(call.view.id)}",
+    ]
 
 
 def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[str]:

@@ -188,8 +188,8 @@ def _send_whois_replies(call: Call, user: User) -> None:
         call.reply("313", nick, "is an IRC operator on their node")
     if user.account:
         call.reply("330", nick, user.account, "is logged in as")
-    if user.person.has_changed_key:
-        text = f"has a new key; check it with `gossipchat verify {nick}`"
+    if user.person.is_unconfirmed_by(call.user.id):
+        text = f"has a new key; check it with /msg *status verify {nick}"
         call.reply("320", nick, text)  # RPL_WHOISSPECIAL
     if user.is_bot:
         call.reply("335", nick, "is a bot")

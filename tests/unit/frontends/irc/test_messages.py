@@ -5,6 +5,7 @@ from gossipchat.errors import RefusedError
 from gossipchat.frontends.irc.commands.capabilities import MAX_MULTILINE_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER
 from gossipchat.frontends.irc.replay import MAX_REPLAYED
+from gossipchat.identity.person import PersonKind
 from tests.unit.frontends.irc.builders import Server, commands, result_of, texts
 
 
@@ -65,6 +66,24 @@ def test_rejected_direct_message_gets_401_only_if_the_recipient_is_unknown(
 
     assert commands(replies) == ["401", "401", "531"]
     assert replies[-1].endswith(":bert has a new key")
+
+
+def test_moved_nick_is_announced_and_can_be_confirmed_from_irc(server: Server) -> None:
+    anna = server.register("anna")
+    anna.send("JOIN #lobby")
+    old = server.node.people.create(PersonKind.ACCOUNT, "finn")
+    server.node.people.remove(old.id)
+    anna.receive()
+
+    finn = server.register("finn")
+    assert "NOTICE anna :The nick finn used to be" in anna.receive()[0]
+    finn.send("JOIN #lobby", "PRIVMSG #lobby :one", "PRIVMSG #lobby :two")
+    assert commands(anna.receive()) == ["JOIN", "NOTICE", "PRIVMSG", "PRIVMSG"]
+
+    assert commands(anna.send("PRIVMSG finn :hi")) == ["531"]
+    anna.send("PRIVMSG *status :verify finn accept")
+    assert anna.send("PRIVMSG finn :hi") == []
+    assert finn.receive()[-1].endswith("PRIVMSG finn :hi")
 
 
 def test_offline_person_receives_a_direct_message_when_they_connect(

@@ -7,7 +7,7 @@ import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
 import { conversations } from "../state/conversations.js";
 import { openConversation, openNetworkPanel } from "../state/navigation.js";
-import { people, self } from "../state/people.js";
+import { isNewHolder, people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { confirmAction } from "../ui/dialog.js";
@@ -93,6 +93,7 @@ export function MessageItem({
       ${message.quote && html`<${Quote} message=${message} quote=${message.quote} />`}
       ${file && !message.text ? file : html`<${Text} message=${message} />`}
       <${Notes} message=${message} />
+      ${known && isNewHolder(known) && !isGrouped && html`<span class="message-note">This nick used to be someone else’s</span>`}
       ${canEdit(message) && html`<${DeliveryStatus} message=${message} isLatest=${isLatestOwn} isLastOfFeed=${isLastOfFeed} />`}
       ${message.text && file}
       ${message.reactions && html`<${Reactions} message=${message} />`}

@@ -58,3 +58,12 @@ onConnect(() => {
     for (const callback of changeCallbacks) callback(person, previous);
   });
 });
+
+/**
+ * Whether a person has a nick that used to be someone else's, and the user has not confirmed that.
+ *
+ * @param {PersonInfo} person
+ */
+export function isNewHolder(person) {
+  return Boolean(person.has_changed_key) && !person.is_removed && person.nick === person.handle;
+}

@@ -13,7 +13,7 @@ import { PartitionBanner } from "../network/indicators.js";
 import { devices, hasMembers, hostName, nodeStatus } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
 import { isPhone } from "../state/navigation.js";
-import { people, self } from "../state/people.js";
+import { isNewHolder, people, self } from "../state/people.js";
 import { load, store } from "../state/storage.js";
 import { Button, IconButton } from "../ui/button.js";
 import { formatCount, safeName } from "../ui/format.js";
@@ -55,9 +55,29 @@ export function ConversationBanners({ conversation }) {
   <//>`;
   return html`
     ${person && !person.is_self && html`<${DirectBanner} person=${person} />`}
+    ${!conversation.person && html`<${MovedNickReport} />`}
     ${privateRoom && html`<${PrivateRoomBanner} conversation=${conversation} info=${privateRoom} />`}
     ${conversation.is_archived && archived}
   `;
+}
+
+/** Announce one moved nick at a time in rooms, until the user confirms it. */
+function MovedNickReport() {
+  const person = [...people.values()].find(
+    (each) => isNewHolder(each) && (each.online || each.kind !== "guest"),
+  );
+  return person ? html`<${ChangedKeyBanner} person=${person} />` : null;
+}
+
+/** @param {{person: PersonInfo}} props */
+function ChangedKeyBanner({ person }) {
+  const confirm = () => request("verify", { user: person.id, accept: true }).catch(showError);
+  const actions = html`${action("Verify", () => openVerification(person))}
+    ${action("Confirm", confirm)}`;
+  return html`<${Banner} icon="warning" class="moved-nick" actions=${actions}>
+    <b>The nick <bdi>${safeName(person.handle)}</bdi> used to be someone else’s.</b> Confirm
+    that you know who has it now before you write to them in private.
+  <//>`;
 }
 
 /** Report one undone change or request to leave at a time, so that they cannot bury the chat. */
@@ -159,11 +179,7 @@ function DirectBanner({ person }) {
   if (person.is_removed) {
     return html`<${Banner} icon="info" isInfo>${nick} is no longer here.<//>`;
   }
-  if (person.has_changed_key) {
-    return html`<${Banner} icon="warning" actions=${action("Verify", () => openVerification(person))}>
-      <b>${nick} has a new key.</b> Compare safety numbers before you send anything.
-    <//>`;
-  }
+  if (person.has_changed_key) return html`<${ChangedKeyBanner} person=${person} />`;
   if (person.kind === "owner") return null;
   return html`<${Banner} icon="info" isInfo>
     <bdi>${hostName(person)}</bdi> runs the computer that ${nick} uses, and can read this conversation.

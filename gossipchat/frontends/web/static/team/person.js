@@ -197,12 +197,9 @@ function VerificationDialog({ id, onClose }) {
       This nick used to belong to a different key. They may have reinstalled gossipchat, or someone
       may be posing as them.
     <//>
-    ${
-      runsNode.value &&
-      html`<div class="dialog-actions">
+    <div class="dialog-actions">
       <${Button} variant="primary" onClick=${accept}>The numbers match<//>
-    </div>`
-    }`;
+    </div>`;
   return html`<${Dialog} title="Safety numbers" onClose=${onClose}>
     <div class="dialog-body stack">
       <p>
