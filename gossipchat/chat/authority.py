@@ -10,8 +10,8 @@ Operators cannot appoint anyone, so a verdict never depends on itself. It depend
 on the roster and on which entries are stored, not on their timestamps or on their order
 of arrival. When either changes, the store judges the affected actions again.
 
-Outside a team, rules are conventions and every action counts. In a private room,
-``room_decryption`` has already voided the actions of people who are not operators.
+Outside a team, rules are conventions and every action counts. In a private room, a
+message's key names the appointment, and decrypting voids the actions that lack one.
 """
 
 from collections.abc import Callable, Iterable, Sequence

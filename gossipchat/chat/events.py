@@ -134,9 +134,14 @@ class KeyOwner(NamedTuple):
 
     def digest(self) -> bytes:
         """Return a hash that changes whenever the messages may decode differently."""
-        person, was_admin, cutoffs, is_complete = self.standing
-        tips = None if cutoffs is None else sorted(cutoffs.items())
-        encoded = msgpack.encode([self.room.name, person, was_admin, tips, is_complete])
+        person, is_operator, cutoffs, is_complete, demotion = self.standing
+        tips = [
+            None if each is None else sorted(each.items())
+            for each in (cutoffs, demotion)
+        ]
+        encoded = msgpack.encode(
+            [self.room.name, person, is_operator, tips, is_complete]
+        )
         return sha256(encoded).digest()
 
 

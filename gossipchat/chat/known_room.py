@@ -58,7 +58,7 @@ MAX_LISTED_VOID_CHANGES = 10
 """Maximum number of invalidated invitations, and of invalidated removals, that are
 listed when a room is described to a client."""
 
-_NO_STANDING = Standing(person=PersonId(""), was_admin=False, cutoffs={})
+_NO_STANDING = Standing(person=PersonId(""), is_operator=False, cutoffs={})
 
 _ShortId = Annotated[bytes, Meta(max_length=VOUCHED_BYTES)]
 

@@ -36,6 +36,7 @@ from gossipchat.chat.known_room import (
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_access import RoomAccess
 from gossipchat.chat.room_roster import (
+    MAX_CHANGE_BYTES,
     MAX_MEMBERS,
     MAX_READERS,
     MAX_TIP_CONTINUATIONS,
@@ -496,7 +497,8 @@ class RoomActions:
                 raise RefusedError(f"the founder of {room.name} is always an operator")
             if person != founder and grant.grant.role is not role:
                 terms = self._continued_terms(known, grant)
-                signed = self._sign(known, founder, person, role, terms)
+                tips = self._cutoff_tips(known, grant)
+                signed = self._sign(known, founder, person, role, terms, tips)
                 steps += map(_change_entry, signed)
         return [*steps, message]
 
@@ -656,12 +658,14 @@ class RoomActions:
         person: PersonId,
         role: TeamRank | None,
         terms: RoomTerms,
+        tips: TipsByDevice | None = None,
     ) -> list[RosterStatement]:
         """
         Sign a statement that gives a person a role in a room, or removes them.
 
         The new statement lists the known statements that ``person`` has signed, so that
         those remain valid. It is followed by the continuations that the list needs.
+        If it demotes an operator, ``tips`` says which of their actions stand.
         """
         is_addition = (role or 0) > (known.roster.role_of(person) or 0)
         if is_addition and not _has_space(known.memory, signer, REMOVAL_RESERVE_BYTES):
@@ -686,7 +690,13 @@ class RoomActions:
             role=role,
             keep=ratified[:RATIFIED_PER_STATEMENT],
             terms=msgpack.encode(replace(terms, continuations=ids)),
+            tips=tips,
         )
+        if len(statement.encoded) > MAX_CHANGE_BYTES:
+            raise RefusedError(
+                f"{self._nick(person)}'s devices have more separate logs than this"
+                f" change can record; remove them from {known.name} instead"
+            )
         return [statement, *continuations]
 
     def _sign_continuation(

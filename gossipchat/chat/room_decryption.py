@@ -18,7 +18,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 
 OperatorBody = ModeChanges | Kick | Hide | Unhide | Archive
-"""The messages that are void unless their author is, or was, an operator."""
+"""The messages that are void unless their author wrote them as an operator."""
 
 
 def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
@@ -90,4 +90,4 @@ def decrypt_stored(
 
 def _may_send(standing: Standing, sender: PersonId, payload: MessagePayload) -> bool:
     needs_admin = isinstance(payload.body, OperatorBody)
-    return sender == standing.person and (standing.was_admin or not needs_admin)
+    return sender == standing.person and (standing.is_operator or not needs_admin)

@@ -70,8 +70,10 @@ class RoomKeys:
         owner = self._owner_of(
             RoomSender(room=cipher.room, grant=cipher.grant, author=batch.feed.author)
         )
-        # Only the store can check a former member's message against the cutoff.
-        if owner is None or owner.standing.cutoffs is not None:
+        if owner is None:
+            return None
+        # Only the store can check a message against a removal's or demotion's cutoff.
+        if owner.standing.cutoffs is not None or owner.standing.demotion is not None:
             return None
         people = self._state.people
         return decrypt_entry(people, owner, cipher, batch, seq, is_valid=True)

@@ -36,6 +36,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.identity.encryption_keys import Readers, SignedEncryptionKey
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, CheckedAccountId, PersonId, person_id
+from gossipchat.identity.roster.admins import admins_of
 from gossipchat.identity.roster.evaluation import TeamRoster, evaluate_in_steps
 from gossipchat.identity.roster.statements import (
     MAX_RATIFIED,
@@ -45,7 +46,7 @@ from gossipchat.identity.roster.statements import (
     Team,
     TeamRank,
 )
-from gossipchat.log.chains import Anchor, CutoffTip, anchors_by_feed
+from gossipchat.log.chains import Anchor, CutoffTip, TipsByDevice, anchors_by_feed
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.types import AuthorKey, FeedId
 
@@ -287,11 +288,14 @@ class Standing(NamedTuple):
     """
 
     person: PersonId
-    was_admin: bool
+    is_operator: bool
+    """Whether the grant that the messages' key refers to made them an operator."""
     cutoffs: Mapping[FeedId, tuple[Anchor, ...]] | None
     """The cutoff tips of each feed if the membership has ended, or else None."""
     is_complete: bool = True
     """Whether all of the continuations that hold cutoff tips have arrived."""
+    demotion: TipsByDevice | None = None
+    """If they were demoted since, the last entries that they wrote as an operator."""
 
     def cutoff_of(self, signed: FeedId) -> tuple[Anchor, ...] | None:
         """Return a feed's cutoff tips, or None if the membership has not ended."""
@@ -393,7 +397,7 @@ class RoomRoster:
         self.members: dict[PersonId, RoomStatement] = {}
         self.readers: set[AuthorKey] = set()
         self._find_members()
-        self._past_admins = _past_admins(statements.values())
+        self._admins = admins_of(roster)
 
         local = self._grants_for(local_key)
         self.local_grants = {
@@ -477,23 +481,29 @@ class RoomRoster:
         Return the status that decides which of a member's messages are valid.
 
         ``grant`` is the membership statement that the messages' key refers to. The
-        status says whether the person was ever an admin and, if that membership has
-        ended, which of their entries remain valid.
+        status says whether it made the person an operator and, if that role or that
+        membership has ended, which of their entries remain valid.
         """
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:
-            return Standing(person=person, was_admin=False, cutoffs={})
+            return Standing(person=person, is_operator=False, cutoffs={})
         ending = self._ending_of(decision)
         if grant.invitation != decision.invitation:
             # Being invited back does not reveal what was sent after the removal.
             ending = self._past_ending_of(grant) or ending
-        was_admin = person in self._past_admins
-        if ending is None:
-            return Standing(person=person, was_admin=was_admin, cutoffs=None)
-        return Standing(
+        appointment = self._admins.get(grant.id)
+        standing = Standing(
             person=person,
-            was_admin=was_admin,
+            # A promotion may have lost to one from another of the founder's devices.
+            is_operator=appointment is not None
+            or (_is_operator_role(grant) and _is_operator_role(decision)),
+            cutoffs=None,
+            demotion=None if appointment is None else appointment.cutoffs,
+        )
+        if ending is None:
+            return standing
+        return standing._replace(
             cutoffs=self._cutoffs_of(ending),
             is_complete=all(
                 id in self._with_lapsed for id in ending.terms.continuations
@@ -664,12 +674,8 @@ def _first_leaves(
     return leaves
 
 
-def _past_admins(statements: Iterable[RoomStatement]) -> set[PersonId]:
-    return {
-        item.person
-        for item in statements
-        if item.gives_role and item.grant.role is not TeamRank.MEMBER
-    }
+def _is_operator_role(statement: RoomStatement) -> bool:
+    return statement.grant.role in (TeamRank.ADMIN, TeamRank.OWNER)
 
 
 def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:

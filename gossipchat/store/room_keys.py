@@ -33,11 +33,11 @@ from gossipchat.chat.events import (
     StoredBatch,
 )
 from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_decryption import key_id_of
+from gossipchat.chat.room_decryption import OperatorBody, key_id_of
 from gossipchat.chat.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
-from gossipchat.log.chains import Anchor, ChainTrace, trace_chains
+from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed, trace_chains
 from gossipchat.store.database import (
     IS_ROOM_KEY,
     fetch_value,
@@ -558,13 +558,30 @@ class _MessageReader:
         if key is None:
             return None
         id = batch.feed.entry(batch.first + n - first_n)
-        is_valid = self._is_valid(key, batch, id)
+        standing = key.owner.standing
+        is_valid = self._is_within(standing.cutoff_of(batch.signed), key, batch, id)
         message = self._request.read(key.owner, key.cipher, batch, id.seq, is_valid)
-        return None if message is None else (feed_row, message)
+        if message is None:
+            return None
+        if standing.demotion is not None and isinstance(message.body, OperatorBody):
+            anchors = anchors_by_feed(id.author, standing.demotion.get(id.author, ()))
+            was_operator = self._is_within(
+                anchors.get(batch.signed, ()), key, batch, id
+            )
+            if was_operator is False:
+                message = message.as_void()
+            elif was_operator is None:
+                return None
+        return feed_row, message
 
-    def _is_valid(self, key: _OpenKey, batch: Batch, id: EntryId) -> bool | None:
-        """Return whether a message survives the end of its sender's membership."""
-        cutoff = key.owner.standing.cutoff_of(batch.signed)
+    def _is_within(
+        self,
+        cutoff: tuple[Anchor, ...] | None,
+        key: _OpenKey,
+        batch: Batch,
+        id: EntryId,
+    ) -> bool | None:
+        """Return whether a cutoff covers an entry, or None if that is not known yet."""
         if cutoff is None:
             return True
         if not cutoff or id.seq > cutoff[0].seq:

@@ -25,7 +25,7 @@ existed."""
 
 def admins_of(roster: TeamRoster) -> Admins:
     """
-    Return the appointments of a team's current and former admins and owners.
+    Return the appointments of a roster's current and former admins and owners.
 
     Only a demotion ends an appointment. A grant that changes an admin's devices
     continues it, and a removal has cutoffs of its own, which apply to every entry.
@@ -36,7 +36,10 @@ def admins_of(roster: TeamRoster) -> Admins:
         for id, grant in _history_of(person, roster):
             if grant.role is TeamRank.MEMBER:
                 cutoffs = grant.cutoffs
-            elif grant.role is not None:
+            elif grant.role is None:
+                # In a private room, the person may have been invited back since.
+                cutoffs = None
+            else:
                 admins[id] = Appointment(person=person, cutoffs=cutoffs)
                 if grant.rank is TeamRank.ROOT and grant.number == 0:
                     admins[None] = admins[id]

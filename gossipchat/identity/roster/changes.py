@@ -287,6 +287,8 @@ def _demotion_cutoffs(
     current = roster.people.get(person)
     if current is None or role is not TeamRank.MEMBER or current.role is role:
         return {}
+    if roster.team.signers is not None:
+        return appointment_cutoffs(tips)  # A room's roster lists no devices.
     covered: dict[AuthorKey, Sequence[CutoffTip]] = {
         device: former.tips
         for (owner, device), former in roster.former_devices.items()

@@ -31,7 +31,7 @@ from gossipchat.log.feed import Author
 from gossipchat.store.actions import MAX_CHANGES_PER_STEP
 from gossipchat.types import AuthorKey, Reference, RoomName
 from tests.teams import TeamBuilder
-from tests.unit.store.room_nodes import WALL, Node, play, sync
+from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))
 EPOCH = 1 << 40
@@ -514,3 +514,19 @@ def test_only_a_private_rooms_operators_can_hide_and_unhide_its_messages() -> No
 
     play("bob unhide secret; sync", *nodes)
     assert office["ann"].texts() == ["secret"]
+
+
+def test_demoted_private_operators_concurrent_actions_are_void_but_messages_stay() -> (
+    None
+):
+    office = Office()
+    nodes = office.nodes.values()
+    play("bob found; bob invite ann; bob invite cat; sync; ann join; cat join", *nodes)
+    play("bob say a; bob say b; bob mode +o ann; sync; ann hide a; sync", *nodes)
+
+    play("bob mode -o ann; ann hide b; ann mode +t; ann say c; sync", *nodes)
+    play("bob mode +o ann; sync; bob kick ann; sync; bob invite ann; sync", *nodes)
+
+    for name in ("bob", "cat"):
+        assert office[name].texts() == ["", "b", "c"]
+        assert not office[name].chat.moderation.rules(ROOM).has("t")

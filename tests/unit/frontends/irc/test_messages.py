@@ -159,6 +159,25 @@ def test_redaction_error_distinguishes_unknown_from_forbidden_messages(
         assert f" FAIL REDACT {code} " in reply
 
 
+def test_clients_are_told_which_moderator_hid_a_message(server: Server) -> None:
+    anna = server.register("anna", "draft/message-redaction echo-message")
+    anna.send("JOIN #lobby")
+    cara = server.register("cara")
+    cara.send("JOIN #lobby")
+    spam = server.node.receive_message("#lobby", "bert", "spam")
+    anna.send()
+    cara.send()
+
+    (redaction,) = anna.send(f"REDACT #lobby {spam.id}")
+    result_of(server.account("anna").unhide(spam.id))
+
+    assert redaction.endswith(f" REDACT #lobby {spam.id} :Hidden by a moderator (anna)")
+    assert [line.partition(" NOTICE #lobby :")[2] for line in cara.send()] == [
+        "A message was hidden by a moderator (anna)",
+        "A message was unhidden by a moderator (anna)",
+    ]
+
+
 def test_messages_sent_to_a_dead_connection_are_replayed_after_reconnecting(
     server: Server,
 ) -> None:
