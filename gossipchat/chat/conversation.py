@@ -20,6 +20,17 @@ from gossipchat.types import RoomName, any_room_name
 ConversationId = NewType("ConversationId", str)
 """The text form of a conversation. It never changes, and clients treat it as opaque."""
 
+MEMBERSHIP_NOTICE = (
+    "Everyone in the team can see who is in this room, but not what is said."
+)
+"""What clients tell a person who creates a private room."""
+
+FOUNDER_WARNING = (
+    "You founded this room. If you leave, you cannot return, and nobody can appoint"
+    " operators until a member continues it in a new room."
+)
+"""What clients tell a private room's founder before they leave it to others."""
+
 _DIRECT_ID = re.compile(r"@([0-9a-f]{32}):([0-9a-f]{32})")
 
 
@@ -110,3 +121,30 @@ def parse_conversation(text: str) -> Conversation | str:
     if text.startswith("@"):
         return text.removeprefix("@")
     return parse_room(text)
+
+
+def describe_continuation(
+    room: str,
+    *,
+    is_stranded: bool,
+    continued_in: str | None,
+    continues: str | None,
+    command: str,
+) -> list[str]:
+    """
+    Tell a member that a private room has lost its founder, or continues one that has.
+
+    ``command`` is what the person types to continue ``room``. See ``PrivateRoomView``
+    for the other arguments.
+    """
+    lines = []
+    if continues is not None:
+        lines.append(f"{room} continues {continues}, whose founder has left.")
+    if continued_in is not None:
+        lines.append(f"{room} continues in {continued_in}. To go there: {command}")
+    elif is_stranded:
+        lines.append(
+            f"The founder of {room} has left, so nobody can appoint operators. To"
+            f" continue in a new room with the same members and history: {command}"
+        )
+    return lines

@@ -240,6 +240,10 @@ class RoomSource:
         """Return the records that carry a statement, in order of arrival."""
         return ()
 
+    def rooms_founded_by(self, device: AuthorKey) -> Sequence[bytes]:
+        """Return the IDs of the rooms that were created on a device."""
+        return ()
+
     def has_changes_by(self, device: AuthorKey) -> bool:
         """Return whether a device has published statements or snapshots for us."""
         return False
@@ -338,6 +342,8 @@ class CreateRoomRequest(Struct, frozen=True):
     request_id: Hashable
     sender: PersonId
     name: str
+    continues: bytes = b""
+    """The ID of the stranded room that the new room continues, if any."""
 
 
 class JoinRoomRequest(Struct, frozen=True):

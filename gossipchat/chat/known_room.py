@@ -19,6 +19,7 @@ from gossipchat.chat.room_roster import (
     Standing,
 )
 from gossipchat.chat.room_view import (
+    Continuation,
     InvitedRules,
     PrivateRoomSummary,
     RoomMember,
@@ -220,6 +221,7 @@ class KnownRoom:
             inviter=self._invitation_of(roster.local_grants[readers[0]]).signed.signer,
             is_joined=self.is_joined,
             readers={person: self._describe_reader(person) for person in readers},
+            continues=self._continuation(),
         )
         local_members = [person for person in readers if person in roster.members]
         if not local_members:
@@ -231,6 +233,15 @@ class KnownRoom:
             not_invited=self._describe_first(not_invited),
             invited_rules=self._invited_rules(local_members),
         )
+
+    def _continuation(self) -> Continuation | None:
+        for grant in self.roster.decisions.values():
+            terms = grant.terms
+            if grant.grant.role is TeamRank.OWNER and terms.continues:
+                return Continuation(
+                    room=terms.continues, founder=grant.person, hlc=terms.hlc
+                )
+        return None
 
     def _describe_reader(self, person: PersonId) -> RoomReader:
         roster = self.roster

@@ -147,6 +147,24 @@ class PrivateRooms:
         """Return the summary of a room, or None if no local person may read it."""
         return self._by_id.get(id)
 
+    def predecessor_of(self, summary: PrivateRoomSummary) -> PrivateRoomSummary | None:
+        """
+        Return the stranded room that a room continues, if its founder had that right.
+
+        Anyone can claim to continue a room, in order to lure its members. The claim
+        counts only if that room is stranded and has the claimant as a member.
+        """
+        claim = summary.continues
+        old = None if claim is None else self._by_id.get(claim.room)
+        if claim is None or old is None:
+            return None
+        is_member = any(member.person == claim.founder for member in old.members)
+        return old if claim.is_confirmed or (old.is_stranded and is_member) else None
+
+    def founded_by(self, devices: Iterable[AuthorKey]) -> list[bytes]:
+        """Return the rooms that were created on some devices, even if not ours."""
+        return [id for key in devices for id in self._source.rooms_founded_by(key)]
+
     def is_name_taken(self, name: RoomName) -> bool:
         """Return whether a new room with this name would get a suffix."""
         return name in self._taken_names or name in self.by_name
@@ -212,7 +230,7 @@ class PrivateRooms:
         summary = room.summarize(name) if name else None
         if summary is not None and self._fits(summary):
             room.name = summary.name
-            self._list(summary)
+            self._list(self._with_confirmation(summary, previous))
             if self._take_name(room.id, summary.name):
                 self._effects.append(RememberRoom(id=room.id, name=summary.name))
             return
@@ -220,6 +238,19 @@ class PrivateRooms:
         if previous is not None:
             del self.by_name[previous.name]
             self._effects.append(Notify(events.PrivateRoomChanged(previous.name)))
+
+    def _with_confirmation(
+        self, summary: PrivateRoomSummary, previous: PrivateRoomSummary | None
+    ) -> PrivateRoomSummary:
+        """Keep a continuation valid even if its founder later leaves the old room."""
+        claim = summary.continues
+        if claim is None:
+            return summary
+        confirmed = replace(claim, is_confirmed=True)
+        was_confirmed = previous is not None and previous.continues == confirmed
+        if was_confirmed or self.predecessor_of(summary):
+            return replace(summary, continues=confirmed)
+        return summary
 
     def _fits(self, summary: PrivateRoomSummary) -> bool:
         size = _size_of(summary)
@@ -424,11 +455,12 @@ class PrivateRooms:
             self._check_after(self._position - 1)
             return
         self._update(room)
-        checked = CheckedRoom(id=id, summary=self.summary_of(id))
-        if room.name is None:
+        summary = self.summary_of(id)
+        checked = CheckedRoom(id=id, summary=summary)
+        if summary is None:
             self._unsaved.append(checked)
             return
-        conversation = PrivateRoom(room.name)
+        conversation = PrivateRoom(summary.name)
         owners = {
             sender: KeyOwner(room=conversation, standing=room.senders[sender])
             for sender in room.new_senders
@@ -438,7 +470,8 @@ class PrivateRooms:
         )
         room.new_senders.clear()
         room.is_reported = True
-        self._effects.append(Notify(events.PrivateRoomChanged(room.name)))
+        for changed in filter(None, [summary, self.predecessor_of(summary)]):
+            self._effects.append(Notify(events.PrivateRoomChanged(changed.name)))
         self._effects += self._on_checked(room)
 
     def repeat_checks(self) -> None:

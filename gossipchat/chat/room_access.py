@@ -1,12 +1,19 @@
 """Decide what local people can see of private rooms, and describe the rooms to them."""
 
+from collections.abc import Iterator
+
 from msgspec.structs import replace
 
 from gossipchat.chat.conversation import PrivateRoom
 from gossipchat.chat.known_room import KnownRoom
 from gossipchat.chat.private_rooms import PrivateRooms
 from gossipchat.chat.room_roster import RoomStatement
-from gossipchat.chat.room_view import InvitedRules, PrivateRoomView, RoomReader
+from gossipchat.chat.room_view import (
+    InvitedRules,
+    PrivateRoomView,
+    RoomReader,
+    RoomState,
+)
 from gossipchat.chat.rules import RoomRules
 from gossipchat.chat.state import ChatState
 from gossipchat.errors import NotAdmittedError, RefusedError
@@ -115,6 +122,7 @@ class RoomAccess:
             return None
         summary = self._rooms.by_name[room.name]
         reader = summary.readers[person]
+        continues, _ = next(self.earlier_rooms(room, person), (None, 0))
         return PrivateRoomView(
             room=room,
             id=summary.id,
@@ -123,7 +131,49 @@ class RoomAccess:
             members=summary.members,
             not_invited=summary.not_invited,
             not_removed=reader.not_removed,
+            is_stranded=summary.is_stranded,
+            continued_in=self.successor(room, person),
+            continues=continues,
         )
+
+    # --- Stranded rooms ---------------------------------------------------------------
+
+    def successor(self, room: PrivateRoom, person: PersonId) -> PrivateRoom | None:
+        """
+        Return the room in which a stranded room continues for a person, if any.
+
+        Several members may have continued it at once. The room that the person has
+        joined comes first, so that a later one cannot draw them away, and otherwise the
+        oldest, so that the undecided members choose the same one.
+        """
+        old = self._rooms.by_name.get(room.name)
+        if old is None or not old.is_stranded:
+            return None
+        candidates = [
+            (reader.state is not RoomState.JOINED, new.continues.hlc, new.id, new.name)
+            for new in self._rooms.by_name.values()
+            if new.continues and self._rooms.predecessor_of(new) is old
+            if (reader := new.readers.get(person)) and reader.is_member
+        ]
+        return PrivateRoom(min(candidates)[-1]) if candidates else None
+
+    def earlier_rooms(
+        self, room: PrivateRoom, person: PersonId
+    ) -> Iterator[tuple[PrivateRoom, int]]:
+        """
+        Yield the rooms that a room continues and that a person may read, latest first.
+
+        Each comes with the hybrid timestamp at which it was continued.
+        """
+        new = self._rooms.by_name.get(room.name)
+        seen = {room.name}
+        while new is not None and new.continues is not None:
+            old = self._rooms.predecessor_of(new)
+            if old is None or old.name in seen or person not in old.readers:
+                return
+            seen.add(old.name)
+            yield PrivateRoom(old.name), new.continues.hlc
+            new = old
 
     # --- Rules and the topic ----------------------------------------------------------
 

@@ -303,7 +303,10 @@ class RoomActions:
             root_keys=frozenset([self._local_key]),
         )
         terms = RoomTerms(
-            hlc=self._state.clock.value, host=self._host_of(creator), nonce=nonce
+            hlc=self._state.clock.value,
+            host=self._host_of(creator),
+            nonce=nonce,
+            continues=request.continues,
         )
         grant = sign_grant(
             evaluate(room, ()),

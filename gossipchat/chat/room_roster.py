@@ -123,6 +123,8 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     depend on name statements, which can arrive late or be evicted."""
     nonce: Annotated[bytes, Meta(max_length=16)] = b""
     """The nonce that the room's ID is derived from. Only the owner's grant has one."""
+    continues: Annotated[bytes, Meta(max_length=32)] = b""
+    """In the owner's grant, the ID of the stranded room that this room continues."""
     invitation: Annotated[bytes, Meta(max_length=32)] = b""
     """The ID of the invitation whose membership this grant changes or ends. It is empty
     in the invitation itself."""

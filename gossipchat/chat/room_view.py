@@ -48,6 +48,17 @@ class PrivateRoomView(Struct, frozen=True, kw_only=True):
     not_removed: tuple[RoomMember, ...] = ()
     """The people whose removal has no effect, because the remover had lost the right to
     remove them."""
+    is_stranded: bool = False
+    """Whether the founder has left the room or the team, while the person remains."""
+    continued_in: PrivateRoom | None = None
+    """The room in which a member has continued this stranded room."""
+    continues: PrivateRoom | None = None
+    """The stranded room that this room continues."""
+
+    def depends_on(self, person: PersonId) -> bool:
+        """Return whether the room would be stranded if a person left it."""
+        founders = [member.person for member in self.members if member.is_founder]
+        return founders == [person] and len(self.members) > 1
 
 
 class RoomReader(Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -74,11 +85,23 @@ class InvitedRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     rules: tuple[ModeChange, ...] = ()
 
 
+class Continuation(Struct, frozen=True, kw_only=True):
+    """A founder's claim that their room continues a stranded room."""
+
+    room: bytes
+    """The ID of the stranded room."""
+    founder: PersonId
+    hlc: int
+    """The hybrid timestamp at which the new room was created."""
+    is_confirmed: bool = False
+    """Whether this node has seen that the founder was a member of the stranded room."""
+
+
 class PrivateRoomSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
     The current state of a private room, which does not grow with the room's history.
 
-    If no local person is a member any longer, only the required fields are set. See
+    If no local person is a member any longer, the lists and the rules are empty. See
     ``PrivateRoomView`` for the meaning of the lists.
     """
 
@@ -91,5 +114,12 @@ class PrivateRoomSummary(Struct, frozen=True, kw_only=True, omit_defaults=True):
     readers: dict[PersonId, RoomReader]
     """The local people who may read the room."""
     members: tuple[RoomMember, ...] = ()
+    """The founder comes first."""
     not_invited: tuple[RoomMember, ...] = ()
     invited_rules: InvitedRules = InvitedRules()
+    continues: Continuation | None = None
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether a local person is a member, and the founder no longer is."""
+        return bool(self.members) and not self.members[0].is_founder

@@ -135,11 +135,23 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
 
     The user is asked to confirm only if standard input is a terminal.
     """
+    with suppress(RefusedError):  # A removed device must still be able to leave.
+        _warn_founder(client)
     if not assume_yes and sys.stdin.isatty():
         _confirm(LEAVE_TEAM, "gossipchat leave-team --yes")
     result = client.request(schema.LeaveTeamRequest())
     _wait_for_restart(client)
     return result
+
+
+def _warn_founder(client: Client) -> None:
+    rooms = client.stream(schema.PrivateRoomsRequest())
+    if founded := ", ".join(room.room for room in rooms if room.needs_you):
+        click.echo(
+            f"You founded {escape_controls(founded)}. Once you have left, nobody can"
+            " appoint operators there until a member continues the room in a new one.",
+            err=True,
+        )
 
 
 def _follow(client: Client, request: schema.AcceptRequest) -> schema.JoinProgress:

@@ -21,6 +21,7 @@ from msgspec.structs import asdict
 
 from gossipchat.api import schema
 from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.conversation import describe_continuation
 from gossipchat.chat.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.identity.person import PersonKind
@@ -324,8 +325,8 @@ def format_private_room(
 
     Args:
         room: The private room.
-        commands: What the user must type to ``join``, ``leave``, ``invite`` and
-            ``kick``. This differs between the command line and the terminal UI.
+        commands: What the user must type to ``join``, ``leave``, ``invite``, ``kick``
+            and ``continue``. This differs between the command line and the terminal UI.
     """
     name = escape_controls(room.room)
     if not room.members:
@@ -351,7 +352,22 @@ def format_private_room(
             f"{inviter} invited you. Accept with {commands['join']} or decline with"
             f" {commands['leave']}"
         )
+    lines += format_continuation(room, commands)
     return lines + format_voided_changes(room, commands)
+
+
+def format_continuation(
+    room: schema.PrivateRoomInfo, commands: Mapping[str, str]
+) -> list[str]:
+    """Say whether a private room has lost its founder, or continues one that has."""
+    lines = describe_continuation(
+        room.room,
+        is_stranded=room.is_stranded,
+        continued_in=room.continued_in,
+        continues=room.continues,
+        command=commands["continue"],
+    )
+    return list(map(escape_controls, lines))
 
 
 def format_voided_changes(

@@ -142,6 +142,15 @@ class Access:
         """
         return self.readable() if conversation is None else self.part_of(conversation)
 
+    def earlier_parts(self, conversation: Conversation) -> list[PartialRoom]:
+        """Return what the person may read of the rooms that a room continues."""
+        if not isinstance(conversation, PrivateRoom):
+            return []
+        return [
+            PartialRoom(room=room, first_hlc=self.start_of(room), end_hlc=end_hlc)
+            for room, end_hlc in self._rooms.earlier_rooms(self.person, conversation)
+        ]
+
     def _readable_part(self, conversation: Conversation) -> ConversationScope:
         start = self.start_of(conversation)
         if start and isinstance(conversation, PrivateRoom):

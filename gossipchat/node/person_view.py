@@ -484,6 +484,12 @@ class PersonView:
             all_kinds: Whether to include every kind, not just those with text.
             after: Return the messages just after this one. This overrides ``before``.
         """
+        if self._access.earlier_parts(conversation):
+            kinds = None if all_kinds else HISTORY_KINDS
+            before = None if after else before
+            return await self.span(
+                conversation, after, before, limit, oldest=bool(after), kinds=kinds
+            )
         page = await self._messages.history(
             self._access.part_of(conversation),
             after=after,
@@ -508,7 +514,8 @@ class PersonView:
         Return the stored messages between two exclusive bounds, oldest first.
 
         A bound is a message, a displayed time in Unix milliseconds, or None for no
-        bound. Unlike ``history``, this never waits for backfill.
+        bound. Unlike ``history``, this never waits for backfill. The messages of a room
+        that continues a stranded room begin with those of that room.
 
         Args:
             conversation: The conversation.
@@ -518,14 +525,35 @@ class PersonView:
             oldest: Whether to return the oldest messages in the range or the newest.
             kinds: The kinds of message to include, or None for all.
         """
-        scope = self._access.part_of(conversation)
+        earlier = self._access.earlier_parts(conversation)
+        scopes = [self._access.part_of(conversation), *earlier]
         limit = min(limit, MAX_PAGE_SIZE)
-        page = await self._read(
-            lambda reader: reader.history(
-                scope, after, before, limit, from_oldest=oldest, kinds=kinds
-            )
-        )
-        return self._still_readable(page)
+        if earlier:
+            after = await self._position_of(after)
+            before = await self._position_of(before)
+
+        def read_page(reader: Reader) -> list[ChatMessage]:
+            page = []
+            for scope in scopes:
+                page += reader.history(
+                    scope, after, before, limit, from_oldest=oldest, kinds=kinds
+                )
+            page.sort(key=lambda message: message.position)
+            return page[:limit] if oldest else page[-limit:]
+
+        page = self._still_readable(await self._read(read_page))
+        if not earlier:
+            return page
+        self._access.require(conversation)
+        return [replace(message, conversation=conversation) for message in page]
+
+    async def _position_of(
+        self, bound: PageBound | int | None
+    ) -> PageBound | int | None:
+        """Make a bound independent of the room that its message is in."""
+        if not isinstance(bound, EntryId):
+            return bound
+        return (await self._require_message(bound)).position
 
     @deferred
     async def search(
@@ -725,6 +753,12 @@ class PersonView:
         """Create a successor to a private room, and invite the given people to it."""
         self._access.require(room)
         return await self._rooms.recreate(self.id, room, members)
+
+    @deferred
+    async def continue_private_room(self, room: PrivateRoom) -> PrivateRoom:
+        """Continue a private room whose founder has left, and return the new room."""
+        self._access.require(room)
+        return await self._rooms.continue_room(self.id, room)
 
     @deferred
     async def join_private_room(self, room: PrivateRoom) -> None:

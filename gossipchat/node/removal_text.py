@@ -7,6 +7,7 @@ from typing import NamedTuple
 from gossipchat.chat.bodies import Edit, Reaction, TagsOnly, Topic, Written
 from gossipchat.chat.decoding import decode_payload
 from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.room_view import PrivateRoomSummary
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -150,6 +151,31 @@ def describe_consequences(
     if returning:
         yield f"Back in the team, because their removal is discarded: {returning}."
     yield from _describe_hosted(people, departing, text)
+
+
+def describe_stranded(
+    nick: str, rooms: Sequence[PrivateRoomSummary | None], reader: PersonId
+) -> Iterator[str]:
+    """
+    Yield a warning if a person who is about to be removed has founded private rooms.
+
+    Args:
+        nick: The person's nick.
+        rooms: The rooms that they founded. Those that this node cannot read are None.
+        reader: Who is shown the warning. Only their own rooms are named.
+    """
+    affected = [room for room in rooms if room is None or not room.is_stranded]
+    if not affected:
+        return
+    names = [room.name for room in affected if room and reader in room.readers]
+    count = len(affected)
+    text = f"{nick} founded {count} private room{'' if count == 1 else 's'}"
+    if names:
+        text += f" ({_join(names if len(names) == count else [*names, 'others'])})"
+    yield (
+        f"{text}. Nobody can appoint operators in a room without its founder, until a"
+        " member continues it in a new room."
+    )
 
 
 def _describe_hosted(

@@ -10,17 +10,23 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from typing import Any, Protocol, TypeVar
 
-from twisted.internet.defer import Deferred
+from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
 from gossipchat.chat import events
 from gossipchat.chat.bodies import (
+    MAX_MODE_CHANGES,
+    Archive,
+    Hide,
     Invitation,
     Kick,
     MessageKind,
+    ModeChange,
     ModeChanges,
+    Redaction,
     SendableBody,
     Topic,
+    Unhide,
 )
 from gossipchat.chat.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.events import SendRequest
@@ -31,10 +37,11 @@ from gossipchat.chat.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.rules import RoomRules
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.async_utils import Signal, deferred
 from gossipchat.node.member import RunningMember
 from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey, EntryId, new_private_room_name
+from gossipchat.types import AuthorKey, EntryId, batched, new_private_room_name
 
 T = TypeVar("T")
 
@@ -51,6 +58,9 @@ POLL_INTERVAL = 0.05
 
 INVENTORY_DELAY = 2.0
 """Seconds that a new neighbor is given to send its inventory."""
+
+_CLEANUP = Redaction | Hide | Unhide | Kick | Archive
+"""What a person can still send to a stranded room after joining its successor."""
 
 Deliver = Callable[[SendRequest | events.InviteRequest], Deferred[EntryId]]
 """Passes a request to chat, unless its idempotency token has already been used."""
@@ -148,6 +158,12 @@ class RoomService:
         """Return the order key from which a person may read a private room."""
         return self._access.history_start(room, person)
 
+    def earlier_rooms(
+        self, person: PersonId, room: PrivateRoom
+    ) -> list[tuple[PrivateRoom, int]]:
+        """Return the rooms that a room continues. See ``RoomAccess.earlier_rooms``."""
+        return list(self._access.earlier_rooms(room, person))
+
     def member_counts(self) -> dict[Room, int]:
         """
         Return the number of people in each room.
@@ -216,22 +232,96 @@ class RoomService:
         """
         Move some members of a private room to a new room with the same topic.
 
-        This is the way out when a room's founder is gone or is no longer trusted.
+        This is the way out when a room's founder is no longer trusted.
         """
         invitees = [id for id in dict.fromkeys(members) if id != person]
         self._check_movable(person, room, invitees)
         new_room = await self._create(person, room.name.partition("~")[0])
-        topic = await self.topic(room)
+        await self._move(person, room, new_room, invitees)
+        # Leave the old room, so that the person does not keep posting there by habit.
+        await self.leave(person, room)
+        return new_room
+
+    @deferred
+    async def continue_room(self, person: PersonId, room: PrivateRoom) -> PrivateRoom:
+        """
+        Continue a stranded private room in a new one, and return that.
+
+        The new room has the same members, operators and topic. No keys change hands:
+        everyone stays in the old room, and their own node shows what they can read
+        there as the start of the new room's history.
+
+        If a member has already continued the room, the person joins that room instead.
+
+        Raises:
+            RefusedError: The person is not a member, or the founder still is.
+        """
+        async with self._changing(room, person):
+            view = self.view(person, room)
+            if view is None or not view.is_stranded:
+                raise RefusedError(
+                    f"{room.name} still has its founder, so it cannot be continued"
+                )
+            new_room = view.continued_in
+            if new_room is None or self._is_founder(person, new_room):
+                return await self._found_successor(person, view)
+        if not self._has_joined(person, new_room):
+            await self.join(person, new_room)
+        return new_room
+
+    async def _found_successor(
+        self, person: PersonId, old: PrivateRoomView
+    ) -> PrivateRoom:
+        """Create the room that continues another, or finish an interrupted attempt."""
+        people = self._member.peer.chat.people
+        new_room = old.continued_in
+        invited = [person] if new_room is None else self._ever_invited(new_room)
+        members = [
+            member
+            for member in old.members
+            if member.person not in invited and not people.get(member.person).is_removed
+        ]
+        invitees = [member.person for member in members]
+        self._check_movable(person, old.room, invitees)
+        if new_room is not None and not invitees:
+            return new_room
+        if new_room is None:
+            name = old.room.name.partition("~")[0]
+            new_room = await self._create(person, name, continues=old.id)
+        operators = [member.person for member in members if member.is_operator]
+        await self._move(person, old.room, new_room, invitees, operators)
+        return new_room
+
+    async def _move(
+        self,
+        person: PersonId,
+        old_room: PrivateRoom,
+        new_room: PrivateRoom,
+        invitees: Iterable[PersonId],
+        operators: Iterable[PersonId] = (),
+    ) -> None:
+        topic = await self.topic(old_room)
         bodies: list[SendableBody] = [Topic(text=topic)] if topic else []
         bodies += [Invitation(person=invitee) for invitee in invitees]
+        promotions = [ModeChange(mode="o", is_set=True, person=id) for id in operators]
+        bodies += [
+            ModeChanges(changes=part) for part in batched(promotions, MAX_MODE_CHANGES)
+        ]
         for body in bodies:
             request = SendRequest(
                 request_id=object(), sender=person, conversation=new_room, body=body
             )
             await self.send(request, self._member.driver.request)
-        # Leave the old room, so that the person does not keep posting there by habit.
-        await self.leave(person, room)
-        return new_room
+
+    def _ever_invited(self, room: PrivateRoom) -> list[PersonId]:
+        return list(self._access.known(room).roster.decisions)
+
+    def _is_founder(self, person: PersonId, room: PrivateRoom) -> bool:
+        return self._access.known(room).roster.role_of(person) is TeamRank.OWNER
+
+    def _has_joined(self, person: PersonId, room: PrivateRoom) -> bool:
+        view = self.view(person, room)
+        return view is not None and view.state is RoomState.JOINED
 
     def send(self, request: SendRequest, deliver: Deliver) -> Deferred[EntryId]:
         """
@@ -243,6 +333,13 @@ class RoomService:
         room = request.conversation
         if not isinstance(room, PrivateRoom):
             return deliver(request)
+        successor = self._access.successor(room, request.sender)
+        has_moved = successor and self._has_joined(request.sender, successor)
+        if successor and has_moved and not isinstance(request.body, _CLEANUP):
+            # A reply to an earlier message could otherwise reach someone who has been
+            # removed from the new room.
+            reason = f"{room.name} continues in {successor.name}; send a message there"
+            return fail(RefusedError(reason))
         if changes_members(request):
             return self._change_members(room, request, deliver)
         change = self._changes_in_progress.get(room)
@@ -250,9 +347,11 @@ class RoomService:
             return deliver(request)
         return change.wait().addCallback(lambda _: self.send(request, deliver))
 
-    async def _create(self, person: PersonId, name: str) -> PrivateRoom:
+    async def _create(
+        self, person: PersonId, name: str, continues: bytes = b""
+    ) -> PrivateRoom:
         request = events.CreateRoomRequest(
-            request_id=object(), sender=person, name=name
+            request_id=object(), sender=person, name=name, continues=continues
         )
         first_entry = await self._member.driver.request(request)
         return self._member.peer.chat.private_rooms.room_created_by(first_entry)

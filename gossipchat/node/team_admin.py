@@ -47,6 +47,7 @@ from gossipchat.node.removal_text import (
     DiscardedGroup,
     describe_consequences,
     describe_discarded,
+    describe_stranded,
 )
 from gossipchat.node.roster_text import RosterText
 from gossipchat.store.cutoffs import Rewound, read_arrivals, rewind
@@ -317,10 +318,18 @@ class TeamAdmin:
         )
         leaving = set(editor.roster.devices.values()) - set(devices_after.values())
         return self._describe_review(review, discard)._replace(
-            consequences=tuple(consequences),
+            consequences=(*consequences, *self._founder_warnings(leaving)),
             leaving=tuple(sorted(leaving)),
             discarded=tuple(discarded),
         )
+
+    def _founder_warnings(self, leaving: Iterable[PersonId]) -> Iterator[str]:
+        rooms = self._member.peer.chat.private_rooms
+        people = self._people
+        for person in sorted(leaving):
+            devices = (*people.devices_of(person), *people.former_devices_of(person))
+            founded = list(map(rooms.summary_of, rooms.founded_by(devices)))
+            yield from describe_stranded(people.get(person).nick, founded, people.owner)
 
     def edit_to_repeat(self, change: str) -> RosterEdit:
         """

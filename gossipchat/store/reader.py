@@ -150,6 +150,8 @@ class PartialRoom(Struct, frozen=True, kw_only=True):
 
     room: PrivateRoom
     first_hlc: int
+    end_hlc: int | None = None
+    """An exclusive upper bound, which only a page of history supports."""
 
 
 class Readable(Struct, frozen=True, kw_only=True):
@@ -845,6 +847,8 @@ def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
     if isinstance(scope, PartialRoom):
         # The unary plus keeps SQLite from changing the index that a query uses.
         condition += f" AND +hlc >= {to_signed(scope.first_hlc)}"
+        if scope.end_hlc is not None:
+            condition += f" AND hlc < {to_signed(scope.end_hlc)}"
     elif isinstance(scope, Readable) and scope.partial_rooms:
         condition += """ AND NOT EXISTS (
             SELECT 1 FROM json_each(:scope_starts) WHERE key = name AND hlc < value

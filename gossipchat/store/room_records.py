@@ -42,6 +42,9 @@ PAGE_RECORDS = 32
 MAX_COPIES = 64
 """Maximum number of records that are read when a statement is looked up by its ID."""
 
+MAX_FOUNDED_ROOMS = 4096
+"""Maximum number of a device's rooms that are counted before it is removed."""
+
 _NEXT_CHANGE = "(SELECT coalesce(max(changed), 0) + 1 FROM private_rooms)"
 
 _UNDER_GRANT = """room_records INDEXED BY current_records
@@ -117,6 +120,17 @@ class RoomRecords(RoomSource):
             room,
         )
         return list(map(_to_record, rows))
+
+    def rooms_founded_by(self, device: AuthorKey) -> list[bytes]:
+        """Return the IDs of the rooms that were created on a device."""
+        # A statement contains its signer's key, so ``instr`` skips others' copies.
+        query = (
+            "SELECT DISTINCT room FROM room_records INDEXED BY changes_by_author"
+            f" WHERE author = ?1 AND {AFFECTS_MEMBERS} AND grant_id = ?2"
+            f" AND kind = '{EntryKind.ROOM_CHANGE}' AND instr(body, ?1)"
+            f" LIMIT {MAX_FOUNDED_ROOMS}"
+        )
+        return [row[0] for row in self._query(query, device, NO_GRANT)]
 
     def has_changes_by(self, device: AuthorKey) -> bool:
         """Return whether a device has published statements or snapshots for us."""

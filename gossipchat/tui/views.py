@@ -13,6 +13,7 @@ from gossipchat.api import schema
 from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
+    format_continuation,
     format_private_room,
     format_voided_changes,
 )
@@ -113,6 +114,7 @@ class PrivateRoomsView:
             "leave": f"/leave-private {room.room}",
             "invite": "/invite",
             "kick": "/kick",
+            "continue": f"/continue {room.room}",
         }
 
         # The member list is empty if the user is not in the room.
@@ -128,7 +130,13 @@ class PrivateRoomsView:
             return [notice(line) for line in format_private_room(room, commands)]
 
         already_reported = format_voided_changes(previous, commands)
-        return _describe_membership_changes(previous, room) + [
+        lines = _describe_membership_changes(previous, room)
+        lines += [
+            notice(line)
+            for line in format_continuation(room, commands)
+            if line not in format_continuation(previous, commands)
+        ]
+        return lines + [
             notice(f"In {room.room}, {change}")
             for change in format_voided_changes(room, commands)
             if change not in already_reported

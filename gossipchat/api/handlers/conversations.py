@@ -262,6 +262,16 @@ async def recreate_room(
     return await _room_details(caller, new_room)
 
 
+async def continue_room(
+    caller: Caller, request: schema.ContinueRoomRequest
+) -> schema.RoomDetails:
+    """Continue a private room whose founder has left."""
+    old_room = _private_room(caller, request.room)
+    new_room = await caller.view.continue_private_room(old_room)
+    await caller.view.open(new_room)
+    return await _room_details(caller, new_room)
+
+
 async def leave_room(
     caller: Caller, request: schema.LeaveRoomRequest
 ) -> schema.RoomDetails:
@@ -298,6 +308,10 @@ def private_room_info(caller: Caller, private: PrivateRoom) -> schema.PrivateRoo
         members=tuple(map(describe, details.members)),
         voided_invites=tuple(map(describe, details.not_invited)),
         voided_removals=tuple(map(describe, details.not_removed)),
+        is_stranded=details.is_stranded,
+        continued_in=details.continued_in.name if details.continued_in else None,
+        continues=details.continues.name if details.continues else None,
+        needs_you=details.depends_on(caller.view.id),
     )
 
 
@@ -414,6 +428,7 @@ HANDLERS: Handlers = {
     schema.RoomRequest: room,
     schema.CreateRoomRequest: create_room,
     schema.RecreateRoomRequest: recreate_room,
+    schema.ContinueRoomRequest: continue_room,
     schema.LeaveRoomRequest: leave_room,
     schema.PrivateRoomsRequest: _private_rooms,
     schema.ModeRequest: mode,

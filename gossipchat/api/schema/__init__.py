@@ -66,6 +66,7 @@ from gossipchat.api.schema.commands import (
 )
 from gossipchat.api.schema.conversations import (
     ArchiveRequest,
+    ContinueRoomRequest,
     ConversationInfo,
     ConversationKind,
     ConversationsRequest,
@@ -222,6 +223,7 @@ __all__ = [
     "ClientAction",
     "CommandInfo",
     "CommandsRequest",
+    "ContinueRoomRequest",
     "ConversationId",
     "ConversationInfo",
     "ConversationKind",

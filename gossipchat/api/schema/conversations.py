@@ -124,6 +124,14 @@ class PrivateRoomInfo(Result, frozen=True, kw_only=True):
     voided_removals: tuple[RoomMemberInfo, ...] = ()
     """The people whose removals have no effect, because the remover no longer had
     permission."""
+    is_stranded: bool = False
+    """Whether the founder has left, so that any member can continue the room."""
+    continued_in: str | None = None
+    """The room in which a member has continued this one."""
+    continues: str | None = None
+    """The stranded room that this one continues."""
+    needs_you: bool = False
+    """Whether you are the founder, and leaving would strand the other members."""
 
 
 class RoomDetails(Result, frozen=True, kw_only=True):
@@ -257,6 +265,18 @@ class RecreateRoomRequest(
 
     room: ConversationRef
     members: tuple[PersonRef, ...] = ()
+
+
+class ContinueRoomRequest(
+    SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="continue_room"
+):
+    """
+    Continue a private room whose founder has left, with the same members and history.
+
+    If another member has already done so, you join their room.
+    """
+
+    room: ConversationRef
 
 
 class LeaveRoomRequest(

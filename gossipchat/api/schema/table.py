@@ -107,6 +107,7 @@ _ROWS = [
         conversations.RoomRequest,
         conversations.CreateRoomRequest,
         conversations.RecreateRoomRequest,
+        conversations.ContinueRoomRequest,
         conversations.LeaveRoomRequest,
         conversations.PrivateRoomsRequest,
         conversations.ModeRequest,

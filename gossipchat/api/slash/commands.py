@@ -14,6 +14,8 @@ from gossipchat.api.schema import InputResult
 from gossipchat.api.slash import descriptions
 from gossipchat.chat.bodies import Emote, MessageKind, Say, Written
 from gossipchat.chat.conversation import (
+    FOUNDER_WARNING,
+    MEMBERSHIP_NOTICE,
     DirectConversation,
     NotifyLevel,
     PrivateRoom,
@@ -101,7 +103,7 @@ async def private(call: CommandCall) -> InputResult:
     request = schema.CreateRoomRequest(room=call.arguments, private=True)
     created = await conversations.create_room(call.caller, request)
     result = await _switch_to(call.caller, created.room)
-    lines = (*result.lines, "Add people with /invite NICK.")
+    lines = (*result.lines, MEMBERSHIP_NOTICE, "Add people with /invite NICK.")
     return InputResult(switch_to=result.switch_to, lines=lines)
 
 
@@ -113,9 +115,20 @@ async def recreate(call: CommandCall) -> InputResult:
     return await _switch_to(call.caller, created.room)
 
 
+async def continue_room(call: CommandCall) -> InputResult:
+    """Continue a private room whose founder has left, and switch to the new room."""
+    request = schema.ContinueRoomRequest(room=await _named_or_current(call))
+    continued = await conversations.continue_room(call.caller, request)
+    return await _switch_to(call.caller, continued.room)
+
+
 async def leave_private(call: CommandCall) -> InputResult:
     """Give up membership of a private room, or decline an invitation to it."""
-    request = schema.LeaveRoomRequest(room=call.arguments)
+    name, confirmation = call.split()
+    details = await conversations.room(call.caller, schema.RoomRequest(room=name))
+    if details.private and details.private.needs_you and confirmation != "anyway":
+        raise RefusedError(f"{FOUNDER_WARNING} To leave: /leave-private {name} anyway")
+    request = schema.LeaveRoomRequest(room=name)
     room = await conversations.leave_room(call.caller, request)
     return _show(f"You left {room.room}.")
 

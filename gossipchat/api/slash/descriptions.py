@@ -3,7 +3,12 @@
 from collections.abc import Sequence
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import Conversation, DirectConversation, NotifyLevel
+from gossipchat.chat.conversation import (
+    Conversation,
+    DirectConversation,
+    NotifyLevel,
+    describe_continuation,
+)
 
 MAX_LISTED = 200
 """Maximum number of rooms or people that a command lists."""
@@ -23,6 +28,13 @@ def describe_private_room(room: schema.PrivateRoomInfo) -> list[str]:
             f"{room.invited_by.nick} invited you. Accept with /join {room.room} or"
             f" decline with /leave-private {room.room}"
         )
+    lines += describe_continuation(
+        room.room,
+        is_stranded=room.is_stranded,
+        continued_in=room.continued_in,
+        continues=room.continues,
+        command=f"/continue {room.room}",
+    )
     for action, command, members in (
         ("invited", "/invite", room.voided_invites),
         ("removed", "/kick", room.voided_removals),

@@ -287,6 +287,13 @@ COMMANDS = (
         run=commands.leave_private,
     ),
     SlashCommand(
+        name="/continue",
+        usage="[&ROOM]",
+        description="Continue a private room whose founder has left",
+        run=commands.continue_room,
+        may_switch=_always,
+    ),
+    SlashCommand(
         name="/recreate",
         usage="NICK...",
         description="Move to a new private room with these people",

@@ -3,11 +3,17 @@
 from __future__ import annotations
 
 import shlex
+import sys
 
 import click
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import PublicRoom, parse_room
+from gossipchat.chat.conversation import (
+    FOUNDER_WARNING,
+    MEMBERSHIP_NOTICE,
+    PublicRoom,
+    parse_room,
+)
 from gossipchat.cli.completion import complete_nicks
 from gossipchat.cli.parameters import (
     clean_text,
@@ -54,6 +60,13 @@ def rooms(session: NodeSession, include_archived: bool) -> None:
     is_flag=True,
     help="Leave a private room and create a new one with the given NICKs.",
 )
+@click.option(
+    "--continue",
+    "should_continue",
+    is_flag=True,
+    help="Continue a private room whose founder has left, with the same members.",
+)
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def room(
     session: NodeSession,
@@ -64,6 +77,8 @@ def room(
     join: bool,
     leave: bool,
     recreate: bool,
+    should_continue: bool,
+    yes: bool,
 ) -> None:
     """
     Create a room, or manage a private room.
@@ -75,12 +90,17 @@ def room(
         raise click.UsageError(
             "NICK arguments require --recreate; use invite-to to invite people"
         )
-    if private + join + leave + recreate > 1:
-        raise click.UsageError("choose one of --private, --join, --leave or --recreate")
+    if private + join + leave + recreate + should_continue > 1:
+        raise click.UsageError(
+            "choose one of --private, --join, --leave, --recreate or --continue"
+        )
     client = session.client
     if recreate:
         result = _recreate(client, room, nicks)
+    elif should_continue:
+        result = client.request(schema.ContinueRoomRequest(room=room))
     elif leave:
+        _warn_founder(client, room, may_ask=not yes and not session.as_json)
         result = client.request(schema.LeaveRoomRequest(room=room))
     elif join:
         client.request(schema.JoinRequest(room=room))
@@ -94,14 +114,7 @@ def room(
         result = client.request(schema.RoomRequest(room=result.room))
 
     lines = _describe_room(result)
-    if private:
-        lines.append(
-            f"To add members: gossipchat invite-to {_quoted_name(result)} NICK"
-        )
-    if recreate:
-        lines.append(
-            f"You left {escape_controls(room)}. The new room is {_quoted_name(result)}."
-        )
+    lines += _next_steps(room, result, is_created=private, is_recreated=recreate)
     session.print_result(result, "\n".join(lines))
 
 
@@ -210,6 +223,26 @@ def unarchive(session: NodeSession, room: str) -> None:
     session.print_result(result, f"Restored {escape_controls(room)}.")
 
 
+def _next_steps(
+    room: str, result: schema.RoomDetails, *, is_created: bool, is_recreated: bool
+) -> list[str]:
+    name = _quoted_name(result)
+    if is_created:
+        return [MEMBERSHIP_NOTICE, f"To add members: gossipchat invite-to {name} NICK"]
+    if is_recreated:
+        return [f"You left {escape_controls(room)}. The new room is {name}."]
+    return []
+
+
+def _warn_founder(client: Client, room: str, *, may_ask: bool) -> None:
+    private = client.request(schema.RoomRequest(room=room)).private
+    if private is None or not private.needs_you:
+        return
+    click.echo(FOUNDER_WARNING, err=True)
+    if may_ask and sys.stdin.isatty():
+        click.confirm("Leave anyway?", abort=True, err=True)
+
+
 def _recreate(client: Client, room: str, nicks: tuple[str, ...]) -> schema.RoomDetails:
     if nicks:
         return client.request(schema.RecreateRoomRequest(room=room, members=nicks))
@@ -230,6 +263,7 @@ def _describe_room(result: schema.RoomDetails) -> list[str]:
             "leave": "--leave",
             "invite": f"gossipchat invite-to {name}",
             "kick": f"gossipchat kick {name}",
+            "continue": f"gossipchat room {name} --continue",
         }
         lines = format_private_room(result.private, commands)
     else:

@@ -13,6 +13,7 @@ from gossipchat.chat.bodies import (
 )
 from gossipchat.chat.conversation import (
     PrivateRoom,
+    describe_continuation,
 )
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
@@ -71,6 +72,7 @@ class PrivateRoomRelay:
         self._record_sources(user)
         self._send_notice(user, view.room, WELCOME_NOTICE)
         self._report_void_changes(user, None, view)
+        self._report_continuation(user, None, view)
         if view != user.private_room(view.room):
             self.handle_room_changed(view.room)
 
@@ -188,6 +190,15 @@ class PrivateRoomRelay:
         for person in old_members:
             user.relay(self._departure(user, room, person, kick), sender=room)
         self._report_void_changes(user, old, new)
+        self._report_continuation(user, old, new)
+
+    def _report_continuation(
+        self, user: LocalUser, old: PrivateRoomView | None, new: PrivateRoomView
+    ) -> None:
+        reported = _continuation_notices(old) if old else []
+        for text in _continuation_notices(new):
+            if text not in reported:
+                self._send_notice(user, new.room, text)
 
     def _report_host(self, user: LocalUser, room: PrivateRoom, added: User) -> None:
         """
@@ -260,6 +271,16 @@ class PrivateRoomRelay:
             reason = kick.body.reason or _nick_in(kicker)
             return Reply(kicker, "KICK", [room.name, _nick_in(source), reason], tags)
         return Reply(source, "PART", [room.name, "No longer a member"])
+
+
+def _continuation_notices(view: PrivateRoomView) -> list[str]:
+    return describe_continuation(
+        view.room.name,
+        is_stranded=view.is_stranded,
+        continued_in=view.continued_in.name if view.continued_in else None,
+        continues=view.continues.name if view.continues else None,
+        command=f"/quote CONTINUE {view.room.name}",
+    )
 
 
 def _nick_in(source: str) -> str:

@@ -521,3 +521,41 @@ def test_every_frontend_hides_what_a_member_did_after_a_kick_and_offers_to_redo_
         lab.wait_for(
             lambda: "&family~" in repr(dan.run_json("rooms")), "the room is recreated"
         )
+
+
+@pytest.mark.xdist_group("browser")
+def test_members_continue_a_room_after_its_founder_is_removed(lab: Lab) -> None:
+    team = TeamBuilder.of("anna", "bert", "cleo")
+    anna, bert, cleo = lab.start_team(team, options=WEB_UI_OPTIONS)
+    create_room(bert, anna, cleo)
+    bert.say("from the founder", ROOM)
+    wait_for_room_texts(lab, [anna, cleo], "from the founder")
+    for node in (anna, cleo):
+        node.run_json("room", ROOM, "--join")
+
+    with open_browsers(anna) as (page,), closing(Tmux(lab, cleo, (120, 30))) as screen:
+        screen.wait_for("&family")
+        screen.type("/join &family")
+        screen.wait_for("from the founder")
+        click(page, "family")
+        review = anna.request("remove", user="bert", preview=True)
+        assert "bert founded 1 private room (&family)" in repr(review["consequences"])
+        remove(anna, team, "bert")
+        screen.wait_for("The founder of &family has left")
+        page.wait_for_text("creator has left", ".stranded")
+
+        click(page, "Continue room")
+        page.wait_for(lambda: not page.texts(".stranded"), "the new room is open")
+        page.wait_for(lambda: "from the founder" in page.messages, "history is shown")
+        screen.wait_for("&family continues in &family~")
+        screen.type("/continue")
+        screen.wait_for("continues &family")
+        screen.type("onward")
+        page.wait_for(lambda: "onward" in page.messages, "the message is shown")
+        assert not page.console_errors()
+
+    (continued,) = cleo.run_json("room", ROOM, "--continue")
+    assert member_ranks(cleo, continued["room"]) == {
+        "anna": "founder",
+        "cleo": "member",
+    }

@@ -133,6 +133,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "room": [{"room": ROOM}],
     "create_room": [{"room": ROOM}, {"room": "hideout"}],
     "recreate_room": [{"room": ROOM, "members": ["vera"]}],
+    "continue_room": [{"room": ROOM}],
     "leave_room": [{"room": ROOM}],
     "private_rooms": FOLLOW,
     "mode": [

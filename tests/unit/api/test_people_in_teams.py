@@ -139,7 +139,7 @@ def test_private_room_member_list_shows_who_hosts_an_account(
 
     (room,) = convert(bert.items_of("private_rooms"), list[schema.PrivateRoomInfo])
 
-    commands = {"invite": "/invite", "kick": "/kick"}
+    commands = {"invite": "/invite", "kick": "/kick", "continue": "/continue"}
     assert format_private_room(room, commands)[1:] == [
         "  bert, founder",
         "  wren, invited, on anna's node",

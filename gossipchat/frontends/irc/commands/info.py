@@ -54,6 +54,7 @@ HELP_TOPICS = {
     "MODE": "MODE #channel [+imnstklbeIov ...]: show or set modes for all nodes",
     "KICK": "KICK #channel nick [:reason]: remove a user from a channel",
     "INVITE": "INVITE nick #channel: let a user join an invite-only (+i) channel",
+    "CONTINUE": "CONTINUE &channel: continue a private channel whose founder has left",
     "AWAY": "AWAY [:reason]: mark yourself as away, or as back if there is no reason",
     "WHOIS": "WHOIS nick: show a user's details and which node they are on",
     "CHATHISTORY": "CHATHISTORY LATEST #channel * 50: fetch earlier messages",

@@ -18,6 +18,8 @@ from gossipchat.chat.bodies import (
     Topic,
 )
 from gossipchat.chat.conversation import (
+    FOUNDER_WARNING,
+    MEMBERSHIP_NOTICE,
     PrivateRoom,
     PublicRoom,
     Room,
@@ -88,6 +90,23 @@ async def part(call: Call) -> None:
         room = require_joined_room(call, channel)
         if room is not None:
             await _part_room(call, room, reason=call.param(1))
+
+
+async def continue_(call: Call) -> None:
+    """Handle ``CONTINUE <channel>``, for a private room whose founder has left."""
+    room = require_joined_room(call, call.params[0])
+    if room is None:
+        return
+    if not isinstance(room, PrivateRoom) or call.user.profile.is_guest:
+        reason = "Only private channels can be continued, and not by guests"
+        call.fail("CANNOT_CONTINUE", room.name, reason)
+        return
+    try:
+        new_room = await retry(call, lambda: call.view.continue_private_room(room))
+    except GossipChatError as exc:
+        call.fail("CANNOT_CONTINUE", room.name, str(exc))
+    else:
+        await _join_channel(call, new_room.name, key="")
 
 
 async def send_room_state(call: Call, room: Room) -> None:
@@ -203,6 +222,7 @@ async def _accept_invite_or_create(call: Call, room: PrivateRoom) -> bool:
                 call,
                 lambda: call.view.create_private_room(room.name, allow_suffix=False),
             )
+            call.notice(f"Created {room.name}. {MEMBERSHIP_NOTICE}")
         elif view.state is RoomState.INVITED:
             await retry(call, lambda: call.view.join_private_room(room))
     except GossipChatError as exc:
@@ -362,12 +382,17 @@ async def kick(call: Call) -> None:
             continue
         person = require_member(call, room, nick)
         if isinstance(room, PrivateRoom) and person == call.user.id:
-            await _leave_private_room(call, room)
+            await _leave_private_room(call, room, reason=call.param(2))
         elif person is not None:
             await change_room(call, room, Kick(person=person, reason=call.param(2)))
 
 
-async def _leave_private_room(call: Call, room: PrivateRoom) -> None:
+async def _leave_private_room(call: Call, room: PrivateRoom, reason: str) -> None:
+    view = call.user.private_room(room)
+    if view is not None and view.depends_on(call.user.id) and reason != "anyway":
+        hint = 'To leave, kick yourself with the reason "anyway".'
+        call.reply("482", room.name, f"{FOUNDER_WARNING} {hint}")
+        return
     try:
         await retry(call, lambda: call.view.leave_private_room(room))
     except GossipChatError as exc:
@@ -417,6 +442,7 @@ async def _list_invites(call: Call) -> None:
 COMMANDS = {
     "JOIN": Command(join, min_params=1),
     "PART": Command(part, min_params=1),
+    "CONTINUE": Command(continue_, min_params=1),
     "NAMES": Command(names),
     "TOPIC": Command(topic, min_params=1),
     "LIST": Command(list_),

@@ -184,3 +184,23 @@ def test_nick_change_of_an_offline_private_room_member_is_sent_to_the_client(
     (line,) = anna.send()
     assert line.startswith(":bert!")
     assert line.endswith(" NICK :robert")
+
+
+def test_member_is_offered_to_continue_a_private_room_that_its_founder_leaves() -> None:
+    server = Server()
+    anna = server.sign_in("anna")
+    bert = server.sign_in("bert")
+    assert "but not what is said" in " ".join(anna.send("JOIN &family"))
+    anna.send("INVITE bert &family", "PRIVMSG &family :hello")
+    bert.send("JOIN &family")
+    assert commands(bert.send("CONTINUE &family")) == ["FAIL"]
+
+    assert "482" in commands(anna.send("KICK &family anna"))
+    anna.send("KICK &family anna :anyway")
+    server.advance(10)
+    server.advance(2)
+    assert "/quote CONTINUE &family" in " ".join(bert.receive())
+    lines = " ".join(bert.send("CONTINUE &family"))
+
+    assert "JOIN &family~" in lines.replace(" :&", " &")
+    assert "continues &family" in lines

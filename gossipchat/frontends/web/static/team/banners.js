@@ -12,7 +12,7 @@ import {
 import { PartitionBanner } from "../network/indicators.js";
 import { devices, hasMembers, hostName, nodeStatus } from "../network/state.js";
 import { privateRooms } from "../state/conversations.js";
-import { isPhone } from "../state/navigation.js";
+import { isPhone, openConversation } from "../state/navigation.js";
 import { isNewHolder, people, self } from "../state/people.js";
 import { load, store } from "../state/storage.js";
 import { Button, IconButton } from "../ui/button.js";
@@ -57,6 +57,7 @@ export function ConversationBanners({ conversation }) {
     ${person && !person.is_self && html`<${DirectBanner} person=${person} />`}
     ${!conversation.person && html`<${MovedNickReport} />`}
     ${privateRoom && html`<${PrivateRoomBanner} conversation=${conversation} info=${privateRoom} />`}
+    ${privateRoom?.is_stranded && html`<${StrandedBanner} info=${privateRoom} />`}
     ${conversation.is_archived && archived}
   `;
 }
@@ -196,6 +197,7 @@ function PrivateRoomBanner({ conversation, info }) {
     `;
     return html`<${Banner} icon="lock" isInfo class="invitation" actions=${actions}>
       <b><bdi>${safeName(inviter?.nick ?? "Someone")}</bdi> invited you to this private room.</b>
+      ${info.continues && html` It continues <bdi>${safeName(info.continues)}</bdi>, whose creator has left.`}
     <//>`;
   }
   if (state !== "joined") {
@@ -207,6 +209,23 @@ function PrivateRoomBanner({ conversation, info }) {
   if (undoneCount === 0) return null;
   return html`<${Banner} icon="warning" actions=${action("Review", () => openRoomSettings(conversation))}>
     ${formatCount(undoneCount, "change")} to this room’s members had to be undone.
+  <//>`;
+}
+
+/** @param {{info: PrivateRoomInfo}} props */
+function StrandedBanner({ info }) {
+  const proceed = () =>
+    request("continue_room", { room: info.room })
+      .then((continued) => openConversation(continued.room))
+      .catch(showError);
+  const label = info.continued_in ? "Go to the new room" : "Continue room";
+  const actions = html`<${Button} variant="primary" onClick=${proceed}>${label}<//>`;
+  const text = info.continued_in
+    ? html`<b>This room continues in <bdi>${safeName(info.continued_in)}</bdi>.</b>`
+    : html`<b>This room’s creator has left, so nobody can appoint room admins.</b>
+        ${" "}Continue it in a new room with the same members and history.`;
+  return html`<${Banner} icon="info" isInfo class="stranded" actions=${actions}>
+    ${text}
   <//>`;
 }
 

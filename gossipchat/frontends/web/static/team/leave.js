@@ -1,7 +1,9 @@
 /** Leave the team. The node then restarts alone, and the page reloads into the welcome page. */
 
 import { request } from "../api/client.js";
+import { privateRooms } from "../state/conversations.js";
 import { confirmAction } from "../ui/dialog.js";
+import { safeName } from "../ui/format.js";
 import { showError, showToast } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
 import { team, teamName } from "./state.js";
@@ -18,11 +20,17 @@ export async function leaveTeam() {
     <b>You own this team.</b> Make someone else the owner first, or only the recovery key will be
     able to choose admins.
   </p>`;
+  const created = privateRooms.values().filter((room) => room.needs_you);
+  const creatorWarning = html`<p>
+    You created <bdi>${created.map(({ room }) => safeName(room)).join(", ")}</bdi>. Once you have left,
+    nobody can appoint room admins there until a member continues the room in a new one.
+  </p>`;
   const isConfirmed = await confirmAction({
     title: html`Leave <bdi>${name}</bdi>?`,
     body: html`<div class="stack">
       <p>You’ll need a new invite to rejoin, and you’ll start as a new person.</p>
       ${team.value?.role === "owner" && ownerWarning}
+      ${created.length > 0 && creatorWarning}
     </div>`,
     action: "Leave team",
   });

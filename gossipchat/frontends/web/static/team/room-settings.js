@@ -31,6 +31,10 @@ const MAX_SUGGESTIONS = 5;
 
 const RANK_LABELS = { founder: "Creator", operator: "Admin", member: "" };
 
+const CREATOR_WARNING =
+  "You created this room. If you leave, you can’t return, and nobody can appoint room admins " +
+  "until a member continues it in a new room.";
+
 const MODE_LABELS = {
   m: "Only room admins can send messages",
   t: "Only room admins can change the topic",
@@ -309,7 +313,9 @@ function RoomActions({ room, change, conversation, canArchive, onClose }) {
   async function leave() {
     const question = {
       title: "Leave this room?",
-      body: "You’ll need a new invite to rejoin.",
+      body: privateRooms.get(room)?.needs_you
+        ? CREATOR_WARNING
+        : "You’ll need a new invite to rejoin.",
       action: "Leave",
     };
     if (isMember && !(await confirmAction(question))) return;
