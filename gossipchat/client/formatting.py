@@ -204,6 +204,8 @@ def is_noticeably_late(message: schema.Message) -> bool:
     """Return whether a message is late by more than it takes two messages to cross."""
     if not message.late:
         return False
+    if message.claimed_time is not None:
+        return True  # The sender's clock is wrong, so the delay is unknown.
     sent = datetime.fromisoformat(message.time)
     return datetime.fromisoformat(message.arrived) - sent > NOTICEABLE_DELAY
 
