@@ -149,7 +149,6 @@ class AgingTeam:
         self._numbers = count(1)
         self._ids: dict[str, PersonId] = {}
         self._checked_keys: set[AuthorKey] = set()
-        self._last_message: dict[str, EntryId] = {}
         self._restores: dict[Device, int] = {}
         self._room_size = min(MAX_ROOM_SIZE, people * 3 // 4)
         self._owners_machine = TeamMachine(
@@ -373,19 +372,23 @@ class AgingTeam:
         text = f"message {self.counts['messages']} from day {self.day}"
         view = node.owner
         wait = self._network.wait
-        parent = self._last_message.get(conversation.id)
         is_reply_due = self.counts["replies"] < self.counts["messages"] * REPLY_SHARE
         if self.counts["files"] < self.counts["messages"] * FILE_SHARE:
             self.counts["files"] += 1
-            sent = wait(send_file(view, conversation, text.encode(), caption=text))
-        elif parent and is_reply_due and wait(view.message(parent)):
+            wait(send_file(view, conversation, text.encode(), caption=text))
+        elif is_reply_due and (parent := self._latest_message(node, conversation)):
             self.counts["replies"] += 1
-            sent = wait(view.reply(parent, Say(text=text)))
+            wait(view.reply(parent, Say(text=text)))
         else:
-            sent = wait(view.send(conversation, Say(text=text)))
-        self._last_message[conversation.id] = sent
+            wait(view.send(conversation, Say(text=text)))
         texts.append(text)
         wait(view.mark_read(conversation))
+
+    def _latest_message(
+        self, node: RunningDevice, conversation: Conversation
+    ) -> EntryId | None:
+        page = self._network.wait(node.owner.history(conversation, limit=1))
+        return next((each.id for each in page if each.kind is MessageKind.SAY), None)
 
     def _read_everything(self, node: RunningDevice) -> dict[str, list[str]]:
         view = node.owner
