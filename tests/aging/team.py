@@ -187,6 +187,7 @@ class AgingTeam:
             self.switch_off()
             self.switch_on()
             self._change_things()
+            self._relay.learn(self._owners_machine.roster)
             self.counts["starts"] += sum(len(person.devices) for person in self.staff)
 
             everyone = self._round()
@@ -561,7 +562,6 @@ class AgingTeam:
         for record in self.ledger.rooms_of(person.nick):
             self._record_departure(record, person.nick)
         self._hire(is_checked=person.is_checked, founder=person.founder)
-        self._relay.learn(self._owners_machine.roster)
         return True
 
     def _replace_a_laptop(self) -> bool:
@@ -586,7 +586,6 @@ class AgingTeam:
             self._publish(self.builder.remove_device(old.name, by=owner, tips=tips))
         old.discard()
         self._link_device(person)
-        self._relay.learn(self._owners_machine.roster)
         return True
 
     def _cutoffs(self, person: Person) -> TipsByDevice:
