@@ -46,6 +46,8 @@ class HiddenEntries:
         self._branch_records: dict[AuthorKey, frozenset[bytes]] = {}
         """For each device, the digests of its private room records that remain valid
         but are stored in a branch of a forked feed."""
+        self._all_valid: set[AuthorKey] = set()
+        """The reported devices whose stored entries are all valid, in every branch."""
         if roster is not None:
             self.follow(roster)
 
@@ -55,6 +57,7 @@ class HiddenEntries:
         snapshot._from_roster = dict(self._from_roster)
         snapshot._reported = dict(self._reported)
         snapshot._branch_records = dict(self._branch_records)
+        snapshot._all_valid = set(self._all_valid)
         return snapshot
 
     def hides(self, entry: EntryId) -> bool:
@@ -75,9 +78,12 @@ class HiddenEntries:
         The record's ID is not enough to decide, because a thief with the device's key
         can sign another record with the same ID.
         """
+        device = record.id.author
+        if device in self._all_valid:
+            return not is_still_valid(self._ranges_in_roster(device), record.id)
         if not self.hides(record.id):
             return False
-        in_branches = self._branch_records.get(record.id.author)
+        in_branches = self._branch_records.get(device)
         return not in_branches or digest_of(record) not in in_branches
 
     def will_never_arrive(self, entry: EntryId) -> bool:
@@ -101,7 +107,9 @@ class HiddenEntries:
         return self._ranges_in_roster(device)
 
     def follows_from_roster(self, device: AuthorKey) -> bool:
-        """Return whether the roster alone shows a device's valid entries."""
+        """Return whether the roster alone shows a device's valid room records."""
+        if device in self._all_valid:
+            return True  # Any fork came from a restored snapshot, and not from a thief.
         is_as_assumed = self.valid_ranges(device) == self._ranges_in_roster(device)
         return is_as_assumed and device not in self._branch_records
 
@@ -129,12 +137,18 @@ class HiddenEntries:
             self.forget_report(device)
         return changed
 
-    def set_valid_ranges(self, device: AuthorKey, valid: ValidRanges | None) -> bool:
+    def set_valid_ranges(
+        self, device: AuthorKey, valid: ValidRanges | None, *, is_all_valid: bool
+    ) -> bool:
         """
         Record which of a device's entries are valid, and return whether that changed.
         """
         is_new = device not in self._reported or self._reported[device] != valid
+        is_new |= is_all_valid != (device in self._all_valid)
+        self.forget_report(device)
         self._reported[device] = valid
+        if is_all_valid:
+            self._all_valid.add(device)
         return is_new
 
     def forget_report(self, device: AuthorKey) -> None:
@@ -144,6 +158,7 @@ class HiddenEntries:
         Until the next report, the sequence numbers in the team's roster decide.
         """
         self._reported.pop(device, None)
+        self._all_valid.discard(device)
 
     def is_reported(self, device: AuthorKey) -> bool:
         """

@@ -114,9 +114,12 @@ class Hiding:
         """Handle replication's report of which entries of a device remain valid."""
         device = report.device
         assumed = self._hidden.valid_ranges(device)
-        if not self._hidden.set_valid_ranges(device, report.valid):
+        is_all_valid = report.valid is not None and self._covers(device, report.valid)
+        if not self._hidden.set_valid_ranges(
+            device, report.valid, is_all_valid=is_all_valid
+        ):
             return []
-        if report.valid is not None and self._is_unaffected(device, report.valid):
+        if is_all_valid and self._is_unaffected(device):
             return [] if report.valid == assumed else self._on_change(device)
         if report.valid is not None:
             self._restricted[device] = None
@@ -177,17 +180,19 @@ class Hiding:
             effects += self._finish(request, applied)
         return effects + self._next_step()
 
-    def _is_unaffected(self, device: AuthorKey, valid: ValidRanges) -> bool:
-        """Return whether a removed device has nothing to hide or to restore."""
-        if device in self._restricted:
-            return False
+    def _covers(self, device: AuthorKey, valid: ValidRanges) -> bool:
+        """Return whether every entry that was received from a device is valid."""
         for feed in self._state.log.feeds_by(device):
-            received = span(1, feed.end.first - 1)
-            if feed.id != feed.signed or received.minus(
-                valid.get(feed.id.epoch, NO_RANGES)
-            ):
+            received = span(feed.root.first, feed.end.first - 1)
+            if received.minus(valid.get(feed.id.epoch, NO_RANGES)):
                 return False
-        return not self._misnamed(device)
+        return True
+
+    def _is_unaffected(self, device: AuthorKey) -> bool:
+        """Return whether a device with only valid entries has nothing to restore."""
+        feeds = self._state.log.feeds_by(device)
+        has_forked = any(feed.id != feed.signed for feed in feeds)
+        return not (device in self._restricted or has_forked or self._misnamed(device))
 
     def _next_step(self) -> list[Effect]:
         if self._running is not None or self._state.is_scheduled(self._next_step):

@@ -590,6 +590,29 @@ def test_forged_private_room_entry_is_hidden_but_the_real_one_with_its_id_is_not
     assert hides(records_in(real) + records_in(forged)) == [False, True]
 
 
+def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_start(
+    team: InlineTeam,
+) -> None:
+    """A restored snapshot forks Carl's feed, and his removal keeps both branches."""
+    writers = [team.thief("carl"), team.thief("carl")]
+    batches = [
+        forge_entry(writer, EntryKind.ROOM_KEY, bytes([number]) * 200, 1)
+        for number, writer in enumerate(writers)
+    ]
+    team.inject("anna", *batches)
+    remove_carl_unnoticed(team)
+    heal(team)
+
+    team["bert"].restart()
+    team.run()
+
+    carl = team.builder.device("carl")
+    assert len(team["bert"].peer.replication.feeds_by(carl)) > 1
+    hidden = team["bert"].peer.chat.hidden
+    assert hidden.follows_from_roster(carl)
+    assert not any(hidden.hides_record(*records_in(batch)) for batch in batches)
+
+
 @pytest.mark.parametrize(("number", "is_kept"), [(9, False), (2**53, True)])
 def test_rename_by_a_stolen_linked_device_is_undone_when_the_device_is_removed(
     number: int, is_kept: bool
