@@ -24,8 +24,8 @@ SUFFIX_SEPARATOR = "~"
 ID_PATTERN = re.compile(r"[0-9a-f]{32}")
 
 _PLAIN_HANDLE = re.compile(r"[A-Za-z0-9._-]{1,31}")
-"""Handles that are certainly valid. A start checks the handle of everyone on the
-roster, and the full check is ten times as slow."""
+"""Handles that are certainly valid. The full check is slow, and a start applies it to
+everyone on the roster, and backfill to every name statement."""
 
 _RESERVED_CHARACTERS = ",!@*?" + SUFFIX_SEPARATOR
 _RESERVED_PREFIXES = "#&:"
@@ -111,6 +111,8 @@ def _hash_skeleton(text: str) -> bytes:
 
 
 def _problem_with(handle: str) -> str | None:
+    if _PLAIN_HANDLE.fullmatch(handle):
+        return None
     if not 1 <= len(handle) <= MAX_HANDLE_CHARACTERS or _expands_too_far(handle):
         return f"must be 1 to {MAX_HANDLE_CHARACTERS} characters long"
     if handle[0] in _RESERVED_PREFIXES or not all(map(_is_allowed, handle)):
