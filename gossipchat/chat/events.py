@@ -623,6 +623,8 @@ class ApplyRemoval(Struct, frozen=True, kw_only=True):
     device: AuthorKey
     valid: ValidRanges | None
     """The device's entries that remain valid, or None if all of them do."""
+    is_all_valid: bool = False
+    """Whether ``valid`` covers every stored entry, so that no branch has to be read."""
     position: int = 0
     """Where to resume: 0 at first, then the ``resume_from`` of the previous
     response."""

@@ -106,6 +106,10 @@ class HiddenEntries:
             return self._reported[device]
         return self._ranges_in_roster(device)
 
+    def is_all_valid(self, device: AuthorKey) -> bool:
+        """Return whether a removal is known to keep every entry that is stored here."""
+        return device in self._all_valid
+
     def follows_from_roster(self, device: AuthorKey) -> bool:
         """Return whether the roster alone shows a device's valid room records."""
         if device in self._all_valid:

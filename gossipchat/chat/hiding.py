@@ -205,6 +205,7 @@ class Hiding:
         self._running = ApplyRemoval(
             device=device,
             valid=self._hidden.valid_ranges(device),
+            is_all_valid=self._hidden.is_all_valid(device),
             position=position,
             name_sources=self._name_sources(device),
         )

@@ -213,18 +213,19 @@ def read_names(
 
 
 def read_branch_records(
-    database: sqlite3.Connection, device: AuthorKey, valid: ValidRanges | None
+    database: sqlite3.Connection, request: ApplyRemoval
 ) -> frozenset[bytes]:
     """
     Return the hashes of the private-room records in a removed device's forks.
 
-    These records are membership changes and key material. Only those within ``valid``,
-    the ranges of entries that stay valid after the removal, are included.
+    These records are membership changes and key material. Only those that stay valid
+    after the removal are included.
     """
-    if valid is None:
+    valid = request.valid
+    if valid is None or request.is_all_valid:
         return frozenset()
     digests: set[bytes] = set()
-    for batch in _batches_of(database, device, "signed != epoch"):
+    for batch in _batches_of(database, request.device, "signed != epoch"):
         for record in records_in(batch):
             is_wanted = is_still_valid(valid, batch.feed.entry(record.id.seq))
             if is_wanted and len(digests) < MAX_BRANCH_RECORDS:

@@ -716,9 +716,7 @@ class LogTables:
         return replace(
             applied,
             names=hiding.read_names(self.database, request.name_sources),
-            branch_records=hiding.read_branch_records(
-                self.database, request.device, request.valid
-            ),
+            branch_records=hiding.read_branch_records(self.database, request),
         )
 
     # --- Forks ------------------------------------------------------------------------
