@@ -40,6 +40,11 @@ class InlineStore(Store):
     pending_reads: list[Callable[[], None]] | None = None
     """If this is a list, reads are added to it for the test to run later."""
 
+    def finish_erasing(self) -> None:
+        """Do the erasing that the writer thread would do in the background."""
+        while self._tables.eraser.has_backlog:
+            self._queue_write(self._tables.erase_queued)
+
     def _start_thread(self, name: str, loop: Callable[[], None]) -> None:
         pass
 

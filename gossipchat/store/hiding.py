@@ -19,6 +19,7 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
+from gossipchat.chat.bodies import Redaction
 from gossipchat.chat.entries import EntryKind
 from gossipchat.chat.events import ApplyRemoval, StoredName
 from gossipchat.chat.hidden import digest_of, valid_names
@@ -31,7 +32,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges, is_still_valid
 from gossipchat.log.entry import MAX_SEQ
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
-from gossipchat.store.database import to_unsigned
+from gossipchat.store.database import pack_reference, to_signed, to_unsigned
 from gossipchat.store.rows import SELECT_MESSAGES, message_from_row
 from gossipchat.types import AuthorKey, FeedId
 
@@ -134,6 +135,7 @@ class HidingStep:
         )
         numbers = []
         rows = []
+        moved = []
         while not self._is_finished and (row := cursor.fetchone()):
             self._rows_left -= 1
             numbers.append(row[0])
@@ -144,6 +146,7 @@ class HidingStep:
                 self.written_bytes += len(encoded)
                 rows.append((feed_row, message.id.seq, encoded))
                 self.hidden.append(message.as_void())
+                moved.append(message)
         cursor.close()
         if not numbers:
             return
@@ -153,11 +156,42 @@ class HidingStep:
             " RETURNING conversation",
             (json.dumps(numbers),),
         ).fetchall()
+        for message in moved:
+            self._drop_placeholder(message)
         # A room that only hidden messages mention must not be listed.
         self._database.executemany(
             "DELETE FROM conversations WHERE id = ?1"
             " AND NOT EXISTS (SELECT 1 FROM entries WHERE conversation = ?1)",
             sorted(set(conversations)),
+        )
+
+    def _drop_placeholder(self, redaction: ChatMessage) -> None:
+        """
+        Delete the row of an erased message whose only redaction has been hidden.
+
+        The text cannot return. Nodes that join later have no placeholder for it either,
+        because they build that from the redaction.
+        """
+        if not isinstance(redaction.body, Redaction):
+            return
+        target = redaction.body.target
+        self._database.execute(
+            """
+            DELETE FROM entries
+            WHERE feed IN (SELECT id FROM feeds WHERE author = :author) AND seq = :seq
+                AND +hlc = :hlc AND erased AND sender = :sender
+                AND NOT EXISTS (
+                    SELECT 1 FROM entries
+                    WHERE target = :target AND +kind = 'redact' AND sender = :sender
+                )
+            """,
+            {
+                "author": target.id.author,
+                "seq": target.id.seq,
+                "hlc": to_signed(target.hlc or 0),
+                "sender": redaction.sender,
+                "target": pack_reference(target),
+            },
         )
 
     def _set_flag(

@@ -32,6 +32,7 @@ from gossipchat.store import database
 from gossipchat.store.hiding import MAX_ROWS_PER_STEP, read_restricted_devices
 from gossipchat.wire.frames import Batches, Digest, Want
 from tests.fakes import CHAT_CONFIG
+from tests.inline_chat import InlineStore
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
 from tests.teams import TeamBuilder
 from tests.unit.api.builders import items
@@ -710,6 +711,28 @@ def test_batch_far_ahead_in_a_feed_does_not_protect_the_entries_below_it(
     team.announce("anna", "bert")
 
     assert anna.texts() == team["bert"].texts() == ["hello"]
+
+
+def test_erased_message_has_a_placeholder_only_while_its_deletion_counts(
+    team: InlineTeam,
+) -> None:
+    team.disconnect("anna")
+    bert = team["bert"]
+    since_ms = bert.wall_ms
+    team.run()
+    (hello,) = bert.api.items_of("history", room="#lobby")
+    team["carl"].api.call("redact", target=hello["id"])
+    team.run()
+
+    team.remove_since("carl", since_ms, by="dora")
+    team.announce("bert")
+    assert bert.texts() == []
+
+    team.remove("dora")
+    team.announce("bert")
+    assert isinstance(bert.store, InlineStore)
+    bert.store.finish_erasing()
+    assert bert.texts() == [""]
 
 
 # --- Live clients ---------------------------------------------------------------------

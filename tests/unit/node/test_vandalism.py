@@ -1,0 +1,218 @@
+"""
+A property test: ``remove --since`` undoes whatever a modified member did after a time.
+
+Carl sends random entries of every kind, before and after that time. Two nodes never
+receive the later ones, and so show what the others must end up with: Bert's phone is
+offline until after the removal, and Erik joins after it.
+"""
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from gossipchat.chat.entries import EntryKind
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.store.cutoffs import read_arrivals, rewind
+from tests.inline_team import InlineTeam, TeamNode
+from tests.teams import TeamBuilder
+from tests.unit.node.vandal import MOVES, PRIVATE_ROOM, ROOMS, WORD, Vandal
+
+View = dict[str, Any]
+
+WITNESSES = ("anna", "bert", "dora")
+"""The honest nodes that receive everything."""
+
+ERASED_ROOM = "#drafts"
+KICKED_ROOM = "&carls"
+"""The rooms in which Carl does what cannot be undone. The phone never learns of it."""
+
+LOCAL_FIELDS = {
+    # These depend on when, and in which order, entries reached a node.
+    *("n", "arrived", "time", "claimed_time", "late", "gap", "as_quote", "updated"),
+    *("read", "newest", "last", "revision", "since"),
+    # A node that has seen a fork has other IDs for the entries in it.
+    *("id", "sort_key", "fork", "reply_to", "target"),
+    # These describe a node's own copy of a file.
+    *("url", "thumbnail_url", "status"),
+}
+PERSONAL_FIELDS = {"is_own", "is_mention", "is_self", "conversation"}
+
+
+def without(value: Any, fields: set[str]) -> Any:
+    if isinstance(value, list):
+        return [without(item, fields) for item in value]
+    if not isinstance(value, dict):
+        return value
+    return {key: without(value[key], fields) for key in value.keys() - fields}
+
+
+def in_any_order(items: list[View]) -> list[tuple[str, ...]]:
+    return sorted((item["room"], item["nick"], item["text"]) for item in items)
+
+
+def public_view(node: TeamNode, skipped: str = "") -> View:
+    """Return what everyone should see alike, except in one room."""
+    api = node.api
+    listed = api.items_of("rooms") + api.items_of("rooms", archived=True)
+    rooms = {
+        room["room"]: room
+        for room in listed
+        if room["kind"] == "public" and room["room"] != skipped
+    }
+    view: View = {"people": api.items_of("people"), "online": api.items_of("users")}
+    for name, room in rooms.items():
+        view[name] = room
+        view[f"{name} history"] = api.items_of("history", room=name, all=True)
+        view[f"{name} rules"] = api.call("mode", room=name)
+        view[f"{name} files"] = api.items_of("files", room=name)
+        view[f"{name} search"] = in_any_order(
+            api.items_of("search", words=WORD, room=name, limit=1000)
+        )
+    result: View = without(view, LOCAL_FIELDS | PERSONAL_FIELDS)
+    return result
+
+
+def personal_view(node: TeamNode) -> View:
+    """Return what a person should see alike on all of their devices."""
+    api = node.api
+    view: View = {"mentions": in_any_order(api.items_of("mentions", limit=1000))}
+    for conversation in api.items_of("conversations"):
+        name = conversation["name"]
+        if name not in (ERASED_ROOM, KICKED_ROOM):
+            view[name] = conversation
+            view[f"{name} history"] = api.items_of("history", room=conversation["id"])
+    for room in api.items_of("private_rooms"):
+        if room["room"] != KICKED_ROOM:
+            view[f"{room['room']} members"] = room
+    view["search"] = in_any_order(api.items_of("search", words=WORD, limit=1000))
+    result: View = without(view, LOCAL_FIELDS)
+    return result
+
+
+def start_team(rng: Random) -> InlineTeam:
+    """Return a team with some honest history. Carl is an admin half of the time."""
+    builder = TeamBuilder.of("anna", "bert", "dora")
+    builder.invite("carl", rng.choice([TeamRank.MEMBER, TeamRank.ADMIN]))
+    builder.link("phone", to="bert")
+    team = InlineTeam(builder)
+    for founder, room, guests in (
+        ("bert", PRIVATE_ROOM, ["carl"]),
+        ("carl", KICKED_ROOM, ["bert", "dora"]),
+    ):
+        team[founder].api.call("create_room", room=room, private=True)
+        for guest in guests:
+            team[founder].api.call("invite_to", room=room, user=guest)
+            team.run()
+            team[guest].api.call("join", room=room)
+    team["bert"].api.call("mode", room=PRIVATE_ROOM, text="+o carl")
+    for name in ("anna", "carl", "dora"):
+        for room in ROOMS[:2]:
+            team[name].say(f"{name} has seen no {WORD}", room)
+    team["anna"].api.call("topic", room="#ops", text="the real topic")
+    team["anna"].api.call("mode", room="#ops", text="+tv dora")
+    team["carl"].say("a question", ERASED_ROOM)
+    team.run()
+    return team
+
+
+def misbehave(team: InlineTeam, vandal: Vandal, rng: Random, moves: list[str]) -> None:
+    """Make the moves in three rounds, and deliver each round in a random order."""
+    rng.shuffle(moves)
+    for round in range(3):
+        for move in moves[round::3]:
+            MOVES[move](vandal)
+        vandal.send_junk()
+        rng.shuffle(vandal.forged)
+        team.inject(rng.choice(WITNESSES), *vandal.forged)
+        vandal.forged.clear()
+
+
+def do_lasting_things(team: InlineTeam) -> None:
+    """Make an erasure, a departure and a reply, which must all survive the removal."""
+    carl = team["carl"]
+    (question,) = carl.api.items_of("history", room=ERASED_ROOM)
+    team["dora"].api.call("reply", target=question["id"], text="an answer")
+    carl.api.call("redact", target=question["id"])
+    carl.api.call("kick", room=KICKED_ROOM, user=team.builder.person("dora"))
+    provocation = carl.say("a provocation", "#replies")
+    team.run()
+    team["dora"].api.call("react", target=provocation, text="👎")
+    team["dora"].api.call("reply", target=provocation, text="stop it")
+    team.run()
+
+
+def discarded_kinds(team: InlineTeam, since_ms: int) -> set[str]:
+    database = team["anna"].store.reader.database
+    carl = team["carl"].key
+    rewound = rewind(database, carl, team.tips_on("anna")[carl], since_ms)
+    arrivals = read_arrivals(database, rewound.discarded)
+    return {entry.kind for batch, _ in arrivals for entry in batch.entries()}
+
+
+def remove_carl(team: InlineTeam, vandal: Vandal, rng: Random, since_ms: int) -> None:
+    """Remove Carl, while he goes on in a partition that Anna's node is not in."""
+    team.disconnect("anna")
+    for move in rng.sample(list(MOVES), 6):
+        MOVES[move](vandal)
+    team.inject("dora", *vandal.forged)
+    team.disconnect("carl")
+    if rng.random() < 0.5:
+        team.remove("carl")  # The damage is noticed only after he has left.
+        team.announce(*WITNESSES)
+    team.remove_since("carl", since_ms)
+    team.builder.invite("erik")
+    if rng.random() < 0.5:
+        team["bert"].roster = team.builder.roster
+        team["bert"].restart()
+    team.announce(*WITNESSES, "phone")
+    team.start("erik")
+    team.connect("erik", rng.choice(WITNESSES))
+    team.connect(*WITNESSES, "phone", "erik")
+    team.run(20)
+
+
+def check_removal_undoes_vandalism(seed: int) -> None:
+    rng = Random(seed)
+    team = start_team(rng)
+    vandal = Vandal(team, rng)
+    if rng.random() < 0.25:
+        vandal.fork()
+    misbehave(team, vandal, rng, rng.sample(list(MOVES), 9))
+    team.run(20)
+    since_ms = team["anna"].wall_ms
+    team.disconnect("phone")
+    team.run(0.1)
+
+    do_lasting_things(team)
+    if rng.random() < 0.5:
+        vandal.fork()
+    misbehave(team, vandal, rng, [*MOVES, *rng.choices(list(MOVES), k=20)])
+    # A new kind of entry needs a move. Presence is not kept in the log.
+    assert discarded_kinds(team, since_ms) >= set(EntryKind) - {EntryKind.PRESENCE}
+    remove_carl(team, vandal, rng, since_ms)
+
+    expected = public_view(team["erik"])
+    for name in WITNESSES:
+        assert public_view(team[name]) == expected, name
+    assert public_view(team["phone"], ERASED_ROOM) == public_view(
+        team["bert"], ERASED_ROOM
+    )
+    assert personal_view(team["bert"]) == personal_view(team["phone"])
+
+    assert team["erik"].texts("#replies") == ["stop it"]
+    assert "an answer" in team["erik"].texts(ERASED_ROOM)
+    assert "a question" not in team["erik"].texts(ERASED_ROOM)
+    members = team["bert"].api.call("room", room=KICKED_ROOM)["private"]["members"]
+    assert [member["id"] for member in members] == [team.builder.person("bert")]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_removal_undoes_everything_that_a_vandal_did_after_a_time(seed: int) -> None:
+    check_removal_undoes_vandalism(seed)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(3, 200))
+def test_removal_undoes_vandalism_with_many_seeds(seed: int) -> None:
+    check_removal_undoes_vandalism(seed)
