@@ -45,7 +45,7 @@ _Operators = dict[tuple[PersonId, bytes], Appointment]
 """The current and former appointments in a room, by person and ID."""
 
 
-class Verdict(IntEnum):
+class ActionVerdict(IntEnum):
     """Whether an action counts. The values are stored in the database."""
 
     VOID = 0
@@ -57,7 +57,7 @@ class Verdict(IntEnum):
     @property
     def counts(self) -> bool:
         """Whether the action has an effect for now."""
-        return self is not Verdict.VOID
+        return self is not ActionVerdict.VOID
 
 
 class StoredLog(Protocol):
@@ -99,34 +99,36 @@ class Judge:
         self._operators = cache(self._read_operators)
         self._trace = cache(self._trace_chains)
 
-    def verdict(self, action: ChatMessage) -> Verdict:
+    def verdict(self, action: ChatMessage) -> ActionVerdict:
         """Return whether an action counts."""
         body = action.body
         room = action.conversation
         if not isinstance(body, Action) or self._is_discarded(action.id):
-            return Verdict.VOID
+            return ActionVerdict.VOID
         if self._admins is None or not isinstance(room, PublicRoom):
-            return Verdict.COUNTS
+            return ActionVerdict.COUNTS
         if body.authority == AS_MEMBER:
-            return Verdict.COUNTS if is_open_to_members(body) else Verdict.VOID
+            return (
+                ActionVerdict.COUNTS if is_open_to_members(body) else ActionVerdict.VOID
+            )
 
         appointment = self._admins.get(body.authority)
         if appointment is None and body.authority and not changes_operators(body):
             appointment = self._operators(room).get((action.sender, body.authority))
         if appointment is None or appointment.person != action.sender:
-            return Verdict.VOID
+            return ActionVerdict.VOID
         if appointment.cutoffs is None:
-            return Verdict.COUNTS
+            return ActionVerdict.COUNTS
         return self._check_cutoffs(action.id, appointment.cutoffs)
 
-    def _check_cutoffs(self, entry: EntryId, cutoffs: TipsByDevice) -> Verdict:
+    def _check_cutoffs(self, entry: EntryId, cutoffs: TipsByDevice) -> ActionVerdict:
         signed = self._log.signed_feed(entry.feed)
         tips = cutoffs.get(entry.author, ())
         anchors = anchors_by_feed(entry.author, tips).get(signed, ())
         is_valid = self._trace(signed, anchors).verdict(entry)
         if is_valid is None:
-            return Verdict.UNPROVEN
-        return Verdict.COUNTS if is_valid else Verdict.VOID
+            return ActionVerdict.UNPROVEN
+        return ActionVerdict.COUNTS if is_valid else ActionVerdict.VOID
 
     def _trace_chains(self, signed: FeedId, anchors: tuple[Anchor, ...]) -> ChainTrace:
         return trace_chains(anchors, self._log.branches(signed), self._log.tip)

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.authority import Judge, Verdict, changes_operators
+from gossipchat.chat.authority import ActionVerdict, Judge, changes_operators
 from gossipchat.chat.bodies import Action, ModeChanges, RuleChange
 from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.entries import try_decode
@@ -98,7 +98,7 @@ class ActionTable:
                 body.authority if isinstance(body, Action) else None,
                 isinstance(body, RuleChange),
                 changes_operators(body),
-                int(Verdict.COUNTS if is_local else Verdict.VOID),
+                int(ActionVerdict.COUNTS if is_local else ActionVerdict.VOID),
                 encoded,
             ),
         )
@@ -118,7 +118,7 @@ class ActionTable:
 
     def retry_unproven(self, authors: Collection[AuthorKey]) -> bool:
         """Mark the actions that new batches may prove, and return whether any exist."""
-        unproven = f"verdict = {Verdict.UNPROVEN}"
+        unproven = f"verdict = {ActionVerdict.UNPROVEN}"
         rows = self._database.execute(
             f"SELECT DISTINCT author FROM actions INDEXED BY unproven WHERE {unproven}"
         )
@@ -192,7 +192,7 @@ class ActionTable:
         set_mark(database, "stale_rules", 0)
         return read_rules(database)
 
-    def _next_due(self) -> list[tuple[int, Verdict, ChatMessage]]:
+    def _next_due(self) -> list[tuple[int, ActionVerdict, ChatMessage]]:
         rows = self._database.execute(
             "SELECT id, epoch, verdict, message FROM due_actions CROSS JOIN actions"
             " USING (id) ORDER BY id LIMIT ?",
@@ -201,7 +201,7 @@ class ActionTable:
         due = []
         size = 0
         for row_id, epoch, verdict, encoded in rows:
-            due.append((row_id, Verdict(verdict), _decode(epoch, encoded)))
+            due.append((row_id, ActionVerdict(verdict), _decode(epoch, encoded)))
             size += len(encoded)
             if size >= MAX_JUDGED_BYTES:
                 break
@@ -209,7 +209,11 @@ class ActionTable:
         return due
 
     def _record(
-        self, row_id: int, action: ChatMessage, previous: Verdict, verdict: Verdict
+        self,
+        row_id: int,
+        action: ChatMessage,
+        previous: ActionVerdict,
+        verdict: ActionVerdict,
     ) -> Judged:
         execute = self._database.execute
         execute("DELETE FROM due_actions WHERE id = ?", (row_id,))

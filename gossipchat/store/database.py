@@ -293,7 +293,7 @@ SCHEMA = f"""
         authority BLOB,  -- the grant or appointment that it names
         is_rule INTEGER NOT NULL,
         changes_operators INTEGER NOT NULL,
-        verdict INTEGER NOT NULL,  -- see authority.Verdict
+        verdict INTEGER NOT NULL,  -- see authority.ActionVerdict
         message BLOB NOT NULL,  -- as MessagePack
         UNIQUE (author, epoch, seq)
     ) STRICT;

@@ -325,12 +325,11 @@ def test_members_and_settings_of_private_and_public_rooms_can_be_managed(
 def test_moderator_hides_a_message_and_shows_it_again(lab: Lab, ui: Browser) -> None:
     team = TeamBuilder.of("anna", "bert")
     anna, bert = lab.start_team(team, "anna", "bert", options=WEB_UI_OPTIONS)
-    anna.say("welcome")
     bert.say("buy my coins")
     ui.sign_in(anna)
     ui.wait_for_text("buy my coins", ".message")
 
-    ui.click(".message:last-of-type .message-text")
+    ui.click(".message-text")
     click(ui, "More actions")
     click(ui, "Hide for everyone")
     ui.wait_for_text("Hidden by a moderator (anna)", ".message")
