@@ -23,6 +23,7 @@ from gossipchat.errors import (
     NodeStoppedError,
     NoTeamError,
     RefusedError,
+    UsageError,
 )
 from gossipchat.tui.background_node import BackgroundNode, require_started_with
 from gossipchat.tui.network import describe_warning
@@ -135,7 +136,8 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
 
     The user is asked to confirm only if standard input is a terminal.
     """
-    with suppress(RefusedError):  # A removed device must still be able to leave.
+    # A removed device, or one without chat, must still be able to leave.
+    with suppress(UsageError):
         _warn_founder(client)
     if not assume_yes and sys.stdin.isatty():
         _confirm(LEAVE_TEAM, "gossipchat leave-team --yes")

@@ -460,6 +460,8 @@ def test_web_ui_and_terminal_users_can_share_private_rooms(lab: Lab) -> None:
         click(page, "Join")
         page.wait_for(lambda: not page.texts(".invitation"), "anna has joined")
         screen.type("/leave-private &club")
+        screen.wait_for("You founded this room")
+        screen.type("/leave-private &club anyway")
         page.wait_for_text("1", ".room-members")
         assert not page.console_errors()
 
