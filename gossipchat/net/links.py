@@ -428,6 +428,7 @@ class Link(TcpConnection):
         self._is_ack_scheduled = False
 
         self._clock_request = Clock(request_id=0, wall_ms=0)
+        self._clock_offset: float | None = None
         self._clock_requested_at = -inf
         self._clock_responded_at = -inf
 
@@ -604,6 +605,7 @@ class Link(TcpConnection):
         self.is_trusted = True
         self.release_quotas()
         self.net.record_member_address(self.address)
+        self._report_clock_offset()
 
     def _handshake_timed_out(self) -> None:
         step = "respond" if self.transport is None else "complete the handshake"
@@ -899,10 +901,16 @@ class Link(TcpConnection):
         wall_ms = self.net.wall_ms()
         # This is nonzero if our wall clock was set while the request was in flight.
         clock_step = abs((wall_ms - request.wall_ms) / 1000 - round_trip)
-        if self.is_trusted and round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
+        if round_trip + clock_step <= MAX_CLOCK_ROUND_TRIP:
             midpoint_ms = (request.wall_ms + wall_ms) / 2
-            offset = (response.wall_ms - midpoint_ms) / 1000
-            self.net.emit(ClockOffsetMeasured(peer=self.peer, offset=offset))
+            self._clock_offset = (response.wall_ms - midpoint_ms) / 1000
+            self._report_clock_offset()
+
+    def _report_clock_offset(self) -> None:
+        # In a team, the first measurement can be complete before the peer is admitted.
+        if self.is_trusted and self._clock_offset is not None:
+            self.net.emit(ClockOffsetMeasured(self.peer, offset=self._clock_offset))
+            self._clock_offset = None
 
 
 class ReadScheduler:

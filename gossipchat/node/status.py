@@ -569,13 +569,16 @@ class ClockWarnings(Struct):
     _warnings: dict[NodeName, str] = field(default_factory=dict)
 
     def handle_event(self, event: object) -> None:
-        """Update the clock warnings after a new measurement or the loss of a link."""
+        """Update the clock warnings after a change of offsets, links or names."""
         match event:
             case ClockOffsetMeasured(peer, offset):
                 self._offsets[peer] = offset
                 self._update_warnings()
             case LinkLost(peer) if peer in self._offsets:
                 del self._offsets[peer]
+                self._update_warnings()
+            case MemberChanged():
+                # The link to a seed opens before the member list gives its name.
                 self._update_warnings()
 
     def _update_warnings(self) -> None:

@@ -2,8 +2,15 @@
 
 import pytest
 
-from tests.e2e.harness.browser import Browser, open_browsers, wait_for_all_browsers
+from tests.e2e.harness import Lab
+from tests.e2e.harness.browser import (
+    WEB_UI_OPTIONS,
+    Browser,
+    open_browsers,
+    wait_for_all_browsers,
+)
 from tests.e2e.harness.namespaces import NamespaceLab
+from tests.e2e.harness.processes import skewed_clock_prefix
 from tests.e2e.web.chat_page import wait_for_messages
 from tests.teams import TeamBuilder
 
@@ -66,3 +73,20 @@ def test_three_people_chat_through_a_crash_a_pause_and_a_partition(
         for ui in browsers:
             assert not ui.texts(".pending, .connection-banner")
             assert not ui.console_errors()
+
+
+def test_message_from_a_slow_clock_is_flagged_and_a_banner_names_the_device(
+    lab: Lab,
+) -> None:
+    lab.command_prefixes["ben"] = skewed_clock_prefix(lab.home / "off", -2 * 86_400)
+    anna, ben = lab.start_team(TeamBuilder.of("anna", "ben"), options=WEB_UI_OPTIONS)
+    with open_browsers(anna) as (ui,):
+        ui.wait_for_text("ben: its clock is 2 days behind", ".clock-banner")
+        ui.say("what time is it?")
+        lab.wait_for(ben.texts, "ben has the question")
+        ui.wait_for_text("ben", ".sidebar .nav-item")
+
+        ben.say("two days ago")
+
+        ui.wait_for_text("The sender’s clock said", ".message-note")
+    assert "sender's clock said" in anna.run_in_process("history", "lobby").stdout

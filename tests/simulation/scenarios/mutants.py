@@ -54,7 +54,14 @@ from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decod
 from simulator.cluster import Components
 from simulator.links import SimulatedLinks
 from simulator.nat_scenarios import RELAY_SCRIPT
-from simulator.scenarios import CLOCK_SCRIPT, PAUSE_SCRIPT, Action
+from simulator.scenarios import (
+    CLOCK_SCRIPT,
+    PAUSE_SCRIPT,
+    Action,
+    break_clocks,
+    reply,
+    say,
+)
 
 
 @dataclass(frozen=True)
@@ -489,12 +496,14 @@ MUTANTS = {
     "ignores-write-errors": Mutant(Components(chat=IgnoresWriteErrors)),
     "deduplicates-by-text": Mutant(Components(chat=DeduplicatesByText)),
     "orders-by-wall-clock": Mutant(
-        Components(chat=OrdersByWallClock), script=CLOCK_SCRIPT
+        Components(chat=OrdersByWallClock), script={say: 2, reply: 4, break_clocks: 1}
     ),
     "hides-messages-from-the-future": Mutant(
         Components(chat=HidesMessagesFromTheFuture), script=CLOCK_SCRIPT
     ),
-    "ignores-dependencies": Mutant(Components(chat=IgnoresDependencies)),
+    "ignores-dependencies": Mutant(
+        Components(chat=IgnoresDependencies), script=CLOCK_SCRIPT, known_seed=4
+    ),
     "reuses-epoch": Mutant(Components(author=ReusesEpoch)),
     "never-advertises-history": Mutant(Components(replication=NeverAdvertisesHistory)),
     "skips-anti-entropy": Mutant(
