@@ -103,8 +103,6 @@ class PendingReview(NamedTuple):
     """A consequence that the user may not expect, or an empty string."""
     consequences: tuple[str, ...] = ()
     """Sentences about the people and devices that a removal affects."""
-    leaving: tuple[PersonId, ...] = ()
-    """The people whom a removal takes out of the team."""
     discarded: tuple[DiscardedGroup, ...] = ()
 
 
@@ -319,7 +317,6 @@ class TeamAdmin:
         leaving = set(editor.roster.devices.values()) - set(devices_after.values())
         return self._describe_review(review, discard)._replace(
             consequences=(*consequences, *self._founder_warnings(leaving)),
-            leaving=tuple(sorted(leaving)),
             discarded=tuple(discarded),
         )
 
