@@ -10,6 +10,7 @@ including TLS. Counting it needs ``ss`` from iproute2.
 Examples:
     python bench/aging.py
     python bench/aging.py --people 5 --days 5,50
+    python bench/aging.py --people 5 --interval 5 --messages 5
 """
 
 import re
@@ -72,7 +73,9 @@ def main(argv: Sequence[str] | None = None) -> None:
             people=args.people,
             days=max(args.days),
             checked=CHECKED_PEOPLE,
-            habits=Habits(messages_per_visit=args.messages),
+            habits=Habits(
+                days_between_visits=args.interval, messages_per_visit=args.messages
+            ),
         )
         ages = [_copy_at(team, day, home / f"day{day}") for day in sorted(args.days)]
         # Measuring all ages together keeps the machine's condition the same for each.
@@ -202,7 +205,15 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         "--messages",
         type=options.integer(),
         default=1,
-        help="number of messages per device and day (default: %(default)s)",
+        help="number of messages per device and visit (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--interval",
+        type=options.integer(),
+        default=1,
+        metavar="DAYS",
+        help="days between a device's visits online. It restarts daily regardless"
+        " (default: %(default)s)",
     )
     parser.add_argument(
         "--restarts",
