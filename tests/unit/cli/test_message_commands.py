@@ -134,6 +134,23 @@ async def test_history_shows_edits_and_deletions_in_place(served: ServedNode) ->
     ]
 
 
+async def test_history_and_export_name_the_moderator_until_a_message_is_unhidden(
+    served: ServedNode,
+) -> None:
+    spam = str(served.node.receive_message("lobby", "al", "spam").id)
+    await run_on(served, "mode", "lobby", "+o", "alice")
+
+    assert (await run_on(served, "hide", spam)).lines == ["Hidden."]
+    (hidden,) = (await run_on(served, "history", "lobby")).lines
+    page = await run_on(served, "export", "lobby", "--format", "html", "-o", "-")
+    assert (await run_on(served, "unhide", spam)).status == 0
+    (shown,) = (await run_on(served, "history", "lobby")).lines
+
+    assert hidden.endswith("a message from al was hidden by a moderator (alice)")
+    assert "Hidden by a moderator (alice)" in "".join(page.lines)
+    assert shown.endswith("<al> spam")
+
+
 async def test_react_with_json_prints_the_id_of_the_reaction(
     served: ServedNode,
 ) -> None:
