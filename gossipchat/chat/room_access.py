@@ -163,7 +163,7 @@ class RoomAccess:
         """
         Yield the rooms that a room continues and that a person may read, latest first.
 
-        Each comes with the hybrid timestamp at which it was continued.
+        Each comes with the order key at which it was continued.
         """
         new = self._rooms.by_name.get(room.name)
         seen = {room.name}

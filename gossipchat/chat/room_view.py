@@ -92,7 +92,7 @@ class Continuation(Struct, frozen=True, kw_only=True):
     """The ID of the stranded room."""
     founder: PersonId
     hlc: int
-    """The hybrid timestamp at which the new room was created."""
+    """The order key at which the new room was created."""
     is_confirmed: bool = False
     """Whether this node has seen that the founder was a member of the stranded room."""
 

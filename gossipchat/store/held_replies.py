@@ -31,7 +31,7 @@ can have the same parent, and the others are shown when the node stops waiting."
 
 _KEY_LAYOUT = struct.Struct(">Q32sQ")
 """The timestamp, author and sequence number of a message, none of which change if its
-feed forks. A reply is dated after its parent, so sorting held replies by this key puts
+feed forks. A reply sorts after its parent, so sorting held replies by this key puts
 each of them before the replies to it."""
 
 
