@@ -14,7 +14,7 @@ from msgspec import Meta, Struct, field
 
 from gossipchat.chat.attachments import Attachment
 from gossipchat.identity.person import CheckedPersonId
-from gossipchat.log.chains import CutoffTip
+from gossipchat.log.tips import CutoffTip
 from gossipchat.types import AuthorKey, Reference
 
 MAX_MENTIONS = 50

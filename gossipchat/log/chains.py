@@ -9,13 +9,14 @@ feed's real history from anything else that its key has signed.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Annotated, NamedTuple
+from typing import NamedTuple
 
-from msgspec import Meta, Struct
+from msgspec import Struct
 
 from gossipchat.errors import RefusedError
 from gossipchat.log.feed import REGISTERS, Feed, Root
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.log.tips import CutoffTip as CutoffTip
 from gossipchat.types import AuthorKey, EntryId, FeedId
 
 ValidRanges = Mapping[int, Ranges]
@@ -24,15 +25,6 @@ of the feed that stores them."""
 
 HashLookup = Callable[[FeedId, int], bytes | None]
 """Returns the hash of a stored entry, or None if it cannot be read."""
-
-
-class CutoffTip(Struct, frozen=True, array_like=True, order=True):
-    """The last entry that stays valid in one feed, or in one branch of a feed."""
-
-    epoch: Annotated[int, Meta(ge=0)]
-    """The epoch that the entry was signed for."""
-    seq: Annotated[int, Meta(ge=1)]
-    hash: Annotated[bytes, Meta(min_length=32, max_length=32)]
 
 
 TipsByDevice = Mapping[AuthorKey, Sequence[CutoffTip]]
