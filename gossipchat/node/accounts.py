@@ -113,7 +113,7 @@ class SignInLink(NamedTuple):
     """What a sign-in link grants. Pass it to ``Accounts.create_browser_token``."""
 
     person: PersonId
-    expires_ms: int
+    created_ms: int
     creator: str | None
 
 
@@ -291,7 +291,7 @@ class Accounts:
         secret = secrets.token_urlsafe(16)
         self._links[_hash_token(secret).hex()] = SignInLink(
             person=person,
-            expires_ms=self._wall_ms() + LINK_LIFETIME_MS,
+            created_ms=self._wall_ms(),
             creator=creator,
         )
         return secret
@@ -299,7 +299,7 @@ class Accounts:
     def redeem_link(self, secret: str) -> SignInLink | None:
         """Consume a sign-in link and return it, or return None if it is invalid."""
         link = self._links.pop(_hash_token(secret).hex(), None)
-        if link is None or link.expires_ms <= self._wall_ms():
+        if link is None or abs(self._wall_ms() - link.created_ms) >= LINK_LIFETIME_MS:
             return None
         return link if self._can_sign_in(link.person) else None
 

@@ -63,7 +63,13 @@ class IssuedInvite(Struct, frozen=True, kw_only=True):
 
     def is_open(self, now_ms: int) -> bool:
         """Return whether a new device could still use the invite."""
-        return self.used_by is None and not self.is_revoked and now_ms < self.expires_ms
+        is_unused = self.used_by is None and not self.is_revoked
+        return is_unused and not self.is_expired(now_ms)
+
+    def is_expired(self, now_ms: int) -> bool:
+        """Return whether the invite's lifetime has passed, in either direction."""
+        # An invite from a clock that was far ahead must not stay open for decades.
+        return abs(now_ms - self.created_ms) >= self.expires_ms - self.created_ms
 
 
 class Inviter(Struct, frozen=True, kw_only=True):
@@ -121,7 +127,7 @@ class Inviter(Struct, frozen=True, kw_only=True):
             return None if is_repeat else DenialReason.USED
         if invite.is_revoked:
             return DenialReason.REVOKED
-        if now_ms >= invite.expires_ms:
+        if invite.is_expired(now_ms):
             return DenialReason.EXPIRED
         try:
             self.require_authority(is_for_device=invite.is_for_device)

@@ -81,6 +81,16 @@ def test_sign_in_link_expires(host: Host) -> None:
     assert host.redeem(second) is None
 
 
+def test_sign_in_link_from_a_clock_that_was_far_ahead_expires_with_the_correction(
+    host: Host,
+) -> None:
+    host.wall_ms += 1000 * LINK_LIFETIME_MS
+    link = host.accounts.create_sign_in_link(host.owner)
+    host.wall_ms -= 1000 * LINK_LIFETIME_MS
+
+    assert host.redeem(link) is None
+
+
 async def test_excess_sign_in_links_evict_only_links_of_the_same_person(
     host: Host,
 ) -> None:

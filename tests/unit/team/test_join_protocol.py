@@ -208,6 +208,16 @@ def test_expired_invite_works_only_for_the_device_that_already_used_it() -> None
     assert inviter.check(used, public_key_of(new_key()), 0) is DenialReason.USED
 
 
+def test_invite_from_a_clock_that_was_far_ahead_expires_with_the_correction() -> None:
+    inviter = inviter_in(TeamBuilder.of("anna"), "anna")
+    device = public_key_of(new_key())
+    invite = replace(INVITE, created_ms=50_000, expires_ms=51_000)
+
+    assert inviter.check(invite, device, 0) is DenialReason.EXPIRED
+    assert not invite.is_open(0)
+    assert inviter.check(invite, device, 49_500) is None
+
+
 def test_removed_device_cannot_reuse_its_invite() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.remove("bert")
