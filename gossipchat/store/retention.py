@@ -24,6 +24,7 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
 
+from gossipchat.log.clock import clamp_to_plausible
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
@@ -108,10 +109,12 @@ class Retention:
 
         Args:
             arrived_ms: The current wall time.
-            claimed_ms: The time at which the batch was written, by its author's clock.
+            claimed_ms: The time at which the batch appears to have been written.
         """
         now_ms = self._clock.read(arrived_ms, self.config)
         if not 0 <= now_ms < INITIAL_BACKFILL_MS:
+            return now_ms
+        if any(ms != clamp_to_plausible(ms) for ms in (arrived_ms, claimed_ms)):
             return now_ms
         age_ms = arrived_ms - claimed_ms
         if self.config.max_age:

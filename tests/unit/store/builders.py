@@ -55,6 +55,9 @@ BOB_ID = person_id(Author(BOB, 1).feed.author, OWNER)
 WALL = 1_790_000_000_000
 """The current time in these tests, in milliseconds since the Unix epoch."""
 
+LONG_AGO = WALL - 365 * 86_400_000
+"""A time that is old enough for retention, but still plausible."""
+
 DUE = WALL + 60_000
 """A later time, at which withheld messages are revealed."""
 

@@ -18,6 +18,7 @@ from gossipchat.store.retention import Retention, fair_share
 from gossipchat.types import RoomName
 from tests.unit.store.builders import (
     BOB,
+    LONG_AGO,
     WALL,
     BlockingStore,
     call_and_wait,
@@ -26,6 +27,7 @@ from tests.unit.store.builders import (
     mode_text,
     open_store,
     persist_request,
+    persist_request_with,
     wait_until,
 )
 
@@ -48,7 +50,7 @@ def unpadded_texts(store: BlockingStore) -> list[str]:
 
 
 def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
-    store.write(make_entry("word old", wall_ms=1000))
+    store.write(make_entry("word old", wall_ms=LONG_AGO))
     store.start_next_shard()
     store.write("word new")
     store.wait_for_index()
@@ -95,7 +97,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
 def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry(wall_ms=1000))
+    store.write(make_entry(wall_ms=LONG_AGO))
     store.trim(max_age=DAY)
     snapshot = store.path.with_name("snapshot.db")
     store.fetch_value(f"VACUUM INTO '{snapshot}'")
@@ -107,8 +109,8 @@ def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
 def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     store: BlockingStore,
 ) -> None:
-    old_rule = make_entry("+m", kind="mode", wall_ms=1000)
-    store.write(old_rule, make_entry(wall_ms=1000), is_local=True)
+    old_rule = make_entry("+m", kind="mode", wall_ms=LONG_AGO)
+    store.write(old_rule, make_entry(wall_ms=LONG_AGO), is_local=True)
     store.trim(max_age=DAY)
     store.restart()
 
@@ -175,7 +177,7 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
 
 
 def test_deleted_batches_still_count_toward_the_allowance(store: BlockingStore) -> None:
-    batch = store.write(make_entry(wall_ms=1000))
+    batch = store.write(make_entry(wall_ms=LONG_AGO))
 
     store.trim(max_age=DAY)
 
@@ -197,11 +199,11 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
         assert step.deleted_entries == 1
         return len(instructions)
 
-    store.write(make_entry(wall_ms=1000))
+    store.write(make_entry(wall_ms=LONG_AGO))
     store.write("recent")
     with_short_history = count_instructions()
     bob = make_author(BOB)
-    store.put(bob.compose([make_entry(wall_ms=1000)]))
+    store.put(bob.compose([make_entry(wall_ms=LONG_AGO)]))
     store.put(*(bob.compose([make_entry()]) for _ in range(500)))
 
     assert count_instructions() < 1.5 * with_short_history
@@ -210,7 +212,7 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
 def test_batch_without_messages_expires_according_to_its_entries_timestamps(
     store: BlockingStore,
 ) -> None:
-    old = store.write(Entry(1 << 16, 1, "x-unknown", b""))
+    old = store.write(Entry(1 << 16, LONG_AGO, "x-unknown", b""))
     store.write(Entry(WALL << 16, WALL, "x-unknown", b""))
 
     assert store.trim(max_age=DAY) == [
@@ -284,6 +286,20 @@ def test_jump_of_the_local_clock_neither_expires_messages_nor_stops_expiry(
     assert store.texts() == ["before", "during"]
     calendar.pass_days(9)
     assert store.texts() == []
+
+
+def test_new_node_keeps_messages_whose_date_is_known_to_be_wrong(
+    store: BlockingStore,
+) -> None:
+    calendar = Calendar(store)
+    calendar.receive("from 1970", dated_ms=-WALL)
+    # Chat has replaced the time of this one, because it was broadcast just now.
+    batch = store.ann.compose([make_entry("live", wall_ms=WALL - YEAR_MS)])
+    store.persist(persist_request_with(batch, wall_ms=WALL))
+
+    calendar.pass_days(29)
+
+    assert store.texts() == ["from 1970", "live"]
 
 
 def test_newcomer_does_not_give_history_a_new_lifetime(store: BlockingStore) -> None:

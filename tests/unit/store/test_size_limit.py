@@ -36,6 +36,7 @@ from tests.unit.store.builders import (
     ANN_ID,
     BOB,
     DUE,
+    LONG_AGO,
     TIMEOUT,
     WALL,
     BlockingStore,
@@ -492,7 +493,7 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
 def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry("+m", kind="mode", wall_ms=1000))
+    store.write(make_entry("+m", kind="mode", wall_ms=LONG_AGO))
     store.trim(max_age=DAY)
 
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
@@ -513,7 +514,7 @@ def test_text_deleted_by_retention_is_erased_from_every_file(
     batches = []
     for number in range(300):
         secret = make_entry(
-            f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz", wall_ms=1000
+            f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz", wall_ms=LONG_AGO
         )
         batches.append(bob.compose([secret] * 10))
         batches.append(store.ann.compose([make_entry(f"public {number}")] * 10))
