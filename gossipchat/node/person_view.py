@@ -56,7 +56,7 @@ from gossipchat.node.messages import MessageService
 from gossipchat.node.people import PeopleService
 from gossipchat.node.person_files import PersonFiles
 from gossipchat.node.rooms import RoomService
-from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences
+from gossipchat.node.user_files import Bookmark, MuteTarget, Preferences, is_usable_time
 from gossipchat.store.read_positions import newest_hlc
 from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Deletable, Reader
 from gossipchat.store.search import search
@@ -898,10 +898,12 @@ class PersonView:
     ) -> int:
         bookmark = self._preferences.bookmark(conversation)
         times = [ms for ms in (wall_ms, bookmark.read_until_ms) if ms is not None]
+        # A marker without any time would not be shared with linked devices.
+        latest_ms = max(filter(is_usable_time, times), default=max(times, default=None))
         advanced = replace(
             bookmark,
             read_marker=max(n, bookmark.read_marker),
-            read_until_ms=max(times, default=None),
+            read_until_ms=latest_ms,
         )
         await self._set_bookmark(conversation, advanced)
         return advanced.last_read

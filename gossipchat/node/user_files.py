@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
+from typing import TypeGuard
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -18,6 +19,8 @@ from twisted.internet.interfaces import IReactorTime
 from gossipchat.chat.conversation import Conversation, NotifyLevel
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import MAX_TIME_ERROR_MS
+from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Watchers
 from gossipchat.node.data_dir import DelayedFile, read_json, write_json
 from gossipchat.store.read_positions import ReadPosition
@@ -70,6 +73,16 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
         The arrival number of the last message read on any of the person's devices.
         """
         return max(self.read_marker, self.skipped_to)
+
+
+def is_usable_time(until_ms: int | None) -> TypeGuard[int]:
+    """
+    Return whether a read marker's time is set, and is not in the future.
+
+    A time from a clock that was far ahead would make IRC clients treat every new
+    message as read.
+    """
+    return until_ms is not None and until_ms <= wall_ms() + MAX_TIME_ERROR_MS
 
 
 class _Saved(Struct, frozen=True, kw_only=True):
@@ -144,7 +157,7 @@ class Preferences:
         positions = self.read_elsewhere.get(conversation, ())
         times = [position.header.until_ms for position in positions]
         times.append(self.bookmark(conversation).read_until_ms)
-        return max((time for time in times if time is not None), default=None)
+        return max(filter(is_usable_time, times), default=None)
 
     def is_muted(self, target: MuteTarget) -> bool:
         """Return whether a conversation or a person is on the mute list."""

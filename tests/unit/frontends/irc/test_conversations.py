@@ -75,6 +75,19 @@ def test_archiving_a_room_sends_part_and_removes_the_room_from_the_channel_list(
     assert commands(anna.send("LIST")) == ["321", "323"]
 
 
+def test_read_marker_recovers_from_a_clock_that_was_far_ahead(server: Server) -> None:
+    desk = server.sign_in("anna", "draft/read-marker", device="desk")
+    view = server.account("anna")
+    desk.send("JOIN #lobby")
+    correct_ms = server.node.wall_ms
+    for wall_ms in (4_000_000_000_000, correct_ms):
+        server.node.wall_ms = wall_ms
+        server.receive_remote("bert", "hello")
+        result_of(view.mark_read(LOBBY))
+
+    assert view.read_until_ms(LOBBY) == correct_ms
+
+
 def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) -> None:
     phone = server.sign_in("anna", "draft/read-marker", device="phone")
     desk = server.sign_in("anna", "draft/read-marker", device="desk")
