@@ -183,9 +183,7 @@ class ChatNode(RunningMember):
             self.peer.chat, self.driver.feed, self._reactor.seconds, self.peer.name_of
         )
         self.people.watch(PersonChanged, self._person_changed)
-        self.revocations.load(
-            is_restored=stored.is_restored, suspended=stored.suspended
-        )
+        self.revocations.load(stored)
         self.accounts = Accounts(
             data_dir=self.settings.data,
             people=self.people,

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping, Set
 from contextlib import suppress
 from itertools import islice
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from twisted.internet.defer import Deferred, DeferredLock
 from twisted.internet.task import deferLater
@@ -26,6 +26,9 @@ from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.node.member import RunningMember
+
+if TYPE_CHECKING:
+    from gossipchat.store.startup import StoredState
 
 log = Logger()
 
@@ -85,6 +88,7 @@ class Revocations:
         self._unpublished: set[str] = set()
         self._unwritten: set[Issuer] = set()
         self._is_restored = False
+        self._can_catch_up = True
         self._suspended: set[str] = set()
         self._flush_lock = DeferredLock()
         self._write_lock = DeferredLock()
@@ -94,10 +98,13 @@ class Revocations:
 
     # --- Starting and stopping --------------------------------------------------------
 
-    def load(self, *, is_restored: bool, suspended: Iterable[str]) -> None:
-        """Take over the fields of ``StoredState``, before any issuer is added."""
-        self._is_restored = is_restored
-        self._suspended = set(suspended)
+    def load(self, stored: StoredState) -> None:
+        """Take over what the store knows of a restore, before any issuer is added."""
+        self._is_restored = stored.is_restored
+        self._suspended = set(stored.suspended)
+        # If all that followed the backup has expired, no gap in the feed shows that.
+        max_age = self._member.settings.config_for("store").max_age
+        self._can_catch_up = not max_age or stored.idle_ms < max_age * 1000
 
     def add_issuer(self, issuer: Issuer, *, survives_restore: bool) -> None:
         """
@@ -117,7 +124,7 @@ class Revocations:
         outdated = {id for id, creator in loaded.items() if creator not in known}
         if loaded and self._member.has_chat:
             outdated |= self._member.store.find_revoked(loaded)
-        if self._is_restored and survives_restore:
+        if self._is_restored and survives_restore and self._can_catch_up:
             self._suspended.update(loaded)
         elif self._is_restored:
             outdated.update(loaded)

@@ -179,6 +179,7 @@ class Store:
         self._checkpoint_queue: SimpleQueue[bool] = SimpleQueue()
         self._threads: list[Thread] = []
         self._is_open = False
+        self._is_copy = False
         self._open_lock = Lock()
         self._open_files = ExitStack()
 
@@ -308,8 +309,10 @@ class Store:
             is_readable = repair.is_readable(self.path, open_files)
         old_path = repair.move_aside(self.path, wall_ms)
         notice = repair.recovery_notice(old_path, is_disk_failing=not is_readable)
+        # Copying a running node's files can corrupt the database in the backup.
+        was_copy = self._is_copy
         state = self._open_database(wall_ms, local_author)
-        return replace(state, recovery_notice=notice)
+        return replace(state, recovery_notice=notice, is_restored=was_copy)
 
     def _open_database(
         self, wall_ms: int, local_author: AuthorKey | None
@@ -329,8 +332,8 @@ class Store:
     def _load_state(self, wall_ms: int, local_author: AuthorKey | None) -> StoredState:
         connection = self._connection
         database.prepare(connection, self.path)
-        is_copy = local_feed.may_be_copy(connection, self.path)
-        is_suspect = is_copy or startup.has_lost_wal(connection, self.path)
+        self._is_copy = local_feed.may_be_copy(connection, self.path)
+        is_suspect = self._is_copy or startup.has_lost_wal(connection, self.path)
         repair.check_file(connection, self.path, is_suspect=is_suspect)
         database.upgrade(connection, self.path)
         # In one transaction, so that a file that turns out to be corrupt is unchanged.

@@ -18,6 +18,7 @@ from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.revocations import SUSPENDED_WARNING
+from gossipchat.store.database import get_mark, set_mark
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.team.inviter import IssuedInvite
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
@@ -184,9 +185,11 @@ class RevocationTests(NodeTestCase):
     def anna(self) -> ChatNode:
         return self.service.node
 
-    async def start_anna(self) -> None:
+    async def start_anna(self, *options: str) -> None:
         listen = f"--listen={self.address}"
-        self.service = await self.start_service("anna", listen, data_dir=self.data)
+        self.service = await self.start_service(
+            "anna", listen, *options, data_dir=self.data
+        )
 
     async def stop_and_copy(self) -> Path:
         await self.service.stopService()
@@ -357,6 +360,28 @@ class RevocationTests(NodeTestCase):
 
         self.assertEqual(await self.working(), set())
         self.assertEqual(self.anna.accounts.sessions(), [])
+
+    async def test_backup_that_is_corrupt_or_older_than_max_age_revives_nothing(
+        self,
+    ) -> None:
+        await self.set_up_anna()
+        await self.service.stopService()
+
+        self.restore(is_noticed=True)
+        with closing(sqlite3.connect(self.data / DATABASE)) as database, database:
+            set_mark(database, "damaged", 1)
+        await self.start_anna()
+        self.assertEqual(await self.working(), {"team member"})
+        await self.service.stopService()
+
+        # All that followed this backup may have expired, which leaves no gap to notice.
+        self.restore(is_noticed=True)
+        with closing(sqlite3.connect(self.data / DATABASE)) as database, database:
+            set_mark(database, "clock_at", get_mark(database, "clock_at") - 7_200_000)
+        config = self.make_directory() / "config.toml"
+        config.write_text("[store]\nmax_age = 3600\n")
+        await self.start_anna(f"--config={config}")
+        self.assertEqual(self.anna.accounts.credentials(), {})
 
 
 def _handles(node: ChatNode) -> set[str]:
