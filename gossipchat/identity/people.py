@@ -653,6 +653,7 @@ class People:
         if record.has_changed_key or self._claims.strongest_rival(id):
             self._counter += 1
             self._put(replace(record, has_changed_key=False, accepted=self._counter))
+            self._release_former_handle(record)
         return self._people[id]
 
     # --- Changes from the log and from presence ---------------------------------------
@@ -725,15 +726,11 @@ class People:
         record = self._records[id]
         handle = team.admission_handle(id)
         if handle is not None:
-            reset = replace(
-                record,
-                device=team.first_devices.get(id, record.device),
-                statement=NameStatement(number=0, handle=handle),
-                entry=None,
-                former_handles=(),
-                has_changed_key=False,
-            )
-            self._put(reset)
+            device = team.first_devices.get(id, record.device)
+            statement = NameStatement(number=0, handle=handle)
+            # The handle may have been someone else's, and may still need confirming.
+            reset = self._updated_record(record, device, statement)
+            self._put(replace(reset, former_handles=()))
         elif id != self.owner:
             self._forget(id)
 
@@ -1032,6 +1029,24 @@ class People:
             ):
                 return True
         return False
+
+    def _release_former_handle(self, new_holder: PersonRecord) -> None:
+        """Make a handle's earlier holders need a confirmation to take it back."""
+        taken = set(skeletons(new_holder.statement.handle))
+        holders = {
+            id
+            for skeleton in taken
+            for among_bots in (False, True)
+            for id in self._known_as.get((skeleton, among_bots), ())
+        }
+        for id in sorted(holders - {new_holder.id}):
+            record = self._records[id]
+            remaining = tuple(
+                handle
+                for handle in record.former_handles
+                if taken.isdisjoint(skeletons(handle))
+            )
+            self._put(replace(record, former_handles=remaining))
 
     def _is_held_elsewhere(
         self, record: PersonRecord, skeleton: bytes, *, among_bots: bool

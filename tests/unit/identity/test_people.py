@@ -424,6 +424,19 @@ def test_returning_to_a_former_handle_causes_a_key_warning_only_for_an_impostor(
     assert node.is_flagged(impostor)
 
 
+def test_nick_that_returns_from_a_confirmed_holder_to_an_earlier_one_is_announced(
+    node: Node,
+) -> None:
+    for turn in range(4):
+        sender = 1 + turn % 2
+        person = node.hear(sender, "oncall", is_renamed=True)
+        assert node.is_flagged(person) == (turn > 0)
+
+        node.people.accept_key(person, node.people.owner)
+        node.hear(sender, f"resting{sender}", is_renamed=True)
+        node.restart()
+
+
 def test_bot_that_shares_a_handle_gets_a_key_warning_when_it_becomes_an_account(
     node: Node,
 ) -> None:

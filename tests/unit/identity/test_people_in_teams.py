@@ -303,3 +303,21 @@ def test_only_admins_can_create_accounts_and_guests(
     with pytest.raises(RefusedError, match="only the team's admins"):
         bert.create(ACCOUNT_ID, kind, "dora")
     assert Device(team, "carl").people.create(ACCOUNT_ID, kind, "dora").nick == "dora"
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_discarded_rename_does_not_change_whether_a_moved_nick_is_confirmed(
+    team: TeamBuilder, is_confirmed: bool
+) -> None:
+    anna = Device(team, "anna")
+    team.remove("bert")
+    new = invite_as(team, "laptop", "bert")
+    anna.follow()
+    if is_confirmed:
+        anna.people.accept_key(new, anna.people.owner)
+
+    anna.hear("laptop", NameStatement(number=1, handle="other"))
+    anna.people.retract(new)
+
+    assert anna.people.get(new).nick == "bert"
+    assert anna.people.get(new).has_changed_key != is_confirmed
