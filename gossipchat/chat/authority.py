@@ -7,8 +7,9 @@ roster, or the mode change with which an admin made its sender an operator. The 
 an appointment lists cutoffs (see ``log.chains``), and later actions do not count.
 
 Operators cannot appoint anyone, so a verdict never depends on itself. It depends only
-on the roster and on which entries are stored, not on their timestamps or on their order
-of arrival. When either changes, the store judges the affected actions again.
+on the roster and on which entries are stored, not on their timestamps or, once a feed
+has no gaps, on their order of arrival. When either changes, the store judges the
+affected actions again.
 
 Outside a team, rules are conventions and every action counts. In a private room, a
 message's key names the appointment, and decrypting voids the actions that lack one.
@@ -46,18 +47,24 @@ _Operators = dict[tuple[PersonId, bytes], Appointment]
 
 
 class ActionVerdict(IntEnum):
-    """Whether an action counts. The values are stored in the database."""
+    """Whether an action counts. The values are stored, and are positive if it does."""
 
+    SUSPENDED = -2
+    """A rule change that has outlived its batch and stopped counting. It could not be
+    fetched again, so it is stored in case the rest of a roster change restores it."""
+    WAITING = -1
+    """The action is unproven and did not count before, so it waits for its proof. A
+    moderator could otherwise leave a gap in advance, and fill it after the cutoff."""
     VOID = 0
     COUNTS = 1
     UNPROVEN = 2
     """The action precedes a cutoff, but the hash chain between them has a gap. As after
-    a removal, it counts unless the missing entries show that it is in a fork."""
+    a removal, it goes on counting unless the missing entries show it to be a fork."""
 
     @property
     def counts(self) -> bool:
         """Whether the action has an effect for now."""
-        return self is not ActionVerdict.VOID
+        return self > ActionVerdict.VOID
 
 
 class StoredLog(Protocol):

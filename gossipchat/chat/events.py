@@ -645,6 +645,8 @@ class JudgeActions(Struct, frozen=True, kw_only=True):
     previous request, all actions are judged again."""
     is_discarded: Callable[[EntryId], bool]
     """Returns whether a removal has discarded an entry. It must be thread-safe."""
+    is_cut_off: Callable[[EntryId], bool]
+    """Like ``is_discarded``, but false if the roster merely lacks the device."""
     devices: frozenset[AuthorKey] = frozenset()
     """The devices whose actions must all be judged again."""
     wall_ms: int

@@ -78,9 +78,11 @@ class Judging:
         is_busy = self._running is not None or self._state.is_scheduled(self._next_step)
         if is_busy or not self._has_work:
             return []
+        hidden = self._state.hidden.copy()
         self._running = JudgeActions(
             admins=self._admins,
-            is_discarded=self._state.hidden.copy().hides,
+            is_discarded=hidden.hides,
+            is_cut_off=hidden.will_never_arrive,
             devices=frozenset(self._devices),
             wall_ms=self._state.wall_ms,
         )

@@ -152,7 +152,7 @@ class Moderation:
         Add what receivers need in order to check an action in a public room.
 
         Raises:
-            UsageError: The result would be too large.
+            UsageError: The result would be too large, or end an unknown appointment.
         """
         room = request.conversation
         body = request.body
@@ -205,11 +205,18 @@ class Moderation:
             # Repeating an appointment tells the nodes that joined after it had expired.
             id = current[0] if current else self._random_bytes(APPOINTMENT_ID_BYTES)
             yield replace(change, appointment=id)
-        elif change.is_set or not current:
-            yield change
-        else:
+        elif current and not change.is_set:
             # Two admins may have appointed the person at the same time.
             yield from (replace(change, appointment=id) for id in current)
+        elif self._is_in_team(room) and not rules.is_operator(change.person):
+            # The change would seem to succeed, but end no appointment on other nodes.
+            nick = self._state.people.get(change.person).nick
+            raise RefusedError(
+                f"this node knows of no appointment of {nick} as an operator of"
+                f" {room.name}; if other nodes do, dismiss {nick} on one of those"
+            )
+        else:
+            yield change
 
     def _check_room_for_rules(self, room: Room, body: RuleChange) -> None:
         if isinstance(body, Kick):

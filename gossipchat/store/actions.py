@@ -29,6 +29,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.admins import Admins
 from gossipchat.log.feed import Feed
 from gossipchat.store.database import (
+    IS_UNPROVEN,
     fetch_value,
     get_mark,
     set_mark,
@@ -110,7 +111,7 @@ class ActionTable:
     def forget(self, id: EntryId) -> None:
         """Delete an action in a private room, because its entry has become void."""
         deleted = self._database.execute(
-            f"DELETE FROM actions WHERE {_HAS_ID} RETURNING is_rule AND verdict",
+            f"DELETE FROM actions WHERE {_HAS_ID} RETURNING is_rule AND verdict > 0",
             (id.author, to_signed(id.epoch), id.seq),
         ).fetchall()
         if any(was_in_effect for (was_in_effect,) in deleted):
@@ -118,13 +119,13 @@ class ActionTable:
 
     def retry_unproven(self, authors: Collection[AuthorKey]) -> bool:
         """Mark the actions that new batches may prove, and return whether any exist."""
-        unproven = f"verdict = {ActionVerdict.UNPROVEN}"
         rows = self._database.execute(
-            f"SELECT DISTINCT author FROM actions INDEXED BY unproven WHERE {unproven}"
+            "SELECT DISTINCT author FROM actions INDEXED BY unproven"
+            f" WHERE {IS_UNPROVEN}"
         )
         waiting = [author for (author,) in rows if author in authors]
         for author in waiting:
-            self._mark_due(f"{unproven} AND author = ?", author)
+            self._mark_due(f"{IS_UNPROVEN} AND author = ?", author)
         return bool(waiting)
 
     def move(self, change: Rename, last: int) -> None:
@@ -171,7 +172,11 @@ class ActionTable:
         results = []
         changes = 0
         for row_id, previous, action in self._next_due():
-            judged = self._record(row_id, action, previous, judge.verdict(action))
+            verdict = judge.verdict(action)
+            if verdict is ActionVerdict.UNPROVEN and not previous.counts:
+                verdict = ActionVerdict.WAITING
+            is_final = request.is_cut_off(action.id)
+            judged = self._record(row_id, action, previous, verdict, is_final=is_final)
             results.append(judged)
             if judged.counts == judged.counted_before:
                 continue
@@ -214,12 +219,18 @@ class ActionTable:
         action: ChatMessage,
         previous: ActionVerdict,
         verdict: ActionVerdict,
+        *,
+        is_final: bool,
     ) -> Judged:
         execute = self._database.execute
         execute("DELETE FROM due_actions WHERE id = ?", (row_id,))
         is_rule = isinstance(action.body, RuleChange)
         feed_row, is_branch = self._locate(action.id)
-        if feed_row is None and not (is_rule and verdict.counts):
+        has_counted = previous.counts or previous is ActionVerdict.SUSPENDED
+        if feed_row is None and has_counted and not verdict.counts and not is_final:
+            verdict = ActionVerdict.SUSPENDED
+        is_needed = is_rule and (verdict.counts or verdict is ActionVerdict.SUSPENDED)
+        if feed_row is None and not is_needed:
             execute("DELETE FROM actions WHERE id = ?", (row_id,))
         elif verdict is not previous:
             execute(
@@ -249,7 +260,7 @@ class ActionTable:
         """Yield a room's actions that count, and that begin or end appointments."""
         rows = self._database.execute(
             "SELECT epoch, message FROM actions"
-            " WHERE changes_operators AND verdict AND room = ?",
+            " WHERE changes_operators AND verdict > 0 AND room = ?",
             (room.id,),
         )
         return (_decode(epoch, encoded) for epoch, encoded in rows)
@@ -278,7 +289,7 @@ def read_rules(database: sqlite3.Connection) -> Rules:
     """
     rows = database.execute(
         "SELECT epoch, message FROM actions INDEXED BY rules"
-        " WHERE is_rule AND verdict ORDER BY id"
+        " WHERE is_rule AND verdict > 0 ORDER BY id"
     )
     return Rules(_decode(epoch, encoded) for epoch, encoded in rows)
 

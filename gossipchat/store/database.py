@@ -60,6 +60,9 @@ _MARK_SHARD_STALE = f"""
 PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 """An SQL expression on the ``runs`` table for the tip of the previous batch."""
 
+IS_UNPROVEN = "verdict IN (-1, 2)"
+"""An SQL condition on ``actions`` for those that more of their feed could decide."""
+
 IS_SEARCHED = "kind IN ('say', 'emote', 'notice', 'topic', 'edit') AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
@@ -298,9 +301,9 @@ SCHEMA = f"""
         UNIQUE (author, epoch, seq)
     ) STRICT;
     CREATE INDEX actions_by_authority ON actions (authority) WHERE authority NOT NULL;
-    CREATE INDEX rules ON actions (id) WHERE is_rule AND verdict;
-    CREATE INDEX appointments ON actions (room) WHERE changes_operators AND verdict;
-    CREATE INDEX unproven ON actions (author) WHERE verdict = 2;
+    CREATE INDEX rules ON actions (id) WHERE is_rule AND verdict > 0;
+    CREATE INDEX appointments ON actions (room) WHERE changes_operators AND verdict > 0;
+    CREATE INDEX unproven ON actions (author) WHERE {IS_UNPROVEN};
     CREATE TABLE due_actions (id INTEGER PRIMARY KEY) STRICT;
     CREATE TRIGGER action_deleted AFTER DELETE ON actions BEGIN
         DELETE FROM due_actions WHERE id = old.id;
@@ -309,7 +312,7 @@ SCHEMA = f"""
         DELETE FROM actions
         WHERE (author, epoch) = (SELECT author, epoch FROM feeds WHERE id = old.feed)
             AND seq BETWEEN old.first AND old.last
-            AND NOT (is_rule AND (verdict OR id IN due_actions));
+            AND NOT (is_rule AND (verdict > 0 OR id IN due_actions));
     END;
 
     -- Membership changes and keys of private rooms, which outlive their batches.

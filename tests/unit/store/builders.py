@@ -229,7 +229,12 @@ class BlockingStore:
     def persist(self, request: Persist) -> Persisted:
         """Write batches, and have their actions judged as they are outside a team."""
         persisted = cast(Persisted, call_and_wait(self.raw.persist, request))
-        judge = JudgeActions(admins=None, is_discarded=lambda id: False, wall_ms=WALL)
+        judge = JudgeActions(
+            admins=None,
+            is_discarded=lambda id: False,
+            is_cut_off=lambda id: False,
+            wall_ms=WALL,
+        )
         has_more = persisted.has_due_actions
         while has_more:
             has_more = call_and_wait(self.raw.judge_actions, judge).has_more

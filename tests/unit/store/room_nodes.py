@@ -169,7 +169,7 @@ class Node:
         assert self.roster is not None
         change = RosterChanged(roster=team.roster, previous=self.roster)
         self.roster = change.roster
-        self.feed(*self.log.handle(change, 0), change)
+        self.feed(change, *self.log.handle(change, 0))
 
     def _validity_reports(self, replicated: Iterable[Any]) -> list[Any]:
         return [

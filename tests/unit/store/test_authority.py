@@ -17,12 +17,14 @@ from gossipchat.chat.bodies import (
     MessageKind,
     ModeChange,
     ModeChanges,
+    Say,
     SendableBody,
 )
 from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.entries import EntryKind, MessagePayload
 from gossipchat.chat.rules import RoomRules
 from gossipchat.errors import RefusedError
+from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
@@ -370,6 +372,40 @@ def test_demoted_admin_cannot_act_in_a_fork_before_the_cutoff(
     assert bans_on(node) == {"shared", "real", "last"}
 
 
+@pytest.mark.parametrize("name", ["ann", "bob"])
+def test_gap_below_the_cutoff_does_not_let_a_former_moderator_go_on(name: str) -> None:
+    """The moderator skips ahead in good time, and later fills the gap with actions."""
+    office = Office("boss mode +o bob; sync")
+    (appointment,) = rules_of(office["boss"]).appointments_of(office["bob"].owner)
+    grant = office.team.roster.people[office["ann"].owner].grant
+    authority = grant if name == "ann" else appointment
+    del office.nodes[name]
+    forger = Forger(office.team, name)
+    ahead = Forger(office.team, name)
+    ahead.author.next_seq = 1_000_000
+    ahead.author.tip = b"x" * 32
+    office["boss"].receive([ahead.sign(Say(text="far ahead"))])
+
+    if name == "ann":
+        office.set_role("ann", TeamRank.MEMBER)
+    else:
+        office.play("boss mode -o bob; sync")
+    office["boss"].receive([forger.sign(ban("late", authority))])
+
+    assert not any(map(bans_on, office.everyone()))
+
+
+def test_action_that_counted_stays_while_the_entries_up_to_its_cutoff_are_missing() -> (
+    None
+):
+    office = Office("ann mode +t; sync; ann say three")
+    office["boss"].receive(office["ann"].batches())
+
+    office.set_role("ann", TeamRank.MEMBER)
+
+    assert rules_of(office["cat"]).flags == "t"
+
+
 def test_rules_that_the_founder_set_before_creating_the_team_still_count() -> None:
     team = TeamBuilder.of("boss", "ann", "eye", admins=["ann"])
     node = Node("eye", team=team)
@@ -414,6 +450,41 @@ def test_removal_undoes_discarded_actions_and_those_of_their_appointees(
         assert (rules_of(node).flags, rules_of(node).operators) == ("t", [])
         assert not any(hidden_by(node))
     assert bans_on(office["cat"]) == bans_on(office["boss"]) == {"early!*@*"}
+
+
+def test_admin_who_never_saw_an_appointment_is_told_that_they_cannot_end_it() -> None:
+    office = Office("boss mode +o bob; sync")
+    for node in office.nodes.values():
+        node.trim()
+    office.nodes["ann"] = Node("ann", team=office.team)
+
+    with pytest.raises(RefusedError, match="no appointment of bob"):
+        office.play("sync; ann mode -o bob")
+
+
+def test_expired_rules_survive_a_handover_whose_statements_arrive_separately() -> None:
+    """Until the old owner's new role has arrived too, they are not on the roster."""
+    office = Office("boss mode +to bob; sync; bob mode +m; sync")
+    team = office.team
+    node = office["cat"]
+    node.trim()
+    editor = RosterEditor(
+        roster=team.roster,
+        person=team.person("boss"),
+        key=team.identities["boss"],
+        tips={},
+        recovery_key=team.recovery_key,
+    )
+    edit = RosterEdit(person=team.person("ann"), role=TeamRank.OWNER)
+    step_down, handover = editor.sign(edit, [each.id for each in editor.review(edit)])
+
+    for statement in (handover, step_down):
+        team.statements.append(statement)
+        node.follow(team)
+        node.start()
+
+    assert rules_of(node).flags == "mt"
+    assert rules_of(node).operators == [team.person("bob")]
 
 
 def test_discarded_flood_of_rules_leaves_nothing_in_memory_or_on_disk() -> None:
