@@ -52,14 +52,18 @@ _LATE = _Noun(
     "of these is dated earlier, but reached this device late",
     "of these are dated earlier, but reached this device late",
 )
+_ROOM_EFFECTS = (
+    "new rooms and new members go, with everything that was said in or by them;"
+    " whoever left or was removed stays out"
+)
 _BY_KIND: dict[str, _Noun] = {
     EntryKind.DIRECT_MESSAGE: _Noun("direct message", "direct messages"),
     EntryKind.ROOM_MESSAGE: _Noun(
         "message in a private room", "messages in private rooms"
     ),
     EntryKind.ROOM_CHANGE: _Noun(
-        "change to a private room's members (whoever left or was removed stays out)",
-        "changes to private rooms' members (whoever left or was removed stays out)",
+        f"change to a private room's members ({_ROOM_EFFECTS})",
+        f"changes to private rooms' members ({_ROOM_EFFECTS})",
     ),
     EntryKind.FILE: _Noun("attached file", "attached files"),
     EntryKind.BROADCAST: _Noun("broadcast", "broadcasts"),
