@@ -99,7 +99,7 @@ def profile_conversation(messages: int, senders: int, burst: int) -> Counter[str
             1,
             40,
             {
-                "calls": 86,
+                "calls": 96,
                 "events": 0.4,
                 "verifications": 0.03,
                 "commits": 0.033,

@@ -83,10 +83,10 @@ def test_first_receipt_is_sent_promptly_and_later_ones_once_a_second() -> None:
         node.receive(*(next_batch(author, "hi") for author in active))
         recipients = sent_to(node.feed(after=0.125))
         if recipients:
-            sent[node.now] = recipients
+            sent[node.now] = sorted(recipients)
 
     assert sent == {0.125: [1], 0.5: [2], 1.125: [1, 2], 2.125: [1, 2]}
-    assert sent_to(node.feed(after=2)) == [1, 2]
+    assert sorted(sent_to(node.feed(after=2))) == [1, 2]
     assert not node.timers
 
 

@@ -7,7 +7,13 @@ from typing import Any, NamedTuple, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.effects import MemberIdentified, Started, StartTimer, TimerFired
+from gossipchat.effects import (
+    BatchesArrived,
+    MemberIdentified,
+    Started,
+    StartTimer,
+    TimerFired,
+)
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed
@@ -65,6 +71,11 @@ def make_batches(
     """Return the first ``count`` batches of the author with the given number."""
     writer = author(number)
     return [next_batch(writer, entries, size) for _ in range(count)]
+
+
+def arrived_live(*batches: Batch) -> BatchesArrived:
+    """Return the effect for batches that were broadcast, rather than backfilled."""
+    return BatchesArrived(batches, live=frozenset(batch.tip for batch in batches))
 
 
 def batches_frame(*batches: Batch) -> Batches:

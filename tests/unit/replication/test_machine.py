@@ -23,6 +23,7 @@ from gossipchat.wire.frames import Batches, Close, Frame, Have, Prune, UnknownFr
 from tests.unit.replication.builders import (
     FEED,
     ReplicationHarness,
+    arrived_live,
     batches_frame,
     have,
     key,
@@ -144,7 +145,7 @@ def test_batch_that_could_not_be_persisted_is_forgotten_until_it_is_resent() -> 
 
     assert node.core.entries == 0
     assert node.frames_sent(1) == [lack(1, 1)]
-    assert BatchesArrived((BATCHES[0],)) in node.receive_batches(1, BATCHES[0])
+    assert arrived_live(BATCHES[0]) in node.receive_batches(1, BATCHES[0])
 
 
 def test_malformed_batch_closes_the_link_but_earlier_batches_are_accepted() -> None:
@@ -154,7 +155,7 @@ def test_malformed_batch_closes_the_link_but_earlier_batches_are_accepted() -> N
 
     assert EndLink(1, "bad run") in effects
     assert Count("dropped.invalid_batch") in effects
-    assert BatchesArrived((BATCHES[0],)) in effects
+    assert arrived_live(BATCHES[0]) in effects
     assert node.core.links() == (key(2),)
 
 
@@ -188,7 +189,7 @@ def test_frames_received_together_are_coalesced_even_if_one_causes_an_error() ->
     )
 
     both_batches = (BATCHES[0], OTHER_BATCH)
-    assert node.effects_of(BatchesArrived) == [BatchesArrived(both_batches)]
+    assert node.effects_of(BatchesArrived) == [arrived_live(*both_batches)]
     assert [send.link for send in node.effects_of(events.SendFrames)] == [1, 2, 3]
     assert node.batches_sent(3) == list(both_batches)
     (notification,) = node.effects_of(Notify)

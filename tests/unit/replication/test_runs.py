@@ -9,6 +9,7 @@ from gossipchat.replication.events import CorruptionFound, EndLink
 from gossipchat.wire.frames import Batches
 from tests.unit.replication.builders import (
     ReplicationHarness,
+    arrived_live,
     author,
     have,
     make_batches,
@@ -102,4 +103,4 @@ def test_corrupt_copy_of_a_batch_that_its_author_did_not_sign_is_repaired() -> N
     node.handle(BatchesPersisted(run))
     node.handle(CorruptionFound(run[0].feed, Segment.of(run[0])))
 
-    assert BatchesArrived((run[0],)) in node.receive_batches(1, run[0])
+    assert arrived_live(run[0]) in node.receive_batches(1, run[0])
