@@ -36,6 +36,7 @@ from gossipchat.identity.encryption_keys import (
     Seal,
     unseal,
 )
+from gossipchat.identity.person import CheckedPersonId, PersonId
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.frames import FINGERPRINT_BYTES
 
@@ -50,6 +51,9 @@ for the largest room fit in one log entry."""
 NONCE_BYTES = 12
 TAG_BYTES = 8
 """Length of ``RoomKey.tag``."""
+
+MAX_SEEN_CHANGES = 16
+"""Maximum length of ``RoomKey.seen``. It must fit beside the largest room's readers."""
 
 PADDING = 32
 MAX_PADDING_STEP = 4096
@@ -122,6 +126,11 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     copy_of: Bytes32 | None = None
     """If this is a copy of a key whose entry has expired, the device that created the
     key. Anyone can publish a copy, because its tag proves that it is genuine."""
+    seen: Annotated[
+        dict[CheckedPersonId, Unsigned], Meta(max_length=MAX_SEEN_CHANGES)
+    ] = {}
+    """The people whose membership had changed last, as far as a key's creator knew,
+    each with the order key of the latest statement about them."""
 
     @property
     def tag(self) -> bytes:
@@ -133,6 +142,22 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
         """Return the device that created the key, given the author of its entry."""
         return AuthorKey(self.copy_of or publisher)
 
+    def may_follow(self, person: PersonId, hlc: int) -> bool:
+        """
+        Return whether the key's creator may have known of a person's invitation.
+
+        Knowing only of a later statement about the person, such as their removal,
+        counts too. Its signer had seen the invitation, so it has a higher order key
+        whatever the clocks say.
+
+        Args:
+            person: The invitee.
+            hlc: The order key of the invitation.
+        """
+        is_complete = len(self.seen) < MAX_SEEN_CHANGES
+        highest_unlisted = 0 if is_complete else min(self.seen.values())
+        return self.seen.get(person, highest_unlisted) >= hlc
+
     def as_copy(self, publisher: AuthorKey) -> RoomKey:
         """Return what a node needs to use the key, apart from the key itself."""
         return RoomKey(
@@ -141,6 +166,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
             envelope=Envelope(sealed={}, sum=self.envelope.sum, box=b""),
             hlc=self.hlc,
             copy_of=self.creator(publisher),
+            seen=self.seen,
         )
 
 

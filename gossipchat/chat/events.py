@@ -663,8 +663,8 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
     stores which devices have been sent each key."""
     since: int = 0
     """The order key of the earliest key that the person may have."""
-    invited_at: int | None = None
-    """The order key of the invitation, or None for the owner's own devices."""
+    invitation: tuple[PersonId, int] | None = None
+    """The invitee and the invitation's order key, or None for the owner's devices."""
     snapshots: frozenset[bytes] = frozenset()
     """The hashes of the snapshots' keys that the person may have."""
 
@@ -674,12 +674,13 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
             return room_key.envelope.sum in self.snapshots
         if kind != EntryKind.ROOM_KEY or room_key.hlc < self.since:
             return False
-        return not is_late or self.needs_late_key(room_key.hlc)
+        return not is_late or self.needs_late_key(room_key)
 
-    def needs_late_key(self, hlc: int) -> bool:
+    def needs_late_key(self, room_key: RoomKey) -> bool:
         """Return whether to send a key that arrives after the transfer has begun."""
-        # A newer key may follow a removal of the invitee that has yet to arrive.
-        return self.invited_at is None or hlc <= self.invited_at
+        # A creator who knew of the invitation has either encrypted the key for the
+        # invitee, or knows of a removal that has yet to arrive here.
+        return self.invitation is None or not room_key.may_follow(*self.invitation)
 
 
 class FindRoomKeys(Struct, frozen=True, kw_only=True):

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.bodies import ModeChange
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import RoomKey
+from gossipchat.chat.encryption import MAX_SEEN_CHANGES, RoomKey
 from gossipchat.chat.events import KeyOwner, KeyRecipient, RoomRecord, RoomSender
 from gossipchat.chat.room_roster import (
     MAX_MEMBERS,
@@ -167,6 +167,14 @@ class KnownRoom:
             self.is_joined = people.person_on(record.id.author) == people.owner
 
     # --- Keys -------------------------------------------------------------------------
+
+    def latest_changes(self) -> dict[PersonId, int]:
+        """Return the value of ``RoomKey.seen`` for a new key."""
+        latest: dict[PersonId, int] = {}
+        changes = ((item.terms.hlc, item.person) for item in self.statements.values())
+        for hlc, person in sorted(changes, reverse=True):
+            latest.setdefault(person, hlc)
+        return dict(islice(latest.items(), MAX_SEEN_CHANGES))
 
     def add_key(self, record: RoomRecord, room_key: RoomKey) -> None:
         """Note a stored key's sender, if a membership statement authorizes the key."""

@@ -148,6 +148,7 @@ class RoomActions:
             envelope=envelope,
             hlc=self._state.clock.tick(),
             audience=known.roster.audience,
+            seen=known.latest_changes(),
         )
         self._keys[known.id, sender] = MessageCipher(secret, id, room_key)
         return EntryDraft(kind=EntryKind.ROOM_KEY, body=msgpack.encode(room_key))

@@ -9,6 +9,8 @@ arrives after the message, or if the sender's standing in the room changes.
 
 from collections.abc import Callable
 
+from msgspec.structs import replace
+
 from gossipchat.chat.encryption import KeyId, MessageCipher, NodeCipher, RoomKey
 from gossipchat.chat.events import KeyOwner, RoomSender
 from gossipchat.chat.message import ChatMessage
@@ -59,7 +61,8 @@ class RoomKeys:
         """Cache a published key, if it is addressed to this node."""
         key_id = KeyId(entry=id, tag=room_key.tag)
         if self._cipher.can_open(room_key.envelope) and key_id not in self.cache:
-            self.cache.put(key_id, room_key, CACHED_KEY_BYTES)
+            # Decryption does not need ``seen``, which would double the key's size.
+            self.cache.put(key_id, replace(room_key, seen={}), CACHED_KEY_BYTES)
 
     def decrypt(self, batch: Batch, seq: int) -> ChatMessage | None:
         """Decrypt entry ``seq`` of a batch, or return None to leave it to the store."""

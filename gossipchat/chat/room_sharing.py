@@ -82,10 +82,10 @@ class RoomSharing:
             for record in stored.records:
                 if record.kind == EntryKind.ROOM_KEY:
                     room_key = msgpack.decode(record.body, type=RoomKey)
-                    self._notice_key(room_key.room, room_key.hlc)
+                    self._notice_key(room_key.room, room_key)
             if not write.is_local:
                 for shared in stored.room_keys:
-                    self._notice_key(shared.room, hlc=0)
+                    self._notice_key(shared.room, room_key=None)
             elif any(e.kind == EntryKind.ROOM_HISTORY for e in stored.batch.entries()):
                 result += self._continue(after=self._resume_after)
         return result
@@ -113,10 +113,16 @@ class RoomSharing:
         ]
         return self._append([*copies, entry])
 
-    def _notice_key(self, room_id: bytes, hlc: int) -> None:
+    def _notice_key(self, room_id: bytes, room_key: RoomKey | None) -> None:
+        """Serve again whoever needs a key. If it is None, any recipient may need it."""
         room = self._rooms.cache.get(room_id)
-        if room is not None:
-            room.served = {each for each in room.served if not each.needs_late_key(hlc)}
+        if room is None:
+            return
+        room.served = {
+            each
+            for each in room.served
+            if room_key is not None and not each.needs_late_key(room_key)
+        }
 
     def _load(self, room_id: bytes) -> KnownRoom | None:
         try:
@@ -228,5 +234,5 @@ class RoomSharing:
                     id=invitation.id,
                     devices=devices,
                     readers=devices,
-                    invited_at=invitation.terms.hlc,
+                    invitation=(invitation.person, invitation.terms.hlc),
                 )

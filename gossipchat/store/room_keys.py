@@ -473,7 +473,7 @@ class RoomKeyTables:
 
     def _resume_sharing(self, request: FindRoomKeys) -> tuple[int, int] | None:
         """Return a transfer's position and last initial record, if it has begun."""
-        if request.recipient.invited_at is None:
+        if request.recipient.invitation is None:
             self._begin_sharing(request.room, request.recipient.id)
         if request.after is not None:
             self._save_position(request, request.after)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import RoomKey
+from gossipchat.chat.encryption import MAX_SEEN_CHANGES, RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
 from gossipchat.chat.room_keys import MAX_BACKFILLED_KEYS
@@ -590,7 +590,8 @@ def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> Non
     _, envelope = cipher_of(ann.signing_key).make_envelope(room_key.room, devices, b"")
 
     assert len(envelope.sealed) == MAX_READERS
-    body = msgpack.encode(replace(room_key, envelope=envelope))
+    seen = {f"{number:032x}": MAX_HLC for number in range(MAX_SEEN_CHANGES)}
+    body = msgpack.encode(replace(room_key, envelope=envelope, seen=seen))
     assert verify_batch(ann.forge(draft._replace(body=body)))
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
-from gossipchat.chat.encryption import Envelope, RoomKey
+from gossipchat.chat.encryption import MAX_SEEN_CHANGES, Envelope, RoomKey
 from gossipchat.chat.entries import EntryDraft, EntryKind
 from gossipchat.chat.events import RoomRecord
 from gossipchat.chat.handovers import RETRY_DELAY
@@ -31,6 +31,7 @@ from tests.unit.store.test_private_rooms import family
 from tests.unit.store.test_team_rooms import Office
 
 DAY_MS = 86_400_000
+YEAR_MS = 365 * DAY_MS
 
 MANY_KEYS = 2 * MAX_ROOM_KEYS_PER_ENTRY + 10
 """A number of keys that takes three entries to share."""
@@ -220,13 +221,66 @@ def test_sharing_is_retried_after_a_failed_write() -> None:
     assert dan.texts() == ["one"]
 
 
-def test_invitee_gets_earlier_messages_that_reach_the_inviter_late() -> None:
-    ann, bob, _, dan, _ = family("bob say written offline")
+@pytest.mark.parametrize("error_ms", [-YEAR_MS, 0, YEAR_MS])
+@pytest.mark.parametrize("change", ["", "bob kick cat"])
+def test_invitee_gets_what_a_member_wrote_before_hearing_of_the_invitation(
+    error_ms: int, change: str
+) -> None:
+    ann, bob, _, dan, _ = family("ann mode +o bob; sync")
+    bob.clock_offset_ms = error_ms
+    play(f"{change}; bob say before", bob)
     play("ann invite dan history; sync", ann, dan)
+    bob.start(continues_feed=False)  # A new feed needs a new key.
+    play("bob say after", bob)
 
     sync(ann, bob, dan)
 
-    assert dan.texts() == ["written offline"]
+    assert dan.texts() == ["before", "after"]
+
+
+def test_invitee_who_returns_gets_late_messages_from_the_time_of_their_absence() -> (
+    None
+):
+    ann, bob, cat, *_ = family("ann kick cat; sync")
+    bob.clock_offset_ms = YEAR_MS
+    play("bob say offline", bob)
+    play("ann invite cat history; sync", ann, cat)
+
+    sync(ann, bob, cat)
+
+    assert cat.texts() == ["offline"]
+
+
+def test_keys_that_were_encrypted_for_the_invitee_are_not_sent_again() -> None:
+    nodes = family("bob say one; sync; ann invite dan history; sync")
+    count = len(written(nodes[0], EntryKind.ROOM_HISTORY))
+
+    play("bob say two; sync", *nodes)
+
+    assert len(written(nodes[0], EntryKind.ROOM_HISTORY)) == count
+
+
+@pytest.mark.parametrize("has_seen_invitation", [False, True])
+@pytest.mark.parametrize("later_changes", [0, MAX_SEEN_CHANGES])
+def test_inviter_who_has_not_heard_of_a_kick_does_not_send_the_keys_that_follow_it(
+    has_seen_invitation: bool, later_changes: int
+) -> None:
+    """Later changes displace the kick from the list in Bob's key."""
+    ann, bob, cat, dan, _ = family("ann mode +o cat; sync")
+    ann.clock_offset_ms = YEAR_MS
+    play("ann invite dan history; sync; cat kick dan", ann, cat, dan)
+    for number in range(later_changes):
+        cat.add_account(f"guest{number}")
+        cat.perform("invite", f"guest{number}")
+    authors = {cat.key, ann.key} if has_seen_invitation else {cat.key}
+    bob.receive(batch for batch in cat.batches() if batch.feed.author in authors)
+    bob.perform("say", "secret")
+
+    ann.receive(batch for batch in bob.batches() if batch.feed.author == bob.key)
+
+    dan.receive(ann.batches())
+    assert ann.texts() == ["secret"]
+    assert dan.texts() == []
 
 
 def expire_until_now(node: Node, then: Callable[[], None]) -> None:
