@@ -24,7 +24,6 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
 
-from gossipchat.log.clock import clamp_to_plausible
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
@@ -35,12 +34,6 @@ from gossipchat.types import AuthorKey, FeedId
 
 MAX_DELETIONS_PER_STEP = 256
 """Maximum number of batches that are deleted in one transaction."""
-
-INITIAL_BACKFILL_MS = 3600 * 1000
-"""Age of a database until which the batches that arrive are taken to be history."""
-
-MIN_STAY_MS = 24 * 3600 * 1000
-"""Time for which that history is kept at least, if ``max_age`` is not even shorter."""
 
 _SELECT_OLDEST_FEEDS = f"""
     SELECT id, author, kept_since FROM feeds CROSS JOIN runs
@@ -99,28 +92,9 @@ class Retention:
         self.budget = DiskBudget.of(max_bytes=0)
         self.owners: Mapping[AuthorKey, str] = {}
 
-    def kept_since(self, arrived_ms: int, claimed_ms: int) -> int:
-        """
-        Return the time on the ``RetentionClock`` from which a new batch's age counts.
-
-        That is its arrival, except for the history that a new node fetches. Otherwise
-        each newcomer would keep old messages long enough to pass them to the next one,
-        and they would never expire.
-
-        Args:
-            arrived_ms: The current wall time.
-            claimed_ms: The time at which the batch appears to have been written.
-        """
-        now_ms = self._clock.read(arrived_ms, self.config)
-        if not 0 <= now_ms < INITIAL_BACKFILL_MS:
-            return now_ms
-        if any(ms != clamp_to_plausible(ms) for ms in (arrived_ms, claimed_ms)):
-            return now_ms
-        age_ms = arrived_ms - claimed_ms
-        if self.config.max_age:
-            # Either clock may be wrong, so neither can make a message vanish at once.
-            age_ms = min(age_ms, int(self.config.max_age * 1000) - MIN_STAY_MS)
-        return now_ms - max(age_ms, 0)
+    def kept_since(self, arrived_ms: int) -> int:
+        """Return the time on the ``RetentionClock`` at which a new batch arrives."""
+        return self._clock.read(arrived_ms, self.config)
 
     def expire(self, wall_ms: int) -> Step:
         """Delete some of the batches that are older than ``max_age``."""

@@ -398,8 +398,6 @@ class LogTables:
         """Yield the table names and rows for a batch and its withheld messages."""
         batch = stored.batch
         last_entry = batch.entries()[-1]
-        # Unlike its entry, a message has a displayed time, which may be a correction.
-        dated = stored.messages[-1] if stored.messages else last_entry
         batch_row = (
             self.next_n,
             feed.id,
@@ -409,7 +407,7 @@ class LogTables:
             to_signed(last_entry.hlc),
             cost,
             arrived_ms,
-            self.retention.kept_since(arrived_ms, claimed_ms=dated.wall_ms),
+            self.retention.kept_since(arrived_ms),
             batch.encoded,
         )
         yield "runs", batch_row

@@ -161,7 +161,9 @@ class Node:
         assert self.digest() == digest
 
     def _write(self, batches: tuple[Batch, ...]) -> None:
-        request = replace(persist_request(*batches), arrived_ms=WALL + 100_000)
+        # Let the batches arrive when they were written, so that ``trim`` finds them.
+        written_ms = min(batch.entries()[-1].wall_ms for batch in batches)
+        request = replace(persist_request(*batches), arrived_ms=written_ms)
         assert not self._tables.put(request).already_stored
         self._tables.commit()
         for stored in request.batches:

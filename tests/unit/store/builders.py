@@ -55,9 +55,6 @@ BOB_ID = person_id(Author(BOB, 1).feed.author, OWNER)
 WALL = 1_790_000_000_000
 """The current time in these tests, in milliseconds since the Unix epoch."""
 
-LONG_AGO = WALL - 365 * 86_400_000
-"""A time that is old enough for retention, but still plausible."""
-
 DUE = WALL + 60_000
 """A later time, at which withheld messages are revealed."""
 
@@ -225,6 +222,21 @@ class BlockingStore:
 
     def put(self, *batches: Batch, is_local: bool = False) -> Persisted:
         return self.persist(persist_request(*batches, is_local=is_local))
+
+    def put_earlier(
+        self, *batches: Batch, days_ago: float = 2, is_local: bool = False
+    ) -> None:
+        """Persist batches as if they had arrived some days before ``WALL``."""
+        request = persist_request(*batches, is_local=is_local)
+        self.enforce(trim_interval=WALL)  # No step of the clock then counts as a jump.
+        self.persist(replace(request, arrived_ms=WALL - int(days_ago * 86_400_000)))
+        call_and_wait(self.raw.trim, WALL)
+
+    def write_earlier(self, *entries: Entry, is_local: bool = False) -> Batch:
+        """Like ``write``, but the batch arrives two days before ``WALL``."""
+        batch = self.ann.compose(list(entries))
+        self.put_earlier(batch, is_local=is_local)
+        return batch
 
     def persist(self, request: Persist) -> Persisted:
         """Write batches, and have their actions judged as they are outside a team."""

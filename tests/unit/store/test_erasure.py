@@ -188,7 +188,7 @@ def test_deletion_is_remembered_after_it_expires_and_the_database_is_rebuilt(
 ) -> None:
     message = Sender().send(SENSITIVE)
     long_ago = Sender(make_author(epoch=8), wall_ms=WALL - 10**9)
-    store.put(long_ago.delete(message))
+    store.put_earlier(long_ago.delete(message))
     assert store.trim(max_age=60)
     assert store.restart("REPLACE INTO marks VALUES ('damaged', 1)").salvage_from
 

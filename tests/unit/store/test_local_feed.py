@@ -37,7 +37,7 @@ def test_feed_is_continued_across_restarts(store: BlockingStore) -> None:
 def test_feed_is_continued_after_retention_has_deleted_all_of_it(
     store: BlockingStore,
 ) -> None:
-    old = store.write(make_entry(wall_ms=WALL - 10_000), is_local=True)
+    old = store.write_earlier(make_entry(), is_local=True)
     assert store.trim(max_age=1)
     assert store.restart().feeds[old.feed].floor_hlc == old.entries()[-1].hlc
 
@@ -51,7 +51,7 @@ def test_feed_is_not_continued_after_a_month_so_that_an_old_snapshot_stops_forki
     store: BlockingStore, has_expired: bool
 ) -> None:
     day_ms = 86_400_000
-    store.write(make_entry(wall_ms=WALL - 10_000), is_local=True)
+    store.put_earlier(store.ann.compose([make_entry()]), days_ago=0.1, is_local=True)
     if has_expired:
         assert store.trim(max_age=1)
 

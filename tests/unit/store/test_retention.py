@@ -18,7 +18,6 @@ from gossipchat.store.retention import Retention, fair_share
 from gossipchat.types import RoomName
 from tests.unit.store.builders import (
     BOB,
-    LONG_AGO,
     WALL,
     BlockingStore,
     call_and_wait,
@@ -27,7 +26,6 @@ from tests.unit.store.builders import (
     mode_text,
     open_store,
     persist_request,
-    persist_request_with,
     wait_until,
 )
 
@@ -41,7 +39,8 @@ def write_daily_batches(store: BlockingStore, days: int) -> list[Batch]:
     batches = []
     for days_ago in reversed(range(days)):
         entry = make_entry(f"day {days_ago}", wall_ms=WALL - days_ago * DAY_MS)
-        batches.append(store.write(entry, entry))
+        batches.append(store.ann.compose([entry, entry]))
+        store.put_earlier(batches[-1], days_ago=days_ago)
     return batches
 
 
@@ -50,7 +49,7 @@ def unpadded_texts(store: BlockingStore) -> list[str]:
 
 
 def test_search_shard_is_dropped_with_its_last_message(store: BlockingStore) -> None:
-    store.write(make_entry("word old", wall_ms=LONG_AGO))
+    store.write_earlier(make_entry("word old"))
     store.start_next_shard()
     store.write("word new")
     store.wait_for_index()
@@ -83,8 +82,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
     store.wait_for_index()
 
     assert store.trim(max_age=1.5 * DAY)[-1] == floor
-    store.enforce()
-    store.put(batches[0])  # This batch was still in flight.
+    store.put_earlier(batches[0])  # This batch was still in flight.
     assert store.trim(max_age=1.5 * DAY) == [floor]
 
     assert store.texts() == store.search("day") == ["day 1", "day 1", "day 0", "day 0"]
@@ -97,7 +95,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
 def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry(wall_ms=LONG_AGO))
+    store.write_earlier(make_entry())
     store.trim(max_age=DAY)
     snapshot = store.path.with_name("snapshot.db")
     store.fetch_value(f"VACUUM INTO '{snapshot}'")
@@ -109,8 +107,8 @@ def test_arrival_numbers_of_deleted_messages_are_not_reused_after_a_crash(
 def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     store: BlockingStore,
 ) -> None:
-    old_rule = make_entry("+m", kind="mode", wall_ms=LONG_AGO)
-    store.write(old_rule, make_entry(wall_ms=LONG_AGO), is_local=True)
+    old_rule = make_entry("+m", kind="mode")
+    store.write_earlier(old_rule, make_entry(), is_local=True)
     store.trim(max_age=DAY)
     store.restart()
 
@@ -177,7 +175,7 @@ def test_writes_rejected_by_a_full_disk_do_not_count_toward_the_allowance(
 
 
 def test_deleted_batches_still_count_toward_the_allowance(store: BlockingStore) -> None:
-    batch = store.write(make_entry(wall_ms=LONG_AGO))
+    batch = store.write_earlier(make_entry())
 
     store.trim(max_age=DAY)
 
@@ -199,20 +197,20 @@ def test_work_of_checking_max_age_does_not_grow_with_the_history(
         assert step.deleted_entries == 1
         return len(instructions)
 
-    store.write(make_entry(wall_ms=LONG_AGO))
+    store.write_earlier(make_entry())
     store.write("recent")
     with_short_history = count_instructions()
     bob = make_author(BOB)
-    store.put(bob.compose([make_entry(wall_ms=LONG_AGO)]))
+    store.put_earlier(bob.compose([make_entry()]))
     store.put(*(bob.compose([make_entry()]) for _ in range(500)))
 
     assert count_instructions() < 1.5 * with_short_history
 
 
-def test_batch_without_messages_expires_according_to_its_entries_timestamps(
+def test_batch_without_messages_expires(
     store: BlockingStore,
 ) -> None:
-    old = store.write(Entry(1 << 16, LONG_AGO, "x-unknown", b""))
+    old = store.write_earlier(Entry(1 << 16, WALL, "x-unknown", b""))
     store.write(Entry(WALL << 16, WALL, "x-unknown", b""))
 
     assert store.trim(max_age=DAY) == [
@@ -253,12 +251,13 @@ class Calendar:
         self.store.persist(replace(request, arrived_ms=self.wall_ms))
 
 
-@pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, 50 * YEAR_MS])
+@pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, -YEAR_MS, 50 * YEAR_MS])
+@pytest.mark.parametrize("database_days", [0, 1])
 def test_age_counts_from_arrival_whatever_the_senders_clock_says(
-    store: BlockingStore, error_ms: int
+    store: BlockingStore, error_ms: int, database_days: int
 ) -> None:
     calendar = Calendar(store)
-    calendar.pass_days(1)
+    calendar.pass_days(database_days)
     calendar.receive("wrong date", dated_ms=error_ms)
     calendar.receive("right date")
 
@@ -284,32 +283,5 @@ def test_jump_of_the_local_clock_neither_expires_messages_nor_stops_expiry(
 
     calendar.pass_days(25)
     assert store.texts() == ["before", "during"]
-    calendar.pass_days(9)
-    assert store.texts() == []
-
-
-def test_new_node_keeps_messages_whose_date_is_known_to_be_wrong(
-    store: BlockingStore,
-) -> None:
-    calendar = Calendar(store)
-    calendar.receive("from 1970", dated_ms=-WALL)
-    # Chat has replaced the time of this one, because it was broadcast just now.
-    batch = store.ann.compose([make_entry("live", wall_ms=WALL - YEAR_MS)])
-    store.persist(persist_request_with(batch, wall_ms=WALL))
-
-    calendar.pass_days(29)
-
-    assert store.texts() == ["from 1970", "live"]
-
-
-def test_newcomer_does_not_give_history_a_new_lifetime(store: BlockingStore) -> None:
-    calendar = Calendar(store)
-    calendar.receive("expired elsewhere", dated_ms=-YEAR_MS)
-    calendar.receive("20 days old", dated_ms=-20 * DAY_MS)
-
-    calendar.jump(DAY_MS - 1)
-    assert store.texts() == ["expired elsewhere", "20 days old"]
-    calendar.pass_days(1)
-    assert store.texts() == ["20 days old"]
     calendar.pass_days(9)
     assert store.texts() == []

@@ -36,7 +36,6 @@ from tests.unit.store.builders import (
     ANN_ID,
     BOB,
     DUE,
-    LONG_AGO,
     TIMEOUT,
     WALL,
     BlockingStore,
@@ -493,7 +492,7 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
 def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry("+m", kind="mode", wall_ms=LONG_AGO))
+    store.write_earlier(make_entry("+m", kind="mode"))
     store.trim(max_age=DAY)
 
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
@@ -512,13 +511,12 @@ def test_text_deleted_by_retention_is_erased_from_every_file(
     """The deleted and the remaining messages share pages and search index shards."""
     bob = make_author(BOB)
     batches = []
+    store.write("first")  # Retention stops here, so all of Ann's later batches stay.
     for number in range(300):
-        secret = make_entry(
-            f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz", wall_ms=LONG_AGO
-        )
+        secret = make_entry(f"{number}zsecretz " * (number % 40 + 1), room="#zsecretz")
         batches.append(bob.compose([secret] * 10))
         batches.append(store.ann.compose([make_entry(f"public {number}")] * 10))
-    store.put(*batches)
+    store.put_earlier(*batches)
     store.wait_for_index()
     assert files_containing(store.path.parent, "zsecretz")
 
