@@ -5,7 +5,7 @@ The rules are in ``gossipchat.identity.roster``. This module supplies the node's
 and logs to them, publishes the result, and tracks what needs an admin's attention.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from itertools import islice
 from typing import Any, NamedTuple
@@ -24,6 +24,7 @@ from gossipchat.identity.roster.edits import (
     NotPrimaryDeviceError,
     RosterEdit,
     RosterEditor,
+    cutoffs_before_unlinking,
     signable,
     unmet_intent,
     void_in_fair_order,
@@ -515,17 +516,35 @@ class TeamAdmin:
             for person, device in _devices_of(roster, removal) - departing.keys()
             if device not in devices_after
         }
+        restored = await self._undo_unlinking(roster, removal, since_ms)
+        starts = {**former, **restored, **departing}
         logs: dict[PersonDevice, Rewound] = await self._read(
             lambda reader: {
                 (person, device): rewind(reader.database, device, tips, since_ms)
-                for (person, device), tips in {**former, **departing}.items()
+                for (person, device), tips in starts.items()
             }
         )
         return {
             pair: each
             for pair, each in logs.items()
-            if pair in departing or each.discarded
+            if pair in departing or pair in restored or each.discarded
         }
+
+    async def _undo_unlinking(
+        self, roster: TeamRoster, removal: RosterEdit, since_ms: int
+    ) -> dict[PersonDevice, Sequence[CutoffTip]]:
+        """Return the earlier tips of the devices unlinked after a time."""
+        if not removal.is_removal:
+            return {}  # The review lists a stolen primary device's changes.
+        arrival_of = self._team.arrival_of
+        late = {key for key in roster.retained if (arrival_of(key) or 0) > since_ms}
+        tips_of = self._member.peer.replication.cutoff_tips
+        stored = {device: tips_of(device) for _, device in _devices_of(roster, removal)}
+        restored: dict[PersonDevice, Sequence[CutoffTip]]
+        restored = await self._member.transport.in_thread(
+            cutoffs_before_unlinking, roster, removal.person, late, stored
+        )
+        return restored
 
     def _describe_review(
         self,

@@ -1,12 +1,18 @@
 """Tests for roster changes on a node that runs in this process."""
 
+import time
 from contextlib import closing
 
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.store import database
-from tests.integration.nodes import NodeTestCase
+from gossipchat.team.events import AddStatementsRequest
+from tests.integration.nodes import NodeTestCase, say, wait_for_history, wait_until
 from tests.teams import TeamBuilder
+
+
+def now_ms() -> int:
+    return int(time.time() * 1000)
 
 
 def last_forced_sync(node: ChatNode) -> object:
@@ -30,3 +36,39 @@ class TeamAdminTests(NodeTestCase):
         await node.team_admin.edit(RosterEdit(person=bert, is_removal=True), keep=[])
 
         self.assertNotEqual(at_removal[0], before)
+
+    async def test_removal_since_a_theft_restores_what_the_thief_unlinked(self) -> None:
+        await self.check_unlinking_is_undone(is_removed_first=False)
+
+    async def test_thiefs_unlinking_can_be_undone_after_a_plain_removal(self) -> None:
+        await self.check_unlinking_is_undone(is_removed_first=True)
+
+    async def check_unlinking_is_undone(self, *, is_removed_first: bool) -> None:
+        """A thief with Bert's laptop unlinks his phone, and keeps none of its log."""
+        team = TeamBuilder.of("anna", "bert")
+        team.link("phone", to="bert")
+        data_dir = self.make_directory()
+        team.install("anna", data_dir)
+        node = (await self.start_service("anna", data_dir=data_dir)).node
+        assert node.team_admin is not None
+        phone_dir = self.make_directory()
+        team.install("phone", phone_dir)
+        seed = f"--seed={node.address}"
+        phone = await self.start_service("phone", seed, data_dir=phone_dir)
+        await say(phone.node, "honest")
+        await wait_for_history(node, 1)
+        since_ms = now_ms()
+        await wait_until(lambda: now_ms() > since_ms)
+        unlinking = team.unlink("phone", by="bert", tips={})
+        await node.driver.request(
+            AddStatementsRequest(request_id=object(), statements=(unlinking,))
+        )
+        removal = RosterEdit(person=team.person("bert"), is_removal=True)
+        if is_removed_first:
+            await node.team_admin.edit(removal, keep=[])
+
+        await node.team_admin.edit(removal, keep=[], since_ms=since_ms)
+
+        former = node.team.roster.former_devices[removal.person, team.device("phone")]
+        self.assertEqual(len(former.tips), 1)
+        self.assertEqual(await wait_for_history(node, 1), ["honest"])

@@ -6,7 +6,7 @@ needs and who has to sign them, and explains why an edit is not allowed.
 """
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import Struct
@@ -32,7 +32,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     public_key_of,
 )
-from gossipchat.log.chains import TipsByDevice
+from gossipchat.log.chains import CutoffTip, TipsByDevice
 from gossipchat.types import AuthorKey
 
 
@@ -318,6 +318,51 @@ def signable(roster: TeamRoster, edit: RosterEdit) -> RosterEdit:
         return edit
     roles = {entry.role: person for person, entry in roster.people.items()}
     return RosterEdit(person=roles[TeamRank.OWNER], role=TeamRank.OWNER)
+
+
+def cutoffs_before_unlinking(
+    roster: TeamRoster,
+    person: PersonId,
+    late: Collection[StatementId],
+    stored: TipsByDevice,
+) -> dict[PersonDevice, Sequence[CutoffTip]]:
+    """
+    Return the earlier cutoff tips of the devices that a person unlinked after a time.
+
+    A thief with the primary device can unlink the others, and keep none of their logs.
+
+    Args:
+        roster: The current roster.
+        person: The person who is removed.
+        late: The statements that arrived after the time.
+        stored: The tips of everything that this node has from each former device.
+    """
+    unlinked = {
+        former.proof.device
+        for key, item in roster.retained.items()
+        if key in late and isinstance(item.body, DeviceList)
+        for former in item.body.former
+        if former.proof.person == person
+    }
+    # Otherwise, a vandal could bring back what an admin has discarded.
+    settled = {
+        former.proof.device
+        for item in roster.counting.values()
+        if isinstance(item.body, RosterGrant)
+        for former in item.body.former
+        if former.revision
+    }
+    earlier = roster_without(roster, late)
+    cutoffs: dict[PersonDevice, Sequence[CutoffTip]] = {}
+    for device in unlinked - settled:
+        pair = (person, device)
+        if pair not in roster.former_devices:
+            continue
+        if pair in earlier.former_devices:
+            cutoffs[pair] = earlier.former_devices[pair].tips
+        elif earlier.devices.get(device) == person:
+            cutoffs[pair] = stored[device]
+    return cutoffs
 
 
 def void_in_fair_order(roster: TeamRoster) -> list[RosterStatement]:

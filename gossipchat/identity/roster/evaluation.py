@@ -12,6 +12,7 @@ from hashlib import sha256
 from typing import NamedTuple
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import (
@@ -390,12 +391,16 @@ class _Evaluation:
     ) -> dict[tuple[PersonId, AuthorKey], FormerDevice]:
         records: dict[tuple[PersonId, AuthorKey], dict[int, list[FormerDevice]]]
         records = defaultdict(dict)
+        revised: dict[tuple[PersonId, AuthorKey], list[FormerDevice]]
+        revised = defaultdict(list)
         for statement in self.counting.values():
             body = statement.body
             rank = body.rank if isinstance(body, RosterGrant) else _DEVICE_LIST_RANK
             for former in body.former:
                 person = former.proof.person
                 device = former.proof.device
+                if rank == TeamRank.ADMIN and former.is_removed and former.revision:
+                    revised[person, device].append(former)
                 if isinstance(body, RosterGrant) and not self._outranks(
                     body.rank, person
                 ):
@@ -405,7 +410,32 @@ class _Evaluation:
                     records[person, device].setdefault(level, []).append(former)
         # Use only the records from the highest rank, so that a lower rank cannot make
         # hidden entries valid again.
-        return {key: _merge(ranks[max(ranks)]) for key, ranks in records.items()}
+        merged = {key: _merge(ranks[max(ranks)]) for key, ranks in records.items()}
+        # An owner who removes a vandal without choosing a time does not mean to bring
+        # back what an admin has discarded meanwhile.
+        for key in revised.keys() & records.keys():
+            person, _ = key
+            ranks = records[key]
+            if max(ranks) != TeamRank.OWNER or not self._was_member(person):
+                continue
+            if not any(record.revision for record in ranks[TeamRank.OWNER]):
+                merged[key] = _narrow(merged[key], _merge(revised[key]))
+        return merged
+
+    def _was_member(self, person: PersonId) -> bool:
+        """Return whether a person is an ordinary member, or was one until removed."""
+        if person in self.grants:
+            return self._role_of(person) == TeamRank.MEMBER
+        replaced = _grants_among(
+            self.counting[key]
+            for removal in self.in_force.get(person, ())
+            for key in removal.body.replaces
+            if key in self.counting
+        )
+        return any(
+            grant.body.person == person and grant.body.role is TeamRank.MEMBER
+            for grant in replaced
+        )
 
     def _label(self) -> bytes:
         grants = _grants_among(self.counting.values())
@@ -492,3 +522,12 @@ def _merge(records: Sequence[FormerDevice]) -> FormerDevice:
         is_removed=any(record.is_removed for record in records),
         tips=tuple(sorted({tip for record in latest for tip in record.tips})),
     )
+
+
+def _narrow(record: FormerDevice, other: FormerDevice) -> FormerDevice:
+    """Lower a record's cutoff tips to those of another one, but raise none of them."""
+    highest = {tip.epoch: tip.seq for tip in sorted(record.tips)}
+    lower = {tip for tip in other.tips if tip.seq <= highest.get(tip.epoch, 0)}
+    exceeded = {tip.epoch for tip in other.tips if tip not in lower}
+    tips = lower.union(tip for tip in record.tips if tip.epoch in exceeded)
+    return replace(record, tips=tuple(sorted(tips)))

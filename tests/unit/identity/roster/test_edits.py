@@ -411,18 +411,51 @@ def test_later_removals_can_keep_ever_fewer_entries(team: FakeTeam) -> None:
         cut_at(team, editor_on(team, first), removal_of(member), member, 1)
 
 
+@pytest.mark.parametrize("is_by_owner", [False, True])
 def test_concurrent_plain_removal_does_not_restore_discarded_entries(
-    team: FakeTeam,
+    team: FakeTeam, is_by_owner: bool
 ) -> None:
     first, second = (team.invite(team.owner, TeamRank.ADMIN) for _ in range(2))
     member = team.invite(team.owner, TeamRank.MEMBER)
-    unaware = editor_on(team, second)
+    unaware = editor_on(team, team.owner if is_by_owner else second)
 
     cut_at(team, editor_on(team, first), removal_of(member), member, 3)
     team.tips[member.device] = [tip(9)]
     apply(team, unaware, removal_of(member))
 
     assert cutoff_of(team, member) == [3]
+
+
+@pytest.mark.parametrize(
+    ("role", "is_chosen", "seq"),
+    [
+        (TeamRank.MEMBER, False, 9),
+        (TeamRank.MEMBER, True, 3),
+        (TeamRank.ADMIN, False, 3),
+    ],
+    ids=["keeps more", "owner chose a time", "former admin"],
+)
+def test_admin_cannot_otherwise_change_the_cutoffs_of_the_owners_removal(
+    team: FakeTeam, role: TeamRank, is_chosen: bool, seq: int
+) -> None:
+    admin = team.invite(team.owner, TeamRank.ADMIN)
+    subject = team.invite(team.owner, role)
+    team.tips[subject.device] = [tip(5)]
+    if is_chosen:
+        cut_at(team, editor_on(team, team.owner), removal_of(subject), subject, 5)
+    else:
+        apply(team, editor_on(team, team.owner), removal_of(subject))
+
+    removal = team.statements[-1].body
+    forged = replace(
+        removal,
+        authority=team.roster().people[admin.person].grant,
+        rank=TeamRank.ADMIN,
+        former=(replace(removal.former[0], tips=(tip(seq),), revision=2),),
+    )
+    team.forge(admin.device, forged)
+
+    assert cutoff_of(team, subject) == [5]
 
 
 def test_member_cannot_protect_an_unlinked_device_with_the_highest_revision(
