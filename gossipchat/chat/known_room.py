@@ -220,7 +220,13 @@ class KnownRoom:
     def summarize(self, name: RoomName) -> PrivateRoomSummary | None:
         """Return the room's current state, or None if no local person may read it."""
         roster = self.roster
-        readers = list(filter(roster.may_read, roster.local_grants))
+        # A discarded invitation leaves no trace, unless it had been accepted.
+        readers = [
+            person
+            for person, grant in roster.local_grants.items()
+            if roster.may_read(person)
+            and (self.is_joined or grant.id in roster.statements)
+        ]
         if not readers:
             return None
         summary = PrivateRoomSummary(

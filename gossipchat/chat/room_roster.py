@@ -18,7 +18,7 @@ operator's changes that stay valid. What does not fit in the statement goes in
 A statement *lapses* if its device is removed from the team and the removal does not
 list the statement as still valid. Whoever signs that removal chooses what to list, and
 need not have any rights in the room. A lapsed statement therefore grants nothing, but a
-membership that it ended stays ended.
+membership that it ended stays ended, and whoever it let in keeps what they have read.
 """
 
 from __future__ import annotations
@@ -401,9 +401,14 @@ class RoomRoster:
         self._find_members()
         self._admins = admins_of(roster)
 
-        local = self._grants_for(local_key)
+        # Without its creation a room has no members, but what they wrote stays valid.
+        self._before_dissolving = None if self.decisions else with_lapsed
+
+        local = (with_lapsed or self)._grants_for(local_key)
+        # A grant that is still valid takes precedence over a lapsed one.
         self.local_grants = {
-            item.person: self.members.get(item.person, item) for item in local
+            item.person: self.members.get(item.person, item)
+            for item in sorted(local, key=lambda item: item.id in statements)
         }
         self._earliest_starts = _earliest_starts(local)
         self.local_invitations_with_history = self._invitations_with_history(local_key)
@@ -435,8 +440,9 @@ class RoomRoster:
 
         For the room's creator, this is the creator.
         """
-        invitation = self.statements.get(grant.invitation, grant)
-        return self._authority_of(invitation).person
+        invitation = self._with_lapsed.get(grant.invitation, grant)
+        authority = invitation.grant.authority or b""
+        return self._with_lapsed.get(authority, invitation).person
 
     def granted_start(self, grant: RoomStatement) -> int:
         """
@@ -486,6 +492,8 @@ class RoomRoster:
         status says whether it made the person an operator and, if that role or that
         membership has ended, which of their entries remain valid.
         """
+        if self._before_dissolving is not None:
+            return self._before_dissolving.standing_of(grant)
         person = grant.person
         decision = self.decisions.get(person)
         if decision is None:

@@ -53,8 +53,8 @@ _LATE = _Noun(
     "of these are dated earlier, but reached this device late",
 )
 _ROOM_EFFECTS = (
-    "new rooms and new members go, with everything that was said in or by them;"
-    " whoever left or was removed stays out"
+    "new rooms are closed, new members need another invitation,"
+    " and whoever left or was removed stays out"
 )
 _BY_KIND: dict[str, _Noun] = {
     EntryKind.DIRECT_MESSAGE: _Noun("direct message", "direct messages"),

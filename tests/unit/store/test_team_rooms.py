@@ -318,6 +318,41 @@ def test_team_admin_cannot_undo_a_kick_by_removing_the_device_that_signed_it(
         cat.start()
 
 
+def test_members_keep_what_they_wrote_in_a_room_whose_creation_is_discarded() -> None:
+    """Cat never accepted her invitation, so the room disappears from her node."""
+    office = Office(
+        "bob say one; ann say spam; ann invite dan; sync; dan say two; sync"
+    )
+
+    office.remove("ann", tips={office["ann"].key: []})
+
+    for _ in range(2):
+        assert office["bob"].texts() == ["one", "two"]
+        assert office["dan"].texts() == ["two"]
+        assert office["bob"].view().state is RoomState.REMOVED
+        assert not office["cat"].access.readable_rooms(office["cat"].owner)
+        for node in office.nodes.values():
+            node.start()
+    with pytest.raises(RefusedError, match="not a member"):
+        office.play("bob say three")
+
+
+def test_discarded_invitation_ends_a_membership_until_it_is_repeated() -> None:
+    """Dan may be a thief's accomplice, so only a new invitation restores his words."""
+    office = Office("ann mode +o bob; sync")
+    tips = office.tips_of("bob")
+    office.play("bob invite dan; sync; ann say one; dan say two; sync")
+
+    office.remove("bob", tips=tips)
+    office.play("ann say secret; sync")
+
+    assert office["ann"].members() == "ann cat"
+    assert office["ann"].texts() == ["one", "secret"]
+    assert office["dan"].texts() == ["one"]
+    office.play("ann invite dan; sync")
+    assert office["ann"].texts() == ["one", "two", "secret"]
+
+
 def test_operator_signs_a_kick_again_if_newcomers_cannot_fetch_the_original() -> None:
     office = Office("ann mode +o cat; sync")
     tips = office.tips_of("ann")
