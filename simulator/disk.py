@@ -294,8 +294,8 @@ class SimulatedDisk:
             return ActionsJudged(failed=True)
         before = self._counting
         actions = [replace(action, id=id) for id, action in self.actions.items()]
-        # The first pass settles appointments, and the second what operators did.
-        for _ in range(2):
+        # The passes settle appointments, then what operators did, and then topics.
+        for _ in range(3):
             judge = Judge(request.admins, request.is_discarded, self)
             self._counting = {
                 each.id: each for each in actions if judge.verdict(each).counts
@@ -599,6 +599,10 @@ class SimulatedDisk:
             for action in self.counting_actions()
             if action.conversation == room and changes_operators(action.body)
         ]
+
+    def rule_changes(self, room: Conversation) -> list[ChatMessage]:
+        """Return a room's actions that count, which include its rule changes."""
+        return [each for each in self.counting_actions() if each.conversation == room]
 
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""

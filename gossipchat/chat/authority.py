@@ -6,19 +6,23 @@ rooms, an action names the *appointment* that authorizes it: an admin's grant in
 roster, or the mode change with which an admin made its sender an operator. The end of
 an appointment lists cutoffs (see ``log.chains``), and later actions do not count.
 
-Operators cannot appoint anyone, so a verdict never depends on itself. It depends only
-on the roster and on which entries are stored, not on their timestamps or, once a feed
-has no gaps, on their order of arrival. When either changes, the store judges the
-affected actions again.
+A public room's topic is judged like an action, but needs an appointment only if the
+room has mode ``+t`` at the topic's position in the message order.
+
+Operators cannot appoint anyone, so a verdict never depends on itself. An appointment's
+validity depends only on the roster and on which entries are stored, not on their
+timestamps or, once a feed has no gaps, on their order of arrival. When either changes,
+the store judges the affected actions again.
 
 Outside a team, rules are conventions and every action counts. In a private room, a
 message's key names the appointment, and decrypting voids the actions that lack one.
 """
 
+from bisect import bisect
 from collections.abc import Callable, Iterable, Sequence
 from enum import IntEnum
 from functools import cache
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from gossipchat.chat.bodies import (
     AS_MEMBER,
@@ -26,10 +30,13 @@ from gossipchat.chat.bodies import (
     Archive,
     Invitation,
     Kick,
+    ModeChange,
     ModeChanges,
+    Topic,
 )
 from gossipchat.chat.conversation import Conversation, PublicRoom
 from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.rules import is_well_formed
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.admins import Admins, Appointment
 from gossipchat.log.chains import (
@@ -44,6 +51,13 @@ from gossipchat.types import EntryId, FeedId
 
 _Operators = dict[tuple[PersonId, bytes], Appointment]
 """The current and former appointments in a room, by person and ID."""
+
+
+class _TopicMode(NamedTuple):
+    """A change to mode ``t``, and its position in the message order."""
+
+    position: tuple[int, EntryId]
+    is_set: bool
 
 
 class ActionVerdict(IntEnum):
@@ -73,6 +87,9 @@ class StoredLog(Protocol):
     def operator_changes(self, room: Conversation) -> Iterable[ChatMessage]:
         """Return a room's actions that count, and that begin or end appointments."""
 
+    def rule_changes(self, room: Conversation) -> Iterable[ChatMessage]:
+        """Return the changes that moderators have made to a room, and that count."""
+
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""
 
@@ -91,7 +108,7 @@ class Judge:
         admins: The team's admins, or None outside a team.
         is_discarded: Returns whether the removal of its device has discarded an entry.
         log: The stored entries. Create a new judge after they, or the verdict on an
-            appointment, have changed.
+            appointment or on mode ``t``, have changed.
     """
 
     def __init__(
@@ -104,15 +121,18 @@ class Judge:
         self._is_discarded = is_discarded
         self._log = log
         self._operators = cache(self._read_operators)
+        self._topic_modes = cache(self._read_topic_modes)
         self._trace = cache(self._trace_chains)
 
     def verdict(self, action: ChatMessage) -> ActionVerdict:
         """Return whether an action counts."""
         body = action.body
         room = action.conversation
-        if not isinstance(body, Action) or self._is_discarded(action.id):
+        if not isinstance(body, Action | Topic) or self._is_discarded(action.id):
             return ActionVerdict.VOID
         if self._admins is None or not isinstance(room, PublicRoom):
+            return ActionVerdict.COUNTS
+        if isinstance(body, Topic) and not self._is_topic_restricted(room, action):
             return ActionVerdict.COUNTS
         if body.authority == AS_MEMBER:
             return (
@@ -127,6 +147,19 @@ class Judge:
         if appointment.cutoffs is None:
             return ActionVerdict.COUNTS
         return self._check_cutoffs(action.id, appointment.cutoffs)
+
+    def _is_topic_restricted(self, room: PublicRoom, topic: ChatMessage) -> bool:
+        modes = self._topic_modes(room)
+        earlier = bisect(modes, (topic.hlc, topic.id), key=lambda mode: mode.position)
+        return earlier > 0 and modes[earlier - 1].is_set
+
+    def _read_topic_modes(self, room: PublicRoom) -> list[_TopicMode]:
+        modes = [
+            _TopicMode(position=(message.hlc, message.id), is_set=change.is_set)
+            for message in self._log.rule_changes(room)
+            for change in topic_mode_changes(message.body)
+        ]
+        return sorted(modes, key=lambda mode: mode.position)
 
     def _check_cutoffs(self, entry: EntryId, cutoffs: TipsByDevice) -> ActionVerdict:
         signed = self._log.signed_feed(entry.feed)
@@ -163,13 +196,14 @@ class Judge:
 
 def is_action(message: ChatMessage) -> bool:
     """Return whether a message is an action, which has no effect until it is judged."""
-    if isinstance(message.body, Invitation | Kick):
-        # In a private room, these only announce a change to its members.
+    if isinstance(message.body, Invitation | Kick | Topic):
+        # In a private room, the first two only announce a change to its members, and
+        # the members are trusted with the topic.
         return isinstance(message.conversation, PublicRoom)
     return isinstance(message.body, Action)
 
 
-def is_open_to_members(body: Action) -> bool:
+def is_open_to_members(body: Action | Topic) -> bool:
     """
     Return whether a team's ordinary members may take an action in a public room.
 
@@ -183,6 +217,12 @@ def changes_operators(body: object) -> bool:
     if not isinstance(body, ModeChanges):
         return False
     return any(change.mode == "o" for change in body.changes)
+
+
+def topic_mode_changes(body: object) -> list[ModeChange]:
+    """Return the changes in a body that restrict the topic or lift that restriction."""
+    changes = body.changes if isinstance(body, ModeChanges) else ()
+    return [each for each in changes if each.mode == "t" and is_well_formed(each)]
 
 
 def _merge(endings: Sequence[TipsByDevice]) -> TipsByDevice | None:

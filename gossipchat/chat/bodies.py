@@ -92,6 +92,8 @@ class Topic(_Body, frozen=True, kw_only=True, tag="topic"):
 
     kind = MessageKind.TOPIC
     text: str = ""
+    authority: AppointmentId | None = None
+    """As in an action. It matters only while the room has mode ``+t``."""
 
 
 class TagsOnly(_Body, frozen=True, kw_only=True, tag="tagmsg"):

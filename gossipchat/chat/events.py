@@ -643,6 +643,9 @@ class JudgeActions(Struct, frozen=True, kw_only=True):
     admins: Admins | None
     """The team's admins, or None outside a team. If they differ from those of the
     previous request, all actions are judged again."""
+    roster_label: bytes = b""
+    """The same applies if this differs, because a removal may have been invalidated.
+    ``devices`` would say so too, but does not survive a crash."""
     is_discarded: Callable[[EntryId], bool]
     """Returns whether a removal has discarded an entry. It must be thread-safe."""
     is_cut_off: Callable[[EntryId], bool]

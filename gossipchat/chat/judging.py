@@ -79,8 +79,10 @@ class Judging:
         if is_busy or not self._has_work:
             return []
         hidden = self._state.hidden.copy()
+        roster = self._state.people.roster
         self._running = JudgeActions(
             admins=self._admins,
+            roster_label=b"" if roster is None else roster.label,
             is_discarded=hidden.hides,
             is_cut_off=hidden.will_never_arrive,
             devices=frozenset(self._devices),

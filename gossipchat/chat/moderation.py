@@ -156,7 +156,7 @@ class Moderation:
         """
         room = request.conversation
         body = request.body
-        if not isinstance(room, PublicRoom) or not isinstance(body, Action):
+        if not isinstance(room, PublicRoom) or not isinstance(body, Action | Topic):
             return request
         if isinstance(body, ModeChanges):
             body = self._with_appointments(room, body)

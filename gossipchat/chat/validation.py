@@ -44,7 +44,8 @@ def validate_body(body: SendableBody, max_text_bytes: int) -> SendableBody:
     if isinstance(body, MarkedUp):
         return replace(body, text=validate_text(body.text, max_text_bytes))
     if isinstance(body, Topic):
-        return Topic(text=_validate_optional_text(body.text, max_text_bytes, "topic"))
+        topic = _validate_optional_text(body.text, max_text_bytes, "topic")
+        return replace(body, text=topic)
     if isinstance(body, Hide | Kick):
         reason = _validate_optional_text(body.reason, MAX_REASON_BYTES, "reason")
         return replace(body, reason=reason)

@@ -6,8 +6,8 @@ Frontends use these operations through ``PersonView``, which supplies the person
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Protocol, TypeVar
 
 from twisted.internet.defer import Deferred, fail
@@ -34,8 +34,14 @@ from gossipchat.chat.modes import parse_mode_changes
 from gossipchat.chat.room_access import RoomAccess
 from gossipchat.chat.room_actions import changes_members
 from gossipchat.chat.room_view import PrivateRoomView, RoomState
-from gossipchat.chat.rules import RoomRules
-from gossipchat.errors import RefusedError
+from gossipchat.chat.rules import (
+    LIST_MODES,
+    MAX_MASKS,
+    PRIVATE_ROOM_MODES,
+    RoomRules,
+    RuleKey,
+)
+from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.async_utils import Signal, deferred
@@ -247,9 +253,9 @@ class RoomService:
         """
         Continue a stranded private room in a new one, and return that.
 
-        The new room has the same members, operators and topic. No keys change hands:
-        everyone stays in the old room, and their own node shows what they can read
-        there as the start of the new room's history.
+        The new room has the same members, operators, rules and topic. No keys change
+        hands: everyone stays in the old room, and their own node shows what they can
+        read there as the start of the new room's history.
 
         If a member has already continued the room, the person joins that room instead.
 
@@ -289,7 +295,8 @@ class RoomService:
             name = old.room.name.partition("~")[0]
             new_room = await self._create(person, name, continues=old.id)
         operators = [member.person for member in members if member.is_operator]
-        await self._move(person, old.room, new_room, invitees, operators)
+        rules = list(_missing_rules(self.rules(old.room), self.rules(new_room)))
+        await self._move(person, old.room, new_room, invitees, operators, rules)
         return new_room
 
     async def _move(
@@ -299,9 +306,14 @@ class RoomService:
         new_room: PrivateRoom,
         invitees: Iterable[PersonId],
         operators: Iterable[PersonId] = (),
+        rules: Iterable[ModeChange] = (),
     ) -> None:
         topic = await self.topic(old_room)
         bodies: list[SendableBody] = [Topic(text=topic)] if topic else []
+        # The rules come first, so that the invitations carry them.
+        bodies += [
+            ModeChanges(changes=part) for part in batched(rules, MAX_MODE_CHANGES)
+        ]
         bodies += [Invitation(person=invitee) for invitee in invitees]
         promotions = [ModeChange(mode="o", is_set=True, person=id) for id in operators]
         bodies += [
@@ -331,6 +343,8 @@ class RoomService:
         the removed member could still decrypt the message.
         """
         room = request.conversation
+        if isinstance(room, PublicRoom) and self._restricts_topic(room, request.body):
+            return self._restrict_topic(room, request, deliver)
         if not isinstance(room, PrivateRoom):
             return deliver(request)
         successor = self._access.successor(room, request.sender)
@@ -346,6 +360,36 @@ class RoomService:
         if change is None:
             return deliver(request)
         return change.wait().addCallback(lambda _: self.send(request, deliver))
+
+    def _restricts_topic(self, room: PublicRoom, body: SendableBody) -> bool:
+        """Return whether a message turns on mode ``+t`` in one of a team's rooms."""
+        if not isinstance(body, ModeChanges) or self.rules(room).has("t"):
+            return False
+        is_in_team = self._member.peer.chat.people.roster is not None
+        return is_in_team and ModeChange(mode="t", is_set=True) in body.changes
+
+    @deferred
+    async def _restrict_topic(
+        self, room: PublicRoom, request: SendRequest, deliver: Deliver
+    ) -> EntryId:
+        """
+        Set mode ``+t``, and repeat the topic as a moderator.
+
+        A modified member could otherwise replace it with one that is dated just before
+        the mode change.
+        """
+        id = await deliver(request)
+        # The mode has been set, even if the room is archived or the disk is now full.
+        with suppress(GossipChatError):
+            if topic := await self.topic(room):
+                confirmation = SendRequest(
+                    request_id=object(),
+                    sender=request.sender,
+                    conversation=room,
+                    body=Topic(text=topic),
+                )
+                await self._member.driver.request(confirmation)
+        return id
 
     async def _create(
         self, person: PersonId, name: str, continues: bytes = b""
@@ -466,6 +510,17 @@ class RoomService:
             now = self._reactor.seconds()
             if replication.entries != entry_count:
                 stall_deadline = now + CATCH_UP_STALL_TIMEOUT
+
+
+def _missing_rules(old: RoomRules, new: RoomRules) -> Iterator[ModeChange]:
+    """Yield the rules of a private room that have yet to be copied to its successor."""
+    in_effect = [change for change in old.as_changes() if change.is_set]
+    for mode in PRIVATE_ROOM_MODES:
+        changes = [change for change in in_effect if change.mode == mode]
+        if mode in LIST_MODES:
+            # A partition can leave a longer list than one node is allowed to write.
+            del changes[MAX_MASKS:]
+        yield from (each for each in changes if RuleKey.of(each) not in new.registers)
 
 
 def _removes_or_demotes(body: SendableBody) -> bool:

@@ -17,8 +17,13 @@ from typing import NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.authority import ActionVerdict, Judge, changes_operators
-from gossipchat.chat.bodies import Action, ModeChanges, RuleChange
+from gossipchat.chat.authority import (
+    ActionVerdict,
+    Judge,
+    changes_operators,
+    topic_mode_changes,
+)
+from gossipchat.chat.bodies import AS_MEMBER, Action, ModeChanges, RuleChange, Topic
 from gossipchat.chat.conversation import Conversation
 from gossipchat.chat.entries import try_decode
 from gossipchat.chat.events import JudgeActions
@@ -96,7 +101,7 @@ class ActionTable:
                 to_signed(epoch),
                 seq,
                 action.conversation.id,
-                body.authority if isinstance(body, Action) else None,
+                body.authority if isinstance(body, Action | Topic) else None,
                 isinstance(body, RuleChange),
                 changes_operators(body),
                 int(ActionVerdict.COUNTS if is_local else ActionVerdict.VOID),
@@ -151,7 +156,9 @@ class ActionTable:
         )
 
     def _mark_dependents_due(self, action: ChatMessage) -> None:
-        """Mark the actions that name an appointment which ``action`` begins or ends."""
+        """Mark the actions whose verdicts depend on whether ``action`` counts."""
+        if topic_mode_changes(action.body):
+            self._mark_due("room = ? AND NOT is_rule", action.conversation.id)
         if isinstance(action.body, ModeChanges):
             for change in action.body.changes:
                 if change.appointment:
@@ -163,7 +170,7 @@ class ActionTable:
         """Judge the next few due actions, in order of arrival."""
         for device in request.devices:
             self._mark_due("author = ?", device)
-        digest = _digest_of(request.admins)
+        digest = _digest_of(request.admins, request.roster_label)
         if digest != get_mark(self._database, "admins"):
             set_mark(self._database, "admins", digest)
             self._mark_due("true")
@@ -180,10 +187,11 @@ class ActionTable:
             results.append(judged)
             if judged.counts == judged.counted_before:
                 continue
-            if request.admins is not None and changes_operators(action.body):
-                self._mark_dependents_due(action)
-                break  # The judge's list of the room's operators is out of date.
             body = action.body
+            has_dependents = changes_operators(body) or topic_mode_changes(body)
+            if request.admins is not None and has_dependents:
+                self._mark_dependents_due(action)
+                break  # What the judge has read about the room is out of date.
             changes += len(body.changes) if isinstance(body, ModeChanges) else 1
             if changes >= MAX_CHANGES_PER_STEP:
                 break
@@ -265,6 +273,15 @@ class ActionTable:
         )
         return (_decode(epoch, encoded) for epoch, encoded in rows)
 
+    def rule_changes(self, room: Conversation) -> Iterator[ChatMessage]:
+        """Yield the changes that moderators have made to a room, and that count."""
+        rows = self._database.execute(
+            "SELECT epoch, message FROM actions INDEXED BY rules"
+            " WHERE is_rule AND verdict > 0 AND room = ? AND authority IS NOT ?",
+            (room.id, AS_MEMBER),
+        )
+        return (_decode(epoch, encoded) for epoch, encoded in rows)
+
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""
         query = "SELECT signed FROM feeds WHERE author = ? AND epoch = ?"
@@ -311,8 +328,8 @@ def _decode(epoch: int, encoded: bytes) -> ChatMessage:
     return replace(action, id=action.id._replace(epoch=to_unsigned(epoch)))
 
 
-def _digest_of(admins: Admins | None) -> bytes | int:
+def _digest_of(admins: Admins | None, roster_label: bytes) -> bytes | int:
     """Return the value of the ``admins`` mark, which is not set outside a team."""
     if admins is None:
         return 0
-    return sha256(msgpack.encode(list(admins.items()))).digest()
+    return sha256(roster_label + msgpack.encode(list(admins.items()))).digest()

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from gossipchat import effects
 from gossipchat.chat import events
+from gossipchat.chat.authority import is_action
 from gossipchat.chat.bodies import (
     Edit,
     Emote,
@@ -27,6 +28,8 @@ from gossipchat.chat.bodies import (
 from gossipchat.chat.conversation import DirectConversation, PublicRoom
 from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.chat.events import Persist
+from gossipchat.chat.incoming import messages_of
+from gossipchat.chat.message import ChatMessage
 from gossipchat.chat.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
 from gossipchat.chat.spans import Bold, Mention, Text
 from gossipchat.chat.token_bucket import MAX_SLOWDOWN, TokenBucket
@@ -160,6 +163,18 @@ def test_queue_of_long_messages_is_limited_by_size() -> None:
     assert not ann.rejection(text)
 
 
+def received_by(node: FakeChatNode) -> list[ChatMessage]:
+    """Return the shown messages, and the actions that a real store would judge."""
+    actions = [
+        message
+        for write in node.effects
+        if isinstance(write, events.Persist)
+        for stored in write.batches
+        for message in filter(is_action, messages_of(stored, 0, write.arrived_ms))
+    ]
+    return [replace(message, n=0) for message in (*node.messages, *actions)]
+
+
 @pytest.mark.parametrize(
     "request_",
     [
@@ -178,8 +193,8 @@ def test_receiver_sees_the_same_message_as_the_sender(
     ann.feed(request_)
     bob.catch_up(ann)
 
-    (message,) = bob.messages
-    assert [message] == ann.messages
+    (message,) = received_by(bob)
+    assert [message] == [replace(each, n=0) for each in ann.messages]
     assert message.text == text_of(request_.body).strip()
 
 
@@ -206,9 +221,7 @@ def test_any_accepted_message_decodes_identically_on_another_node(
     ann.feed(say(body, conversation, token=extra, tags=extra))
     bob.catch_up(ann)
 
-    assert [replace(message, n=0) for message in ann.messages] == [
-        replace(message, n=0) for message in bob.messages
-    ]
+    assert [replace(message, n=0) for message in ann.messages] == received_by(bob)
 
 
 def test_sending_node_resolves_mentions_and_ignores_those_supplied_by_the_client() -> (

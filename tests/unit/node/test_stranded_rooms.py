@@ -156,6 +156,22 @@ def test_continued_room_keeps_its_operators_and_outlives_its_own_founder() -> No
     assert said(carl, newest) == ["late"]
 
 
+def test_continued_room_keeps_its_modes_and_bans() -> None:
+    team = team_with_room()
+    carl = team["carl"]
+    team["fay"].api.call("mode", room=OLD, text="+mtb carl")
+    team.run()
+    remove_founder(team)
+
+    new = continue_room(team, "bert")
+    continue_room(team, "carl")
+
+    assert "(+m)" in carl.api.error("say", room=new, text="hello?")
+    team["bert"].api.call("mode", room=new, text="-m")
+    team.run()
+    assert "(+b)" in carl.api.error("say", room=new, text="hello?")
+
+
 def test_founder_is_warned_before_leaving_and_an_admin_before_removing_them() -> None:
     team = team_with_room()
     fay = team["fay"]

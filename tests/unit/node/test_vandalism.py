@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
+from gossipchat.chat.bodies import Topic
 from gossipchat.chat.entries import EntryKind
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.store.cutoffs import read_arrivals, rewind
-from tests.inline_team import InlineTeam, TeamNode
+from tests.inline_team import InlineTeam, TeamNode, forge
 from tests.teams import TeamBuilder
 from tests.unit.node.vandal import MOVES, PRIVATE_ROOM, ROOMS, WORD, Vandal
 
@@ -220,3 +221,18 @@ def test_removal_undoes_everything_that_a_vandal_did_after_a_time(seed: int) -> 
 @pytest.mark.parametrize("seed", range(3, 200))
 def test_removal_undoes_vandalism_with_many_seeds(seed: int) -> None:
     check_removal_undoes_vandalism(seed)
+
+
+def test_member_cannot_change_a_restricted_topic_by_backdating() -> None:
+    team = InlineTeam(TeamBuilder.of("anna", "carl"))
+    anna = team["anna"]
+    anna.api.call("topic", room="#lobby", text="the real topic")
+    team.run()
+    before_ms = anna.wall_ms
+    team.run()
+    anna.api.call("mode", room="#lobby", text="+t")
+    team.run()
+
+    team.inject("anna", forge(team.thief("carl"), Topic(text="forged"), before_ms))
+
+    assert anna.api.call("room", room="#lobby")["topic"] == "the real topic"

@@ -124,6 +124,7 @@ class Node:
     def start(self, *, continues_feed: bool = True) -> None:
         """Restart as if after a crash, keeping nothing but the database."""
         self.runs_rereads = True
+        self.runs_judging = True
         self._effects_at_start = len(self.effects)
         self.key_searches_left = inf
         state = startup.read_state(self.database, WALL, 0, self.key)
@@ -187,6 +188,8 @@ class Node:
         match item:
             case events.Persist() | events.Reread() | events.Reveal():
                 return self._write(item)
+            case events.JudgeActions() if not self.runs_judging:
+                return []
             case (
                 events.ApplyRemoval()
                 | events.JudgeActions()

@@ -19,6 +19,7 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Say,
     SendableBody,
+    Topic,
 )
 from gossipchat.chat.conversation import PublicRoom
 from gossipchat.chat.entries import EntryKind, MessagePayload
@@ -452,6 +453,24 @@ def test_removal_undoes_discarded_actions_and_those_of_their_appointees(
     assert bans_on(office["cat"]) == bans_on(office["boss"]) == {"early!*@*"}
 
 
+def test_actions_count_again_after_a_crash_that_follows_an_undone_removal() -> None:
+    office = Office("boss mode +o bob; sync; bob mode +m; sync")
+    node = office["cat"]
+    # Unlike a demotion, Ann's removal leaves the appointments of admins as they are.
+    anns_removal = office.team.remove("ann", tips={})
+    office.team.statements.remove(anns_removal)
+    office.team.remove("bob", by="ann", tips={})
+    node.follow(office.team)
+    assert rules_of(node).flags == ""
+
+    node.runs_judging = False
+    office.team.statements.append(anns_removal)
+    node.follow(office.team)
+    node.start()
+
+    assert rules_of(node).flags == "m"
+
+
 def test_admin_who_never_saw_an_appointment_is_told_that_they_cannot_end_it() -> None:
     office = Office("boss mode +o bob; sync")
     for node in office.nodes.values():
@@ -535,6 +554,39 @@ def test_member_can_archive_a_room_unless_it_is_restricted() -> None:
     assert rules_of(office["cat"]).is_archived
     with pytest.raises(RefusedError, match="not an operator"):
         office.play("bob restore")
+
+
+def topics_on(node: Node) -> list[str]:
+    return [message.text for message in node.messages(MessageKind.TOPIC, LOBBY)]
+
+
+@pytest.mark.parametrize("authority", [None, AS_MEMBER, b"made up"])
+def test_members_topic_counts_only_while_the_topic_is_not_restricted(
+    authority: bytes | None,
+) -> None:
+    office = Office("bob topic early; sync; ann mode +to cat; sync; cat topic by cat")
+    office.play("sync; boss mode -t; sync; bob topic late; sync")
+    locked_at = office["cat"].messages(MessageKind.MODE, LOBBY)[0].hlc
+    forged = Topic(text="forged", authority=authority)
+    batch = Forger(office.team, "bob").sign(forged, hlc=locked_at + 1)
+    newcomer = office.nodes["new"] = Node("new", team=office.team)
+
+    for node in (office["ann"], newcomer):
+        node.receive([batch])
+
+    for node in office.everyone():
+        assert topics_on(node) == ["early", "by cat", "late"]
+
+
+def test_members_topic_returns_if_a_removal_discards_the_restriction() -> None:
+    office = Office("ann mode +t; bob topic concurrent; sync")
+    assert topics_on(office["bob"]) == []
+
+    del office.nodes["ann"]
+    office.team.remove("ann", tips={})
+    office.announce()
+
+    assert all(topics_on(node) == ["concurrent"] for node in office.everyone())
 
 
 def test_restricting_a_room_that_a_member_has_restored_does_not_archive_it() -> None:

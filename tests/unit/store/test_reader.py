@@ -319,9 +319,10 @@ def test_room_summary_has_the_latest_topic_and_the_last_message_with_text(
     ]:
         store.write(make_entry(text, room=room, kind=kind, wall_ms=wall_ms))
 
+    # A topic gets a second arrival number once it has been judged.
     assert store.reader.conversations(scope=None) == [
-        ConversationSummary(conversation=LOBBY, topic="new", newest=3, last_ms=9),
-        ConversationSummary(conversation=GARDEN, newest=6, last_ms=4),
+        ConversationSummary(conversation=LOBBY, topic="new", newest=5, last_ms=9),
+        ConversationSummary(conversation=GARDEN, newest=10, last_ms=4),
         ConversationSummary(conversation=DIRECT),
     ]
 
