@@ -7,7 +7,8 @@ from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.store import database
 from gossipchat.team.events import AddStatementsRequest
-from tests.integration.nodes import NodeTestCase, say, wait_for_history, wait_until
+from tests.integration.nodes import NodeTestCase, say, wait_for_history
+from tests.integration.support import wait_until
 from tests.teams import TeamBuilder
 
 
