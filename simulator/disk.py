@@ -44,7 +44,7 @@ from gossipchat.identity.statements import PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import is_still_valid
 from gossipchat.log.entry import content_hash, lock_of
-from gossipchat.log.feed import Feed, FeedEnd, Segment
+from gossipchat.log.feed import Feed, FeedEnd, Segment, is_permanent
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
 from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, SortPosition
@@ -168,10 +168,10 @@ class SimulatedDisk:
             self._set_aside(stored, is_local=request.is_local)
 
         self.highest_hlc = max(self.highest_hlc, request.highest_hlc)
-        if request.is_local:
-            self._last_written = FeedEnd.of(batches[-1].batch)
-        else:
+        if not request.is_local:
             arrivals = [each for each in arrivals if not is_action(each)]
+        elif not is_permanent(batches[-1].batch):
+            self._last_written = FeedEnd.of(batches[-1].batch)
         shown, held = self._show_or_hold(arrivals, request)
         return Persisted(
             number=request.number,

@@ -57,7 +57,7 @@ from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
-from gossipchat.log.feed import Author, Segment
+from gossipchat.log.feed import Author, Segment, is_permanent
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import AuthorKey, EntryId
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
@@ -749,7 +749,8 @@ def _parents_in(batches: Iterable[StoredBatch]) -> Iterator[EntryId]:
 def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     """Return whether to send a batch's author a receipt without being asked for one."""
     entries = batch.entries()
-    if entries[-1].wall_ms < arrived_ms - RECENT_MS:
+    # An author gets one receipt at a time, and it is for the feed with their messages.
+    if is_permanent(batch) or entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
     unacknowledged = (
@@ -757,7 +758,6 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
         EntryKind.ROOM_HISTORY,
         EntryKind.HANDOVER,
         EntryKind.FILE,
-        EntryKind.REVOCATION,
     )
     return any(entry.kind not in unacknowledged for entry in entries)
 
@@ -770,6 +770,8 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
     counted. The key None maps to the last entry that concerns the whole cluster.
     """
     batch = stored.batch
+    if is_permanent(batch):
+        return {}
     last_entries: dict[PrivateRoom | None, EntryId] = {
         message.conversation: message.id
         for message in stored.messages
@@ -779,7 +781,7 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
         if entry.kind not in PRIVATE_ROOM_KINDS
-        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE, EntryKind.REVOCATION)
+        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE)
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

@@ -202,7 +202,6 @@ class Moderation:
         rules = self.rules(room)
         current = rules.appointments_of(change.person)
         if change.is_set and self._is_in_team(room):
-            # Repeating an appointment tells the nodes that joined after it had expired.
             id = current[0] if current else self._random_bytes(APPOINTMENT_ID_BYTES)
             yield replace(change, appointment=id)
         elif current and not change.is_set:

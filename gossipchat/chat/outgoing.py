@@ -5,6 +5,9 @@ Each request is validated (see ``drafts``) and queued. The queued entries are si
 together as one batch of the local feed, which gives each of them its ID. Only one batch
 is written at a time, and the requests that arrive in the meantime form the next batch.
 
+Revocations and the actions of moderators in public rooms go into the permanent feed
+instead (see ``log.feed``), in batches of their own.
+
 A batch is published, and its requests complete, only after it is on disk. If the write
 fails, every queued request is rejected. The batch's IDs are then reused, which is safe
 because no other node has seen them.
@@ -18,8 +21,8 @@ from msgspec import Struct, field, msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.attachments import Attachment
-from gossipchat.chat.bodies import Amendment, Written, attachment_of
-from gossipchat.chat.conversation import PrivateRoom
+from gossipchat.chat.bodies import Action, Amendment, Written, attachment_of
+from gossipchat.chat.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.deletions import DeletionHeaders, DeletionSecrets
 from gossipchat.chat.drafts import (
     Drafter,
@@ -52,6 +55,7 @@ from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
 from gossipchat.memory import MIB
 from gossipchat.types import BoundedDict, EntryId, Reference
 
@@ -87,6 +91,7 @@ class _NextBatch(Struct):
     body_bytes: int = 0
     key_bytes: int = 0
     has_room_change: bool = False
+    is_permanent: bool = False
 
     def add(self, entry: ReadyEntry) -> None:
         self.entries.append(entry)
@@ -106,6 +111,8 @@ class _NextBatch(Struct):
         """
         if not self.entries:
             return True
+        if _must_last(pending) != self.is_permanent:
+            return False
         if isinstance(pending, UnplannedChange):
             return False
         if self.body_bytes + pending.size > MAX_BATCH_BODY_BYTES:
@@ -136,6 +143,8 @@ class LocalFeed:
         self._state = state
         self._rooms = rooms
         self._author = state.author
+        permanent_feed = state.author.permanent.feed
+        state.author.resume_permanent_feed(state.log.feeds_of(permanent_feed))
         self._config = state.config
         self._drafter = Drafter(state, rooms.cipher)
         self._deletion_headers = DeletionHeaders(
@@ -146,7 +155,8 @@ class LocalFeed:
         )
         self._needs_introduction = not state.log.feeds_by(state.local_key)
         """Whether to write the feed's first entry, which announces this node's name,
-        even if there is nothing else to send. Only a node's first start needs this."""
+        even if there is nothing else to send. A node's first start needs this. So does
+        a new permanent feed, which a restart continues only along with this feed."""
         self._hold_until = -inf
         self._waiting: deque[Pending] = deque()
         self._waiting_bytes = 0
@@ -224,10 +234,12 @@ class LocalFeed:
             requests that turned out to be invalid.
         """
         state = self._state
-        ready, rejections = self._take_next_entries()
-        is_first_batch = self._author.next_seq == 1
+        taken, rejections = self._take_next_entries()
+        ready = taken.entries
+        writer = self._author.permanent if taken.is_permanent else self._author
+        is_first_batch = writer.next_seq == 1
         must_introduce = self._needs_introduction and is_first_batch
-        self._needs_introduction = False
+        self._needs_introduction = taken.is_permanent and self._author.next_seq == 1
         if not ready and not must_introduce:
             return None, rejections
 
@@ -238,7 +250,7 @@ class LocalFeed:
             draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
             ready.insert(0, ready_entry(draft))
         self._writing = ready
-        batch = self._author.compose(list(self._timestamped(ready)))
+        batch = writer.compose(list(self._timestamped(ready, writer)))
         return _stored_batch(batch, ready), rejections
 
     def handle_write_done(self, batch: Batch) -> list[RequestCompleted]:
@@ -297,12 +309,13 @@ class LocalFeed:
         self._waiting.append(pending)
         self._waiting_bytes += pending.size
 
-    def _take_next_entries(self) -> tuple[list[ReadyEntry], list[RequestRejected]]:
+    def _take_next_entries(self) -> tuple[_NextBatch, list[RequestRejected]]:
         """Dequeue the entries for the next batch, and reject any invalid requests."""
         batch = _NextBatch()
         rejections = []
         while self._waiting and batch.can_take(self._waiting[0]):
             pending = self._waiting.popleft()
+            batch.is_permanent = _must_last(pending)
             self._waiting_bytes -= pending.size
             try:
                 for entry in self._finish(pending, position=len(batch.entries)):
@@ -313,7 +326,7 @@ class LocalFeed:
             except UsageError as exc:
                 if pending.request_id is not None:
                     rejections.append(RequestRejected(pending.request_id, str(exc)))
-        return batch.entries, rejections
+        return batch, rejections
 
     def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
         """Turn a queued item into entries, which start at ``position`` in the batch."""
@@ -382,12 +395,14 @@ class LocalFeed:
 
     # --- Signing ----------------------------------------------------------------------
 
-    def _timestamped(self, ready: Sequence[ReadyEntry]) -> Iterator[Entry]:
+    def _timestamped(
+        self, ready: Sequence[ReadyEntry], writer: Author
+    ) -> Iterator[Entry]:
         """Yield the log entries, with order keys, times and deletion fields."""
         state = self._state
-        feed = self._author.feed
+        feed = writer.feed
         message: Entry | None = None
-        for seq, item in enumerate(ready, start=self._author.next_seq):
+        for seq, item in enumerate(ready, start=writer.next_seq):
             entry = Entry(
                 hlc=state.clock.tick(above=_key_to_exceed(item)),
                 wall_ms=state.wall_ms,
@@ -404,6 +419,21 @@ class LocalFeed:
                     entry, message, feed.entry(seq - 1)
                 )
             yield entry
+
+
+def _must_last(pending: Pending) -> bool:
+    """
+    Return whether a queued item belongs in the permanent feed.
+
+    A restored node needs its old revocations, and a newcomer needs a public room's old
+    actions (see ``authority``). A private room's members hand over its state instead.
+    """
+    if not isinstance(pending, ReadyEntry):
+        return False
+    request = pending.content
+    if isinstance(request, SendRequest) and isinstance(request.body, Action):
+        return isinstance(request.conversation, PublicRoom)
+    return pending.draft.kind is EntryKind.REVOCATION
 
 
 def _key_to_exceed(item: ReadyEntry) -> int:

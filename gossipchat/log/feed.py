@@ -13,6 +13,9 @@ branch is derived from its first batch (``branch_of``), so it is the same on eve
 regardless of which branch arrived first. Entries whose place in a forked feed is not
 known yet are kept in a *provisional* branch.
 
+Entries that other nodes will always need go into a *permanent feed*, which accompanies
+the device's ordinary feed. It differs only in that retention never deletes it.
+
 A *register* is a special feed in which only the latest batch matters. Registers hold
 state that needs no history, such as presence, and are kept only in memory. They use
 fixed epochs, so restarts do not create new ones.
@@ -54,6 +57,10 @@ the feed. Only restoring one snapshot that often within a month reaches the limi
 MAX_CLOCK_STEP = 256
 """See ``Author.clock_step``."""
 
+PERMANENT_EPOCHS = range(2**61, 2**61 + 2**32)
+"""The epochs of permanent feeds. A random epoch is among them once in four billion
+times, and its feed then merely does not expire."""
+
 REGISTERS = range(2**62, 2**62 + 64)
 """The epochs that are reserved for registers."""
 REGISTER_ENTRIES = 16
@@ -66,6 +73,7 @@ _DELETION_INPUT = struct.Struct(">QQQ")
 """Epoch, sequence number and order key."""
 
 _EPOCH_DOMAIN = b"gossipchat epoch 1\0"
+_PERMANENT_DOMAIN = b"gossipchat permanent 1\0"
 _BRANCH_DOMAIN = b"gossipchat branch 1\0"
 _BRANCH_INPUT = struct.Struct(">20s32sQQ32s")
 """Domain, author, epoch, first sequence number and a hash."""
@@ -416,11 +424,44 @@ class Author:
         self.tip = GENESIS
         self.clock_step = 1
         self._salt = epoch.to_bytes(8)
+        self._permanent: Author | None = None
         if resume is not None and resume.feed.author == self.feed.author:
             self.feed = resume.feed
             self.next_seq = resume.last + 1
             self.tip = resume.tip
             self.clock_step += epoch % MAX_CLOCK_STEP
+
+    @property
+    def permanent(self) -> Author:
+        """
+        The writer of the permanent feed that accompanies ``feed``.
+
+        Its epoch is derived from that of ``feed``, so both are continued or abandoned
+        together.
+        """
+        if self._permanent is None:
+            number = _derive_epoch(_PERMANENT_DOMAIN + self.feed.epoch.to_bytes(8))
+            epoch = PERMANENT_EPOCHS[number % len(PERMANENT_EPOCHS)]
+            self._permanent = Author(self._key, epoch)
+        return self._permanent
+
+    def resume_permanent_feed(self, stored: Sequence[Feed]) -> None:
+        """
+        Continue the permanent feed after a restart, or start a new epoch if it forked.
+
+        Args:
+            stored: The stored parts of ``permanent.feed`` and of its branches.
+        """
+        writer = self.permanent
+        for feed in stored:
+            if feed.id != writer.feed:
+                self.start_new_epoch(feed.end.prev)
+                return
+            writer.next_seq, writer.tip = feed.end
+
+    def is_writing(self, feed: FeedId) -> bool:
+        """Return whether this author appends to a feed."""
+        return feed in (self.feed, self.permanent.feed)
 
     def compose(self, entries: Sequence[Entry]) -> Batch:
         """
@@ -482,6 +523,7 @@ class Author:
         self.feed = FeedId(self.feed.author, _derive_epoch(seed + self._salt))
         self.next_seq = 1
         self.tip = GENESIS
+        self._permanent = None
 
     def roll_back(self, batch: Batch) -> None:
         """
@@ -490,9 +532,15 @@ class Author:
         None of those batches may have left the node. The call does nothing if the batch
         was already discarded or belongs to an earlier epoch.
         """
-        if batch.signed == self.feed and batch.first < self.next_seq:
-            self.next_seq = batch.first
-            self.tip = batch.prev
+        for writer in (self, self.permanent):
+            if batch.signed == writer.feed and batch.first < writer.next_seq:
+                writer.next_seq = batch.first
+                writer.tip = batch.prev
+
+
+def is_permanent(batch: Batch) -> bool:
+    """Return whether a batch belongs to a permanent feed, or to a branch of one."""
+    return batch.signed.epoch in PERMANENT_EPOCHS
 
 
 def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:

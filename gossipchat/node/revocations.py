@@ -3,8 +3,8 @@ Revoke credentials, so that they stay revoked through crashes, full disks and re
 
 A *credential* is an invite, a session, a sign-in link or a password. Each has an ID,
 which is not secret, and belongs to an ``Issuer``, which keeps the valid ones in a file.
-A revocation takes effect in memory at once. Its ID is then written to the local feed,
-the issuers rewrite their files, and only then is the revocation confirmed.
+A revocation takes effect in memory at once. Its ID is then written to the device's
+permanent feed, the issuers rewrite their files, and only then is it confirmed.
 
 docs/explanation/revocation.md explains the design.
 """
@@ -23,7 +23,6 @@ from twisted.logger import Logger
 from gossipchat.chat.entries import MAX_IDS_PER_REVOCATION
 from gossipchat.chat.events import RevokeRequest
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
-from gossipchat.log.feed import REGISTERS, Feed
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
 from gossipchat.node.member import RunningMember
 
@@ -88,7 +87,6 @@ class Revocations:
         self._unpublished: set[str] = set()
         self._unwritten: set[Issuer] = set()
         self._is_restored = False
-        self._can_catch_up = True
         self._suspended: set[str] = set()
         self._flush_lock = DeferredLock()
         self._write_lock = DeferredLock()
@@ -102,9 +100,6 @@ class Revocations:
         """Take over what the store knows of a restore, before any issuer is added."""
         self._is_restored = stored.is_restored
         self._suspended = set(stored.suspended)
-        # If all that followed the backup has expired, no gap in the feed shows that.
-        max_age = self._member.settings.config_for("store").max_age
-        self._can_catch_up = not max_age or stored.idle_ms < max_age * 1000
 
     def add_issuer(self, issuer: Issuer, *, survives_restore: bool) -> None:
         """
@@ -124,7 +119,7 @@ class Revocations:
         outdated = {id for id, creator in loaded.items() if creator not in known}
         if loaded and self._member.has_chat:
             outdated |= self._member.store.find_revoked(loaded)
-        if self._is_restored and survives_restore and self._can_catch_up:
+        if self._is_restored and survives_restore:
             self._suspended.update(loaded)
         elif self._is_restored:
             outdated.update(loaded)
@@ -146,13 +141,6 @@ class Revocations:
             return
 
         await self._catch_up()
-        if any(map(_has_gap, self._own_feeds())):
-            log.warn(
-                "ending the restored sessions and passwords, because the other members"
-                " no longer have all that this device wrote after the backup"
-            )
-            self._unpublished |= self._suspended
-            self._discard(self._suspended)
         self._suspended.clear()
         await self._flush_until_saved()
         self._member.store.record_suspended(())
@@ -315,14 +303,3 @@ class Revocations:
             await deferLater(self._reactor, CATCH_UP_INTERVAL)
             is_caught_up = replication.has_own_feeds(self._reactor.seconds())
             passed = passed + 1 if is_caught_up else 0
-
-    def _own_feeds(self) -> list[Feed]:
-        feeds = self._member.peer.replication.feeds_by(self._member.key)
-        return [feed for feed in feeds if feed.id.epoch not in REGISTERS]
-
-
-def _has_gap(feed: Feed) -> bool:
-    """Return whether entries are missing before the last stored entry of a feed."""
-    if not feed.segments:
-        return False
-    return feed.segments[-1].first > max(feed.root.first, feed.floor + 1)

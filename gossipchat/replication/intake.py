@@ -540,7 +540,7 @@ class _Intake:
             return self._effects
         batch = self._accepted[0]
         author = self._state.author
-        if author is not None and author.feed == batch.signed and not is_repair:
+        if author is not None and author.is_writing(batch.signed) and not is_repair:
             # Another process has written to our feed: this node before a snapshot was
             # restored, a clone, or a thief with our key.
             self._report_fork(batch.signed, batch.first, batch.tip)
@@ -600,7 +600,7 @@ class _Intake:
     def _report_fork(self, feed_id: FeedId, seq: int, other_tip: bytes = b"") -> None:
         """Report a fork, and start a new epoch if it is in the feed we are writing."""
         author = self._state.author
-        if author is not None and author.feed == feed_id:
+        if author is not None and author.is_writing(feed_id):
             author.start_new_epoch(other_tip)
         is_ours = feed_id.author == self._state.local_key
         self._effects.append(Notify(ForkSeen(feed=feed_id, seq=seq, is_local=is_ours)))

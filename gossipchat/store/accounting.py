@@ -5,8 +5,9 @@ The ``usage`` table has one row per author, with three estimates in bytes:
 
 - ``received``: every batch that the node has ever stored. This counts toward the
   allowance (see ``replication.allowance``).
-- ``deletable``: the batches that it still has, with the rows derived from them.
-- ``permanent``: the rows in ``PERMANENT_TABLES``, which retention never deletes.
+- ``deletable``: the batches that retention can delete, with the rows derived from them.
+- ``permanent``: what retention never deletes, which is the batches of permanent feeds
+  and the rows in ``PERMANENT_TABLES``.
 
 The estimates decide only *whose* data is deleted. *How much* is deleted depends on the
 measured size of the file (see ``size_limit``).
@@ -21,6 +22,7 @@ from typing import NamedTuple
 from msgspec import Struct, msgpack
 
 from gossipchat.chat.events import StoredBatch
+from gossipchat.log.feed import is_permanent
 from gossipchat.replication.allowance import batch_cost
 from gossipchat.types import AuthorKey
 
@@ -99,6 +101,7 @@ class Charge(Struct):
 
     received: int = 0
     deletable: int = 0
+    permanent: int = 0
 
     def add(self, stored: StoredBatch) -> int:
         """Count a batch, and return the space that deleting it would free."""
@@ -108,7 +111,10 @@ class Charge(Struct):
             if message.formatting is not None:
                 # Parsed text can be many times the size of the text as it was typed.
                 cost += 2 * len(msgpack.encode(message.formatting))
-        self.deletable += cost
+        if is_permanent(stored.batch):
+            self.permanent += cost
+        else:
+            self.deletable += cost
         return cost
 
 
@@ -117,10 +123,13 @@ def charge_batches(
 ) -> None:
     """Add newly stored batches to their authors' usage."""
     database.executemany(
-        "INSERT INTO usage (author, received, deletable) VALUES (?1, ?2, ?3)"
-        " ON CONFLICT DO UPDATE"
-        " SET received = received + ?2, deletable = deletable + ?3",
-        [(author, each.received, each.deletable) for author, each in charges.items()],
+        "INSERT INTO usage (author, received, deletable, permanent)"
+        " VALUES (?1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET received = received + ?2,"
+        " deletable = deletable + ?3, permanent = permanent + ?4",
+        [
+            (author, each.received, each.deletable, each.permanent)
+            for author, each in charges.items()
+        ],
     )
 
 

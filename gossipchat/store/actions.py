@@ -4,7 +4,7 @@ Store the actions of moderators with their verdicts, and derive the rules of roo
 An action (see ``chat.authority``) has a row in ``entries`` only while it counts, so no
 query needs to know about authority. Whatever may change a verdict marks the action as
 *due* in the same transaction. The work thus survives a crash. A rule change that counts
-outlives its batch.
+outlives its batch, which can expire if the room is private.
 
 All functions that write must be called inside a transaction.
 """

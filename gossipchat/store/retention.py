@@ -7,8 +7,9 @@ entries at or below it.
 
 A batch's age counts from its arrival, on the ``RetentionClock``.
 
-Retention deletes only batches and the rows that are derived from them. Room keys, the
-statements and rules that control access to rooms, and floors stay (see ``accounting``).
+Retention deletes only the batches of ordinary feeds, and the rows that are derived from
+them. Permanent feeds, room keys, the statements and rules that control access to rooms,
+and floors stay (see ``accounting``).
 ``size_limit`` decides when space has to be freed.
 """
 
@@ -24,11 +25,12 @@ from typing import Literal, NamedTuple
 
 from msgspec import Struct, field
 
+from gossipchat.log.feed import PERMANENT_EPOCHS
 from gossipchat.replication.events import FloorRaised
 from gossipchat.store import accounting
 from gossipchat.store.accounting import DiskBudget
 from gossipchat.store.config import StoreConfig
-from gossipchat.store.database import to_unsigned
+from gossipchat.store.database import to_signed, to_unsigned
 from gossipchat.store.retention_clock import RetentionClock
 from gossipchat.types import AuthorKey, FeedId
 
@@ -38,10 +40,12 @@ MAX_DELETIONS_PER_STEP = 256
 _SELECT_OLDEST_FEEDS = f"""
     SELECT id, author, kept_since FROM feeds CROSS JOIN runs
         ON n = (SELECT n FROM runs WHERE feed = id ORDER BY first LIMIT 1)
-    {{where}} ORDER BY {{order}}, id LIMIT {MAX_DELETIONS_PER_STEP}
+    WHERE signed NOT BETWEEN
+        {to_signed(PERMANENT_EPOCHS[0])} AND {to_signed(PERMANENT_EPOCHS[-1])}
+    {{condition}} ORDER BY {{order}}, id LIMIT {MAX_DELETIONS_PER_STEP}
 """
-"""A query for the feeds that have batches, sorted by a column of their first batch. It
-reads one batch per feed, however long the history is."""
+"""A query for the feeds that have deletable batches, sorted by a column of their first
+batch. It reads one batch per feed, however long the history is."""
 
 
 class Step(Struct):
@@ -150,9 +154,11 @@ class Retention:
             is_enough = step.is_finished or step.deleted_bytes >= goal
             return not is_enough and kept_since < before_ms
 
-        where = f"WHERE author IN ({', '.join('?' * len(authors))})" if authors else ""
+        condition = (
+            f"AND author IN ({', '.join('?' * len(authors))})" if authors else ""
+        )
         feeds = self._database.execute(
-            _SELECT_OLDEST_FEEDS.format(where=where, order=order), authors or ()
+            _SELECT_OLDEST_FEEDS.format(condition=condition, order=order), authors or ()
         ).fetchall()
         for feed_row, author, oldest in feeds:
             if not may_delete(oldest):

@@ -10,10 +10,10 @@ transaction:
 - Above the capacity, writes wait while it frees space. A flood therefore cannot outrun
   retention.
 
-Retention never deletes room keys and the other *permanent* rows (see ``accounting``),
-so those can be limited only by refusing more of them. The node pauses the people who
-have too many. Outside a team, identities can be invented, so as a last resort it
-refuses every remote batch.
+Retention never deletes permanent feeds and the other *permanent* rows (see
+``accounting``), so those can be limited only by refusing more of them. The node
+pauses the people who have too many. Outside a team, identities can be invented, so as a
+last resort it refuses every remote batch.
 
 Pages that have been freed are reused. They are returned to the file system only if the
 file is larger than the capacity, as it is after the limit has been lowered.

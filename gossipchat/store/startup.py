@@ -63,8 +63,6 @@ class StoredState(StoredChat, frozen=True):
     """The cost of the batches that each author has had stored, deleted or not."""
     is_restored: bool = False
     """Whether the database is a copy that ``Store.record_suspended`` has not seen."""
-    idle_ms: int = 0
-    """The time since the database was last in use, by the wall clock."""
     suspended: tuple[str, ...] = ()
     """The IDs that were last passed to ``Store.record_suspended``."""
     recovery_notice: str = ""
@@ -104,7 +102,6 @@ def read_state(
         last_n=last_n,
         received=read_received(database),
         is_restored=bool(get_mark(database, "restored")),
-        idle_ms=wall_ms - (get_mark(database, "clock_at") or wall_ms),
         suspended=tuple((get_mark(database, "suspended") or "").split()),
         people=read_people(database),
         restricted_devices=read_restricted_devices(database),

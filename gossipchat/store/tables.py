@@ -37,6 +37,7 @@ from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.feed import is_permanent
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
@@ -272,7 +273,7 @@ class LogTables:
         placeholders = self.eraser.take_placeholders()
         has_due_replies = self._wake_replies(chain(shown, placeholders))
         _save_order_key(self.database, request.highest_hlc)
-        if request.is_local and batches:
+        if request.is_local and batches and not is_permanent(batches[-1].batch):
             record_local_end(self.database, batches[-1].batch, request.arrived_ms)
         has_due_room_messages, changed_rooms = self.room_keys.add(
             new_batches, is_local=request.is_local

@@ -17,12 +17,16 @@ from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.data_dir import replace_file
 from gossipchat.node.revocations import SUSPENDED_WARNING
-from gossipchat.store.database import get_mark, set_mark
+from gossipchat.node.service import NodeService
+from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
+from gossipchat.store.retention import Retention
 from gossipchat.team.inviter import IssuedInvite
+from gossipchat.wire.keyring import format_keyring_file
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
-from tests.integration.support import wait_until
+from tests.integration.support import reactor, wait_until
 from tests.integration.test_invites import join
 from tests.teams import TeamBuilder
 
@@ -222,7 +226,11 @@ class RevocationTests(NodeTestCase):
         return SUSPENDED_WARNING in self.anna.revocations.warnings()
 
     async def revoke_all_and_tell_bert(self) -> Path:
-        """Return the data directory of Bert, who is then stopped, as is Anna."""
+        """
+        Return the data directory of Bert, who is then stopped, as is Anna.
+
+        His retention has deleted every batch that it may.
+        """
         data = self.make_directory()
         self.team.install("bert", data)
         bert = await self.start_service("bert", f"--seed={self.address}", data_dir=data)
@@ -237,10 +245,13 @@ class RevocationTests(NodeTestCase):
         )
         await bert.stopService()
         await self.service.stopService()
+        with closing(sqlite3.connect(data / DATABASE)) as database, database:
+            self.assertTrue(Retention(database).evict(10**9).deleted_entries)
         return data
 
     async def start_bert(self, data: Path) -> None:
-        await self.start_service("bert", f"--seed={self.address}", data_dir=data)
+        bert = await self.start_service("bert", f"--seed={self.address}", data_dir=data)
+        await say(bert.node, "back")
         await wait_for_history(self.anna, 1)
 
     async def test_revocation_survives_a_crash_after_any_of_its_writes(self) -> None:
@@ -337,33 +348,14 @@ class RevocationTests(NodeTestCase):
 
         await self.start_bert(bert_data)
         replication = self.anna.peer.replication
-        await wait_until(lambda: not replication.behind())
+        await wait_until(lambda: replication.has_own_feeds(reactor.seconds()))
+        await wait_until(lambda: len(self.anna.accounts.sessions()) == 1)
         await wait_until(lambda: "carl" not in _handles(self.anna))
 
         self.assertEqual(await self.working(), set())
         self.assertTrue(await accepts_token(self.kept_token, self.anna))
 
-    async def test_restored_credentials_end_if_no_member_still_has_the_revocations(
-        self,
-    ) -> None:
-        await self.set_up_anna()
-        bert_data = await self.revoke_all_and_tell_bert()
-        with closing(sqlite3.connect(bert_data / DATABASE)) as database, database:
-            database.execute(
-                "DELETE FROM runs WHERE instr(encoded, ?)", (b"revocation",)
-            )
-        self.restore(is_noticed=True)
-        await self.start_anna()
-
-        await self.start_bert(bert_data)
-        await wait_until(lambda: not self.is_suspended())
-
-        self.assertEqual(await self.working(), set())
-        self.assertEqual(self.anna.accounts.sessions(), [])
-
-    async def test_backup_that_is_corrupt_or_older_than_max_age_revives_nothing(
-        self,
-    ) -> None:
+    async def test_corrupt_backup_revives_nothing(self) -> None:
         await self.set_up_anna()
         await self.service.stopService()
 
@@ -372,16 +364,51 @@ class RevocationTests(NodeTestCase):
             set_mark(database, "damaged", 1)
         await self.start_anna()
         self.assertEqual(await self.working(), {"team member"})
-        await self.service.stopService()
 
-        # All that followed this backup may have expired, which leaves no gap to notice.
-        self.restore(is_noticed=True)
-        with closing(sqlite3.connect(self.data / DATABASE)) as database, database:
-            set_mark(database, "clock_at", get_mark(database, "clock_at") - 7_200_000)
-        config = self.make_directory() / "config.toml"
-        config.write_text("[store]\nmax_age = 3600\n")
-        await self.start_anna(f"--config={config}")
-        self.assertEqual(self.anna.accounts.credentials(), {})
+
+class KeyRemovalTests(NodeTestCase):
+    """The keys of a shared-key cluster are only in a file, which one write replaces."""
+
+    async def start(self, data: Path) -> NodeService:
+        return await self.start_service("anna", "--no-chat", data_dir=data)
+
+    async def test_key_removal_against_a_full_disk_a_crash_and_a_restore(self) -> None:
+        current = bytes(range(32))
+        leaked = bytes(range(1, 33))
+        data = self.make_directory()
+        keyring = data / "keyring.json"
+        backup = format_keyring_file([current, leaked]).encode()
+        replace_file(keyring, backup, sync=False)
+        service = await self.start(data)
+
+        obstacle = data / "keyring.json.new"
+        obstacle.mkdir()
+        result = await service.node.keys("remove", leaked)
+        self.assertIn("cannot write the keyring", str(result))
+        self.assertEqual(_keys_of(service), [current, leaked])
+        obstacle.rmdir()
+
+        # A crash during the write leaves a partial file next to the old keyring.
+        obstacle.write_text("[")
+        await service.stopService()
+        service = await self.start(data)
+        self.assertEqual(_keys_of(service), [current, leaked])
+
+        await service.node.keys("remove", leaked)
+        when_confirmed = keyring.read_bytes()
+        self.assertEqual(_keys_of(service), [current])
+
+        # A backup brings the key back, until the current keyring is copied over it.
+        for content, keys in ((backup, [current, leaked]), (when_confirmed, [current])):
+            await service.stopService()
+            keyring.write_bytes(content)
+            service = await self.start(data)
+            self.assertEqual(_keys_of(service), keys)
+
+
+def _keys_of(service: NodeService) -> list[bytes]:
+    assert service.node.keyring is not None
+    return list(service.node.keyring.keys)
 
 
 def _handles(node: ChatNode) -> set[str]:

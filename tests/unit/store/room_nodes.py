@@ -42,7 +42,7 @@ from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-from gossipchat.log.feed import Author
+from gossipchat.log.feed import Author, is_permanent
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import Load, Loaded, Salvaged
 from gossipchat.replication.machine import Replication
@@ -274,10 +274,10 @@ class Node:
         ]
 
     def trim(self) -> None:
-        """Let retention delete every batch, then restart the node."""
+        """Let retention delete every batch that it may, then restart the node."""
         expire_at(self.tables, 2 * WALL, max_age=86_400)
         self.tables.clear_caches()
-        assert self.batches() == []
+        assert all(map(is_permanent, self.batches()))
         self.start()
 
     # --- People -----------------------------------------------------------------------

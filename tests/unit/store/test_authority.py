@@ -450,7 +450,24 @@ def test_removal_undoes_discarded_actions_and_those_of_their_appointees(
     for node in office.everyone():
         assert (rules_of(node).flags, rules_of(node).operators) == ("t", [])
         assert not any(hidden_by(node))
-    assert bans_on(office["cat"]) == bans_on(office["boss"]) == {"early!*@*"}
+        assert bans_on(node) == {"early!*@*"}
+
+
+def test_newcomer_learns_old_rules_and_appointments_after_retention() -> None:
+    office = Office("boss mode +to bob; ann mode +o cat; sync; cat mode +b old; sync")
+    office.play("boss mode -o cat; cat mode +b concurrent; sync")
+    for node in office.nodes.values():
+        node.trim()
+    office.play("boss say spam; sync; bob hide spam; bob mode +b fresh")
+    office.nodes["ann"] = Node("ann", team=office.team)
+
+    for node in office.everyone():
+        assert rules_of(node).flags == "t"
+        assert bans_on(node) == {"old!*@*", "fresh!*@*"}
+        assert hidden_by(node) == ["bob"]
+
+    office.play("ann mode -o bob")
+    assert not any(rules_of(node).operators for node in office.everyone())
 
 
 def test_actions_count_again_after_a_crash_that_follows_an_undone_removal() -> None:
@@ -472,13 +489,10 @@ def test_actions_count_again_after_a_crash_that_follows_an_undone_removal() -> N
 
 
 def test_admin_who_never_saw_an_appointment_is_told_that_they_cannot_end_it() -> None:
-    office = Office("boss mode +o bob; sync")
-    for node in office.nodes.values():
-        node.trim()
-    office.nodes["ann"] = Node("ann", team=office.team)
+    office = Office("boss mode +o bob")
 
     with pytest.raises(RefusedError, match="no appointment of bob"):
-        office.play("sync; ann mode -o bob")
+        office.play("ann mode -o bob")
 
 
 def test_expired_rules_survive_a_handover_whose_statements_arrive_separately() -> None:
@@ -486,6 +500,9 @@ def test_expired_rules_survive_a_handover_whose_statements_arrive_separately() -
     office = Office("boss mode +to bob; sync; bob mode +m; sync")
     team = office.team
     node = office["cat"]
+    # Only a rule in an ordinary feed can outlive its batch.
+    grant = team.roster.people[team.person("boss")].grant
+    node.receive([Forger(team, "boss").sign(ban("expired!*@*", grant))])
     node.trim()
     editor = RosterEditor(
         roster=team.roster,
@@ -503,6 +520,7 @@ def test_expired_rules_survive_a_handover_whose_statements_arrive_separately() -
         node.start()
 
     assert rules_of(node).flags == "mt"
+    assert bans_on(node) == {"expired!*@*"}
     assert rules_of(node).operators == [team.person("bob")]
 
 

@@ -1,0 +1,127 @@
+"""Tests for the feed that retention never deletes."""
+
+import pytest
+
+from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.events import RevokeRequest
+from gossipchat.errors import RefusedError
+from gossipchat.log.feed import is_permanent
+from gossipchat.store.accounting import read_usage
+from gossipchat.store.revocations import find_revoked
+from gossipchat.types import RoomName
+from tests.unit.store.room_nodes import Node, play, sync
+
+LOBBY = PublicRoom(RoomName("#lobby"))
+
+
+def revoke(node: Node, id: str) -> None:
+    node.feed(RevokeRequest(request_id=object(), ids=(id,)))
+
+
+def revoked_on(node: Node) -> set[str]:
+    return find_revoked(node.database, "abcd")
+
+
+def permanent_feeds(node: Node) -> int:
+    return len({batch.signed for batch in node.batches() if is_permanent(batch)})
+
+
+def snapshot_of(node: Node) -> Node:
+    copy = Node(node.handle)
+    node.database.backup(copy.database)
+    copy.tables.clear_caches()
+    copy.tables.next_n = node.tables.next_n
+    copy.start()
+    return copy
+
+
+def test_requests_that_are_queued_together_do_not_make_messages_permanent() -> None:
+    ann = Node("ann")
+    ann.feed(
+        ann.request("say", "one", LOBBY),
+        ann.request("say", "two", LOBBY),
+        RevokeRequest(request_id=object(), ids=("a",)),
+        ann.request("mode", "+o ann", LOBBY),
+        ann.request("say", "three", LOBBY),
+    )
+    assert ann.texts(LOBBY) == ["one", "two", "three"]
+
+    ann.trim()
+
+    reinstalled = Node("ann")
+    reinstalled.receive(ann.batches())
+    assert reinstalled.texts(LOBBY) == []
+    assert revoked_on(reinstalled) == {"a"}
+    assert reinstalled.chat.moderation.rules(LOBBY).operators == [ann.owner]
+
+
+def test_eviction_spares_the_feed_and_its_author_is_charged_for_it() -> None:
+    ann = Node("ann")
+    bob = Node("bob")
+    play("ann mode +o ann; ann say spam; ann hide spam; sync", ann, bob, room=LOBBY)
+
+    while bob.tables.retention.evict(10**9).deleted_bytes:
+        pass
+
+    assert bob.batches() == list(filter(is_permanent, ann.batches())) != []
+    (cost,) = bob.database.execute("SELECT sum(cost) FROM runs").fetchone()
+    people = read_usage(bob.database, {})
+    (usage,) = (person for person in people if person.devices == [ann.key])
+    assert usage.deletable == 0
+    assert usage.permanent > cost
+
+
+def test_restarts_continue_the_feed_and_a_restore_begins_one_more() -> None:
+    ann = Node("ann")
+    for id in "ab":
+        revoke(ann, id)
+        ann.start()
+    assert permanent_feeds(ann) == 1
+
+    ann.start(continues_feed=False)
+    for id in "cd":
+        revoke(ann, id)
+        ann.start()
+
+    assert permanent_feeds(ann) == 2
+    assert revoked_on(ann) == set("abcd")
+
+
+def test_failed_write_leaves_no_gap_in_the_feed() -> None:
+    ann = Node("ann")
+    ann.is_disk_full = True
+    with pytest.raises(RefusedError, match="full"):
+        ann.perform("mode", "+o ann", LOBBY)
+    ann.is_disk_full = False
+
+    revoke(ann, "a")
+
+    assert [batch.first for batch in ann.batches() if is_permanent(batch)] == [1]
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("forks", [False, True])
+def test_snapshot_relearns_its_revocations_after_retention_and_can_write_more(
+    forks: bool, restarts: bool
+) -> None:
+    ann = Node("ann")
+    bob = Node("bob")
+    revoke(ann, "a")
+    restored = snapshot_of(ann)
+    revoke(ann, "b")
+    sync(ann, bob)
+    bob.trim()
+
+    if forks:
+        revoke(restored, "c")
+    sync(restored, bob)
+    if restarts:
+        restored.start()
+    revoke(restored, "d")
+    sync(restored, bob)
+
+    expected = set("abcd" if forks else "abd")
+    assert revoked_on(restored) == expected
+    reinstalled = Node("ann")
+    reinstalled.receive(bob.batches())
+    assert revoked_on(reinstalled) == expected
