@@ -2,6 +2,7 @@
 
 import pytest
 
+from gossipchat.errors import RefusedError
 from tests.e2e.harness import Lab
 from tests.e2e.harness.invites import invite
 from tests.e2e.harness.teams import remove
@@ -45,5 +46,8 @@ def test_newcomer_sees_only_the_messages_that_a_person_sent_before_being_removed
     assert message["text"] == "the handbook is in the wiki"
     assert message["nick"].startswith("carl~")
     lab.wait_for(lambda: len(bert.stream("people")) == 3)
+    with pytest.raises(RefusedError, match="the nick has moved"):
+        bert.say("welcome", room="@carl")
+    bert.request("verify", user="carl", accept=True)
     bert.say("welcome", room="@carl")
     lab.wait_for(lambda: successor.texts("@bert") == ["welcome"])

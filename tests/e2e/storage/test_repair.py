@@ -2,10 +2,12 @@
 
 import sqlite3
 from contextlib import closing
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from gossipchat.errors import GossipChatError
 from tests.e2e.harness import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
@@ -29,54 +31,74 @@ def execute_sql(node: NodeProcess, statement: str, *values: object) -> Any:
         return database.execute(statement, values).fetchone()
 
 
-def corrupt_and_recover(
-    node: NodeProcess, pages: slice, sent_ids: list[str]
-) -> list[str]:
-    """
-    Corrupt the given database pages, restart the node, and check that it recovers.
-
-    The node must move the corrupt file aside, report its path, and restore every
-    message with a new arrival number. Returns the message IDs in arrival order.
-    """
-    last_arrival, _ = arrivals(node)[-1]
+def stop_and_corrupt(node: NodeProcess, pages: slice) -> bytes:
+    """Stop a node, corrupt some pages of its database, and return the new content."""
     path = node.data_dir / "gossipchat.db"
     node.stop()
     content = bytearray(path.read_bytes())
     for start in range(0, len(content), 4096)[pages]:
         content[start : start + 200] = bytes(200)
     path.write_bytes(content)
+    return bytes(content)
 
+
+def restart_and_recover(
+    node: NodeProcess, sent_ids: list[str], last_arrival: int
+) -> Path:
+    """
+    Restart a node whose database is corrupt, and check that it recovers.
+
+    The node must move the corrupt file aside, report its path, and restore every
+    message with a new arrival number. Returns the new path of the corrupt file.
+    """
     node.restart()
     (moved_file,) = node.data_dir.glob("gossipchat.db.damaged-*")
-    assert moved_file.read_bytes() == content
     node.lab.wait_for(lambda: node.ids() == sent_ids, "the history is restored")
     assert any(
         str(moved_file) in warning["text"] for warning in node.status()["warnings"]
     )
     assert min(arrivals(node))[0] > last_arrival
-    return [message_id for _, message_id in arrivals(node)]
+    return moved_file
 
 
 def test_corrupt_database_is_moved_aside_and_history_is_refetched(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
     sent_ids = exchange_messages(anna, ben)
-    assert sorted(corrupt_and_recover(ben, slice(2, None, 2), sent_ids)) == sorted(
-        sent_ids
-    )
+    last_arrival, _ = arrivals(ben)[-1]
+    content = stop_and_corrupt(ben, slice(2, None, 2))
+
+    moved_file = restart_and_recover(ben, sent_ids, last_arrival)
+
+    assert moved_file.read_bytes() == content
+    assert sorted(message_id for _, message_id in arrivals(ben)) == sorted(sent_ids)
     new_id = ben.say("recovered")
     assert new_id not in sent_ids
     lab.wait_for(lambda: new_id in anna.ids(), "anna receives ben's message")
 
 
 def test_unreplicated_messages_are_salvaged_from_a_corrupt_database(lab: Lab) -> None:
-    """Only an index is corrupt, so every message can be recovered and replicated."""
+    """
+    Only an index is corrupt, so every message can be recovered and replicated. Starting
+    does not read that index, so the first query finds the corruption.
+    """
     ann = lab.start("ann")
     sent_ids = [ann.say(f"alone {number}") for number in range(5)]
     index_query = "SELECT rootpage FROM sqlite_schema WHERE name = 'entries_by_order'"
     (root_page,) = execute_sql(ann, index_query)
-    assert (
-        corrupt_and_recover(ann, slice(root_page - 1, root_page), sent_ids) == sent_ids
+    last_arrival, _ = arrivals(ann)[-1]
+    stop_and_corrupt(ann, slice(root_page - 1, root_page))
+    ann.restart()
+    with pytest.raises(GossipChatError, match="corrupt"):
+        ann.ids()
+    lab.wait_for(
+        lambda: "restart the node" in str(ann.status()["warnings"]),
+        "status asks for a restart",
     )
+    ann.stop()
+
+    restart_and_recover(ann, sent_ids, last_arrival)
+
+    assert [message_id for _, message_id in arrivals(ann)] == sent_ids
     ben = lab.start("ben", seeds=[ann])
     lab.wait_for(lambda: ben.ids() == sent_ids, "ben receives the salvaged messages")
 
