@@ -201,6 +201,7 @@ def all_messages(
     authors = [
         make_author(key, epoch) for key in (ANN, BOB) for epoch in (3, 2**63, 2**64 - 1)
     ]
+    count = 0
     for _ in range(120):
         room = pick([LOBBY.id, LOBBY.id, GARDEN.id])
         kind = pick([*HISTORY_KINDS, "react"])
@@ -209,7 +210,10 @@ def all_messages(
             *(make_entry(f"{t}", room=room, kind=kind, hlc=t) for t in times),
             by=pick(authors),
         )
-    return store.messages()
+        count += len(times)
+    messages = store.messages()
+    assert len(messages) == count
+    return messages
 
 
 def test_pages_by_arrival_number_are_slices_of_all_messages(
@@ -218,7 +222,9 @@ def test_pages_by_arrival_number_are_slices_of_all_messages(
     """
     A page starts after ``since``, or holds the latest messages if ``since`` is None.
     """
-    assert [message.n for message in all_messages] == [*range(1, len(all_messages) + 1)]
+    # There are gaps, because a topic gets a new number once its authority is checked.
+    numbers = [message.n for message in all_messages]
+    assert numbers == sorted(set(numbers))
     for room in (None, LOBBY, GARDEN, PublicRoom(RoomName("#nowhere"))):
         messages = [
             message for message in all_messages if room in (None, message.conversation)
