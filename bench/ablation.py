@@ -27,7 +27,7 @@ from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import percentile
 from bench.harness.sweep import sweep
 from gossipchat.membership.config import MembershipConfig
-from simulator.experiments import (
+from testbed.simulator.experiments import (
     GossipchatProtocol,
     measure_crash_detection,
     measure_packet_loss,

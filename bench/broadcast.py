@@ -36,12 +36,12 @@ from bench.harness.sweep import sweep
 from bench.harness.systems import SERF
 from bench.real import broadcast as real
 from bench.real.broadcast import MESSAGE_COUNT, MESSAGES_PER_SECOND, Scenario
-from gossipchat.chat.events import Deliver
+from gossipchat.chat.core.events import Deliver
 from gossipchat.peer import Effect
 from gossipchat.wire.frames import Frame, Prune
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.experiments import LAB_NETWORK
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.experiments import LAB_NETWORK
+from testbed.simulator.network import NetworkConditions
 
 TREES = "broadcast trees"
 FLOODING = "flooding"

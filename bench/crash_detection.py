@@ -39,7 +39,11 @@ from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.sweep import sweep
 from bench.real import crash_detection as real
-from simulator.experiments import Detection, measure_crash_detection, measure_firewall
+from testbed.simulator.experiments import (
+    Detection,
+    measure_crash_detection,
+    measure_firewall,
+)
 
 
 @dataclass(frozen=True)

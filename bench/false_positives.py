@@ -54,7 +54,7 @@ from bench.harness.scatter import Point, draw_scatter
 from bench.harness.stats import bootstrap_interval, percentile, poisson_interval
 from bench.harness.sweep import sweep
 from bench.real import false_positives as real
-from simulator.experiments import (
+from testbed.simulator.experiments import (
     Alarms,
     Detection,
     GossipchatProtocol,

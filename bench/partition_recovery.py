@@ -39,7 +39,7 @@ from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by
 from bench.harness.sweep import sweep
 from bench.real import partition_recovery as real
-from simulator.experiments import (
+from testbed.simulator.experiments import (
     PARTITION_SHAPES,
     HealTimes,
     measure_partition_recovery,

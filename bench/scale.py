@@ -41,8 +41,8 @@ from bench.harness.stats import group_by, percentile
 from bench.harness.sweep import sweep
 from bench.real import scale as real
 from gossipchat.membership.events import MemberChanged, Status
-from simulator.cluster import SimulatedCluster
-from simulator.experiments import DETECTION_TIMEOUT, LAB_NETWORK
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.experiments import DETECTION_TIMEOUT, LAB_NETWORK
 
 DEFAULT_SIZES = [16, 64, 256]
 

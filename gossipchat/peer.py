@@ -37,7 +37,7 @@ from typing import TYPE_CHECKING, Any, cast, get_args
 from gossipchat import effects
 from gossipchat.admission import events as admission
 from gossipchat.admission.machine import EvidenceOffer, LinkAdmission
-from gossipchat.chat import events as chat
+from gossipchat.chat.core import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
 from gossipchat.files import events as files
 from gossipchat.identity.roster.events import RosterChanged

@@ -29,16 +29,16 @@ from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.net.config import ProxyConfig
-from gossipchat.node import pid_file
-from gossipchat.node.data_dir import read_json
-from gossipchat.node.serf_config import parse_serf_config
-from gossipchat.node.settings import (
+from gossipchat.node.config.serf_config import parse_serf_config
+from gossipchat.node.config.settings import (
     SAVED_OPTIONS_FILE,
     TABLES,
     EventHandler,
     HostPort,
     NodeSettings,
 )
+from gossipchat.node.daemon import pid_file
+from gossipchat.node.datadir.data_dir import read_json
 from gossipchat.platforms import (
     IS_WINDOWS,
     MAX_SOCKET_PATH_BYTES,
@@ -51,8 +51,8 @@ from gossipchat.types import Address, log_level, split_host_port
 if TYPE_CHECKING:
     from gossipchat.frontends.irc.config import IrcSettings
     from gossipchat.node.chat_node import ChatNode
-    from gossipchat.node.process import ProcessControl
-    from gossipchat.node.service import NodeService
+    from gossipchat.node.daemon.process import ProcessControl
+    from gossipchat.node.daemon.service import NodeService
 
 DEFAULT_RPC_PORT = 7373
 
@@ -132,8 +132,8 @@ def makeService(options: Options) -> IService:
     # importing this module does not install a reactor.
     from twisted.internet import reactor
 
-    from gossipchat.node.driver import use_monotonic_clock
-    from gossipchat.node.process import ProcessControl
+    from gossipchat.node.daemon.process import ProcessControl
+    from gossipchat.node.runtime.driver import use_monotonic_clock
 
     use_monotonic_clock(reactor)
     try:
@@ -154,8 +154,8 @@ def build_service(
         UsageError: The node needs a key, or the IRC settings are invalid.
     """
     from gossipchat.frontends.irc.config import parse_irc_settings
-    from gossipchat.node.data_switch import is_switch_pending
-    from gossipchat.node.service import NodeService
+    from gossipchat.node.daemon.service import NodeService
+    from gossipchat.node.datadir.data_switch import is_switch_pending
 
     settings = options.settings
     # If the node may be about to join or leave a team, the service checks for a key

@@ -7,9 +7,9 @@ from typing import Any
 
 from PIL import ExifTags, Image, ImageCms, PngImagePlugin
 
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.model.conversation import Conversation
 from gossipchat.node.async_utils import deferred
-from gossipchat.node.person_view import PersonView
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId
 
 PIECE_BYTES = 50_000

@@ -4,10 +4,10 @@ import os
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.encryption import NodeCipher
+from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.identity.encryption_keys import Readers, SignedEncryptionKey, seal
 from gossipchat.identity.roster.statements import public_key_of
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 
 
 def cipher_of(identity: Ed25519PrivateKey) -> NodeCipher:

@@ -29,14 +29,14 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import Emote, Notice, Say, SendableBody, Topic
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import Conversation, parse_room
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.chat.events import SendRequest
+from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.presence_types import SessionsChanged, SessionState
+from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import Conversation, parse_room
+from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
 from gossipchat.effects import MemberIdentified, Publish, Started
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId, PersonKind
@@ -54,20 +54,20 @@ from gossipchat.node.api import (
     Unsubscribe,
     UserEvent,
 )
-from gossipchat.node.driver import Driver
-from gossipchat.node.enrollment import Enrollment
-from gossipchat.node.file_service import FileService
-from gossipchat.node.invites import InviteManager
-from gossipchat.node.log_events import LogOutput
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.status import ClockWarnings, StatusWarning
+from gossipchat.node.attachments.file_service import FileService
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.monitoring.log_events import LogOutput
+from gossipchat.node.monitoring.status import ClockWarnings, StatusWarning
+from gossipchat.node.runtime.driver import Driver
+from gossipchat.node.team.enrollment import Enrollment
+from gossipchat.node.team.invites import InviteManager
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.inline_chat import (
     ChatOnlyPeer,
     CompleteLog,

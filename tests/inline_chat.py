@@ -16,7 +16,7 @@ from typing import Any
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
-from gossipchat.chat.events import Effect, Event
+from gossipchat.chat.core.events import Effect, Event
 from gossipchat.chat.machine import Chat
 from gossipchat.effects import BatchesArrived, Moment, Publish, RegisterChanged
 from gossipchat.errors import UsageError

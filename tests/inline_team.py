@@ -17,11 +17,11 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from gossipchat import effects
-from gossipchat.chat import events as chat_events
-from gossipchat.chat.bodies import Say, SendableBody
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.bodies import Say, SendableBody
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.roster.events import RosterChanged
@@ -36,7 +36,7 @@ from gossipchat.store.cutoffs import rewind
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.teams import TeamBuilder
 from tests.unit.api.builders import InMemoryClient

@@ -5,14 +5,14 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
-from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.room_roster import (
+from gossipchat.chat.core.room_roster import (
     AccountHost,
     RoomChange,
     RoomStatement,
     RoomTerms,
     new_room,
 )
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.identity.people import People
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.roster.statements import (

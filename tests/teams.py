@@ -2,10 +2,10 @@
 
 from pathlib import Path
 
-from gossipchat.node.data_dir import write_identity
-from gossipchat.node.team_files import write_team
-from simulator.encryption import encryption_key_for
-from simulator.roster_builder import RosterBuilder
+from gossipchat.node.datadir.data_dir import write_identity
+from gossipchat.node.datadir.team_files import write_team
+from testbed.simulator.encryption import encryption_key_for
+from testbed.simulator.roster_builder import RosterBuilder
 
 
 class TeamBuilder(RosterBuilder):

@@ -15,7 +15,7 @@ from twisted.internet import reactor as global_reactor
 from twisted.internet.defer import Deferred
 
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.settings import NodeSettings
+from gossipchat.node.config.settings import NodeSettings
 from gossipchat.types import Address, NodeName
 
 reactor: Any = global_reactor

@@ -3,13 +3,13 @@
 from dataclasses import replace
 
 from gossipchat.membership.config import MembershipConfig
-from simulator.baselines import (
+from testbed.simulator.baselines import (
     MemberlistProtocol,
     SwimProtocol,
     as_memberlist,
     lifeguard_variants,
 )
-from simulator.experiments import GossipchatProtocol, MembershipProtocol
+from testbed.simulator.experiments import GossipchatProtocol, MembershipProtocol
 
 FULL_STACK = "gossipchat"
 """The complete node, with links, logs and chat."""

@@ -26,7 +26,7 @@ from bench.harness.results import (
 from bench.harness.stats import group_by
 from bench.harness.systems import GOSSIPCHAT, SERF, System
 from bench.harness.workload import NO_RATE_LIMIT
-from simulator.experiments import PARTITION_SHAPES, choose_sides
+from testbed.simulator.experiments import PARTITION_SHAPES, choose_sides
 
 MESSAGES_PER_SIDE = 20
 

@@ -29,7 +29,7 @@ from bench.harness.stats import group_by, percentile
 from bench.harness.systems import System
 from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
-from simulator.experiments import choose_sides
+from testbed.simulator.experiments import choose_sides
 
 DEFAULT_SIZES = [16, 64]
 

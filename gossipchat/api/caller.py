@@ -9,7 +9,7 @@ from typing import Any
 from gossipchat.api import schema
 from gossipchat.api.streams import MessageTotals
 from gossipchat.api.uploads import IncomingFile, UploadRegistry
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PublicRoom,

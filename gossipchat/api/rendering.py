@@ -9,10 +9,10 @@ from twisted.internet.defer import Deferred
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.times import iso_time
-from gossipchat.chat.bodies import RuleChange, Topic, Void
-from gossipchat.chat.conversation import Conversation, DirectConversation
-from gossipchat.chat.replies import ParentState, ReplyParent
-from gossipchat.chat.spans import Spans, Text, plain_text, with_current_nicks
+from gossipchat.chat.model.bodies import RuleChange, Topic, Void
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.replies import ParentState, ReplyParent
+from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import (
     ChatMessage,

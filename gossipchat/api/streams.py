@@ -17,8 +17,8 @@ from twisted.internet.defer import Deferred, maybeDeferred
 from twisted.python.failure import Failure
 
 from gossipchat.api.schema import Result
-from gossipchat.chat.bodies import Edit
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.model.bodies import Edit
+from gossipchat.chat.model.conversation import Conversation
 from gossipchat.memory import MemoryUsage
 from gossipchat.node.api import ChatMessage, Unsubscribe
 from gossipchat.types import BoundedDict

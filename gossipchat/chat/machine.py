@@ -17,39 +17,40 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events, incoming
-from gossipchat.chat.authority import is_action
-from gossipchat.chat.bodies import Kick
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import PrivateRoom, Room
-from gossipchat.chat.deletions import erasable_devices, hide_erased
-from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.entries import (
+from gossipchat.chat.core import events
+from gossipchat.chat.core.deletions import erasable_devices, hide_erased
+from gossipchat.chat.core.encryption import NodeCipher
+from gossipchat.chat.core.events import Deliver, Effect, Persist, StoredBatch
+from gossipchat.chat.core.shared_items import read_room_keys
+from gossipchat.chat.core.state import ChatState, ChatTimer, LogView
+from gossipchat.chat.delivery import incoming
+from gossipchat.chat.delivery.judging import Judging
+from gossipchat.chat.delivery.moderation import Moderation
+from gossipchat.chat.delivery.outgoing import LocalFeed
+from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
+from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
+from gossipchat.chat.delivery.typing_hints import TypingHints
+from gossipchat.chat.devices.discarding import Hiding
+from gossipchat.chat.devices.handovers import Handovers
+from gossipchat.chat.model.authority import is_action
+from gossipchat.chat.model.bodies import Kick
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import PrivateRoom, Room
+from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     EntryDraft,
     EntryKind,
     revoked_in,
 )
-from gossipchat.chat.events import Deliver, Effect, Persist, StoredBatch
-from gossipchat.chat.handovers import Handovers
-from gossipchat.chat.hiding import Hiding
-from gossipchat.chat.judging import Judging
-from gossipchat.chat.known_room import KnownRoom
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.moderation import Moderation
-from gossipchat.chat.names import Names
-from gossipchat.chat.outgoing import LocalFeed
-from gossipchat.chat.presence import PresenceTable
-from gossipchat.chat.presence_types import SessionsChanged
-from gossipchat.chat.private_rooms import PrivateRooms
-from gossipchat.chat.receipts import MAX_TALLIES, Receipts
-from gossipchat.chat.reply_wait import BACKFILL_WAIT, ReplyWait
-from gossipchat.chat.room_actions import RoomActions
-from gossipchat.chat.room_sharing import RoomSharing
-from gossipchat.chat.rules import Rules
-from gossipchat.chat.shared_items import read_room_keys
-from gossipchat.chat.state import ChatState, ChatTimer, LogView
-from gossipchat.chat.typing_hints import TypingHints
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import SessionsChanged
+from gossipchat.chat.model.rules import Rules
+from gossipchat.chat.presence.names import Names
+from gossipchat.chat.presence.tracker import PresenceTable
+from gossipchat.chat.private_rooms.known_room import KnownRoom
+from gossipchat.chat.private_rooms.room_actions import RoomActions
+from gossipchat.chat.private_rooms.room_sharing import RoomSharing
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.effects import Moment, Notify, RequestRejected
 from gossipchat.errors import RateLimitError, StoreError, UsageError
 from gossipchat.identity.encryption_keys import Seal, SignedEncryptionKey, seal

@@ -10,10 +10,10 @@ from typing import NamedTuple
 import msgspec
 
 from gossipchat.api import schema
-from gossipchat.chat import spans
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.replies import ParentState
+from gossipchat.chat.model import spans
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.replies import ParentState
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import format_file_name
 from gossipchat.types import format_size

@@ -20,9 +20,9 @@ from itertools import accumulate
 from msgspec.structs import asdict
 
 from gossipchat.api import schema
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import describe_continuation
-from gossipchat.chat.spans import Spans, Text
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import describe_continuation
+from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.layout import Fragment, Style, lay_out
 from gossipchat.identity.person import PersonKind
 from gossipchat.types import escape_invisible, format_size

@@ -6,8 +6,8 @@ from enum import Enum, auto
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat import spans
-from gossipchat.chat.spans import Span
+from gossipchat.chat.model import spans
+from gossipchat.chat.model.spans import Span
 from gossipchat.identity.person import PersonId
 
 

@@ -16,8 +16,8 @@ from gossipchat.cluster.twisted_cluster import (
     TwistedCluster,
 )
 from gossipchat.membership.events import Member, Status
-from gossipchat.node.member import Change, ChangeKind, UserEvent
-from gossipchat.node.status import NodeStatus
+from gossipchat.node.monitoring.status import NodeStatus
+from gossipchat.node.runtime.member import Change, ChangeKind, UserEvent
 
 __all__ = [
     "BroadcastMessage",

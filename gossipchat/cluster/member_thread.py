@@ -27,7 +27,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.cluster.futures import LockFreeFuture
 from gossipchat.errors import ForkedError, RefusedError, UsageError
-from gossipchat.node.driver import use_monotonic_clock
+from gossipchat.node.runtime.driver import use_monotonic_clock
 
 # Unlike epoll, these two keep no state in the kernel that a fork would share. Twisted
 # does not support poll on macOS.

@@ -29,8 +29,8 @@ from gossipchat.cluster.twisted_cluster import (
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Reachability
 from gossipchat.node.async_utils import Unsubscribe, public_api
-from gossipchat.node.member import Change, UserEvent
-from gossipchat.node.status import NodeStatus
+from gossipchat.node.monitoring.status import NodeStatus
+from gossipchat.node.runtime.member import Change, UserEvent
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 
 T = TypeVar("T")

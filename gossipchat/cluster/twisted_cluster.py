@@ -19,7 +19,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.chat.events import Broadcast, BroadcastRequest
+from gossipchat.chat.core.events import Broadcast, BroadcastRequest
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.queries import IncomingQuery, QueryDispatcher, QueryHandler
 from gossipchat.cluster.subscriptions import StopNotice, TwistedSubscription
@@ -45,15 +45,15 @@ from gossipchat.node.async_utils import (
     deferred,
     public_api,
 )
-from gossipchat.node.member import (
+from gossipchat.node.config.settings import NodeSettings, is_valid_unicode
+from gossipchat.node.monitoring.status import NodeStatus
+from gossipchat.node.runtime.member import (
     LIVE_STATUSES,
     Change,
     ChangeKind,
     RunningMember,
     UserEvent,
 )
-from gossipchat.node.settings import NodeSettings, is_valid_unicode
-from gossipchat.node.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
 
@@ -425,7 +425,9 @@ class TwistedCluster:
         """
         member = self.membership
         # The first import takes about 0.1 s, which is too long to block the reactor.
-        imported = member.transport.in_thread(import_module, "gossipchat.node.metrics")
+        imported = member.transport.in_thread(
+            import_module, "gossipchat.node.monitoring.metrics"
+        )
         return imported.addCallback(lambda _: member.metrics())
 
     @public_api

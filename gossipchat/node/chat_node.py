@@ -12,32 +12,36 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat import __version__
-from gossipchat.chat import events
-from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.core import events
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+)
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.files.config import FileUsage
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
-from gossipchat.node.access import Access
-from gossipchat.node.accounts import RECORD_USE_INTERVAL, Accounts
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
-from gossipchat.node.conversations import ConversationList, RefreshScheduler
-from gossipchat.node.enrollment import Enrollment
-from gossipchat.node.file_links import FileLinks
-from gossipchat.node.file_service import FileService, new_file_thread
-from gossipchat.node.invites import InviteManager
-from gossipchat.node.log_events import LogOutput
-from gossipchat.node.member import RunningMember
-from gossipchat.node.messages import MessageService
-from gossipchat.node.people import PeopleService
-from gossipchat.node.person_view import MAX_PAGE_SIZE, PersonView
-from gossipchat.node.revocations import Revocations
-from gossipchat.node.rooms import RoomService
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.shared_preferences import SharedPreferences
-from gossipchat.node.team_admin import TeamAdmin
-from gossipchat.node.user_files import MuteTarget, PreferenceFiles
+from gossipchat.node.attachments.file_links import FileLinks
+from gossipchat.node.attachments.file_service import FileService, new_file_thread
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.messaging.access import Access
+from gossipchat.node.messaging.conversations import ConversationList, RefreshScheduler
+from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.person_view import MAX_PAGE_SIZE, PersonView
+from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.monitoring.log_events import LogOutput
+from gossipchat.node.people.accounts import RECORD_USE_INTERVAL, Accounts
+from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.preferences import MuteTarget, PreferenceFiles
+from gossipchat.node.people.revocations import Revocations
+from gossipchat.node.people.shared_preferences import SharedPreferences
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.team.enrollment import Enrollment
+from gossipchat.node.team.invites import InviteManager
+from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
 from gossipchat.platforms import cpu_architecture
 from gossipchat.replication.events import BatchesErased

@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from msgspec import Struct, msgpack
 
-from gossipchat.chat.events import StoredBatch
+from gossipchat.chat.core.events import StoredBatch
 from gossipchat.log.feed import is_permanent
 from gossipchat.replication.allowance import batch_cost
 from gossipchat.types import AuthorKey

@@ -1,10 +1,10 @@
 """
 Store the actions of moderators with their verdicts, and derive the rules of rooms.
 
-An action (see ``chat.authority``) has a row in ``entries`` only while it counts, so no
-query needs to know about authority. Whatever may change a verdict marks the action as
-*due* in the same transaction. The work thus survives a crash. A rule change that counts
-outlives its batch, which can expire if the room is private.
+An action (see ``chat.model.authority``) has a row in ``entries`` only while it counts,
+so no query needs to know about authority. Whatever may change a verdict marks the
+action as *due* in the same transaction. The work thus survives a crash. A rule change
+that counts outlives its batch, which can expire if the room is private.
 
 All functions that write must be called inside a transaction.
 """
@@ -17,18 +17,24 @@ from typing import NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.authority import (
+from gossipchat.chat.core.events import JudgeActions
+from gossipchat.chat.model.authority import (
     ActionVerdict,
     Judge,
     changes_operators,
     topic_mode_changes,
 )
-from gossipchat.chat.bodies import AS_MEMBER, Action, ModeChanges, RuleChange, Topic
-from gossipchat.chat.conversation import Conversation
-from gossipchat.chat.entries import try_decode
-from gossipchat.chat.events import JudgeActions
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.rules import Rules
+from gossipchat.chat.model.bodies import (
+    AS_MEMBER,
+    Action,
+    ModeChanges,
+    RuleChange,
+    Topic,
+)
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.admins import Admins

@@ -9,8 +9,8 @@ from pathlib import Path
 from struct import Struct
 from typing import Any
 
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.entries import EntryKind
 from gossipchat.errors import (
     DecodeError,
     StoreCorruptError,

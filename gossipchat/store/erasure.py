@@ -35,16 +35,16 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import MessageKind, Redaction, Written
-from gossipchat.chat.deletions import (
+from gossipchat.chat.core.deletions import (
     deletions_in,
     empty_body,
     erase_batch,
     lock_owner,
     placeholder_for,
 )
-from gossipchat.chat.events import StoredBatch
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.core.events import StoredBatch
+from gossipchat.chat.model.bodies import MessageKind, Redaction, Written
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.clock import displayed_time

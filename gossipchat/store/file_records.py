@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from gossipchat.chat.attachments import FileRecord
-from gossipchat.chat.entries import EntryKind, try_decode
+from gossipchat.chat.model.attachments import FileRecord
+from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.files.reference import FileRef
 from gossipchat.log.batch import Batch
 from gossipchat.store.database import fetch_value, to_unsigned

@@ -5,8 +5,8 @@ The devices of this node's owner share these items in encrypted log entries, cal
 *handovers*, so that each device can read the person's direct messages. This module also
 finds the messages for which another device still needs the key.
 
-``gossipchat.chat.handovers`` decides what to share and when. The functions that write
-must be called inside a transaction.
+``gossipchat.chat.devices.handovers`` decides what to share and when. The functions that
+write must be called inside a transaction.
 """
 
 import json
@@ -17,16 +17,14 @@ from hashlib import sha256
 
 from msgspec import msgpack
 
-from gossipchat.chat.encryption import Envelope
-from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.chat.events import (
+from gossipchat.chat.core.encryption import Envelope
+from gossipchat.chat.core.events import (
     FindUnsharedKeys,
     OpenMessages,
     StoredBatch,
     UnsharedKeysFound,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.shared_items import (
+from gossipchat.chat.core.shared_items import (
     MAX_ITEMS,
     MAX_ITEMS_PER_ENTRY,
     HeldItem,
@@ -36,6 +34,8 @@ from gossipchat.chat.shared_items import (
     message_key_item,
     message_key_name,
 )
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.store.database import (
     fetch_value,

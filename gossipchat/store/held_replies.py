@@ -7,8 +7,8 @@ whenever a reply is about to get an arrival number. Every stream follows those n
 
 A held reply is a row of ``future`` with a ``parent``. No query
 reads that table, and retention, erasure and forks already take care of its rows. The
-parent's arrival makes the row due. ``gossipchat.chat.reply_wait`` decides when to stop
-waiting for a parent that does not arrive.
+parent's arrival makes the row due. ``gossipchat.chat.delivery.reply_wait`` decides when
+to stop waiting for a parent that does not arrive.
 """
 
 import json
@@ -19,7 +19,7 @@ from itertools import chain
 
 from msgspec import msgpack
 
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.store.database import fetch_value, to_signed
 from gossipchat.types import EntryId, Reference, batched
 

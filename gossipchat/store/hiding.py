@@ -9,7 +9,8 @@ reads that table, and retention, erasure and forks already take care of its rows
 Clearing the flag makes the message due, so that it is revealed with a new arrival
 number. The batches themselves never change.
 
-See ``gossipchat.chat.hiding``. All functions must be called inside a transaction.
+See ``gossipchat.chat.devices.discarding``. All functions must be called inside a
+transaction.
 """
 
 import json
@@ -19,12 +20,12 @@ from contextlib import suppress
 
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import Redaction
-from gossipchat.chat.entries import EntryKind
-from gossipchat.chat.events import ApplyRemoval, StoredName
-from gossipchat.chat.hidden import digest_of, valid_names
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.private_rooms import records_in
+from gossipchat.chat.core.discarded import digest_of, valid_names
+from gossipchat.chat.core.events import ApplyRemoval, StoredName
+from gossipchat.chat.model.bodies import Redaction
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.private_rooms.tracker import records_in
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER
 from gossipchat.identity.statements import MAX_FORMER_DEVICE_NUMBER

@@ -2,8 +2,8 @@
 
 import sqlite3
 
-from gossipchat.chat.conversation import Conversation
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.store.database import to_unsigned
 from gossipchat.store.reader import NEWEST_FIRST, scope_filter
 from gossipchat.types import EntryId, SortPosition

@@ -21,9 +21,9 @@ from typing import Annotated
 from msgspec import Meta, Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import HISTORY_KINDS
-from gossipchat.chat.conversation import Conversation
-from gossipchat.chat.entries import try_decode
+from gossipchat.chat.model.bodies import HISTORY_KINDS
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.entries import try_decode
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS
 from gossipchat.log.ranges import Ranges, span

@@ -20,7 +20,8 @@ from typing import Literal, NamedTuple, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core.deletions import empty_body
+from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Amendment,
     Edit,
@@ -34,10 +35,13 @@ from gossipchat.chat.bodies import (
     Unhide,
     Written,
 )
-from gossipchat.chat.conversation import Conversation, DirectConversation, PrivateRoom
-from gossipchat.chat.deletions import empty_body
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.replies import ParentState, ReplyParent
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+)
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.effects import Gap
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId

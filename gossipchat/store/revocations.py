@@ -8,7 +8,7 @@ import json
 import sqlite3
 from collections.abc import Iterable
 
-from gossipchat.chat.entries import revoked_in
+from gossipchat.chat.model.entries import revoked_in
 from gossipchat.log.batch import Batch
 
 

@@ -18,9 +18,8 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
-from gossipchat.chat.encryption import KeyId, MessageCipher, RoomKey
-from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.chat.events import (
+from gossipchat.chat.core.encryption import KeyId, MessageCipher, RoomKey
+from gossipchat.chat.core.events import (
     NO_GRANT,
     ChangedRoom,
     CheckedRoom,
@@ -32,10 +31,11 @@ from gossipchat.chat.events import (
     RoomSender,
     StoredBatch,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.room_decryption import OperatorBody, key_id_of
-from gossipchat.chat.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
+from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.private_rooms.room_decryption import OperatorBody, key_id_of
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed, trace_chains
 from gossipchat.store.database import (

@@ -3,7 +3,7 @@ Store the records of private rooms, and look them up by the grant that authorize
 
 ``room_records`` has the statements, keys and snapshots of all rooms. ``private_rooms``
 has a row for each room for which this node has been sent a snapshot, with the room's
-summary and the number of its latest change. See ``chat.private_rooms``.
+summary and the number of its latest change. See ``chat.private_rooms.tracker``.
 """
 
 import sqlite3
@@ -13,9 +13,8 @@ from typing import Any
 
 from msgspec import msgpack
 
-from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import EntryKind, try_decode
-from gossipchat.chat.events import (
+from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.core.events import (
     NO_GRANT,
     ChangedRoom,
     RoomRecord,
@@ -23,8 +22,9 @@ from gossipchat.chat.events import (
     RoomSource,
     StoredRecord,
 )
-from gossipchat.chat.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.room_view import PrivateRoomSummary
+from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.errors import StoreError
 from gossipchat.store.database import (
     AFFECTS_MEMBERS,

@@ -16,15 +16,15 @@ from typing import Any, NamedTuple
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Body, Say, WithText
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.bodies import Body, Say, WithText
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,
     parse_conversation,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.spans import Spans, mentioned_people, mentions_here
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Spans, mentioned_people, mentions_here
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import to_unsigned

@@ -26,9 +26,9 @@ import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from gossipchat.chat.bodies import Edit
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.search_query import Term, mark_matches
+from gossipchat.chat.model.bodies import Edit
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import Term, mark_matches
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import (

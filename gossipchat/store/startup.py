@@ -8,11 +8,11 @@ from pathlib import Path
 
 from msgspec import field
 
-from gossipchat.chat.events import (
+from gossipchat.chat.core.events import (
     RememberRoom,
     StoredChat,
 )
-from gossipchat.chat.private_rooms import MAX_ROOM_NAMES
+from gossipchat.chat.private_rooms.tracker import MAX_ROOM_NAMES
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering

@@ -30,7 +30,7 @@ from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat.chat import events
+from gossipchat.chat.core import events
 from gossipchat.effects import Rename
 from gossipchat.errors import (
     GossipChatError,

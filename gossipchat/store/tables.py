@@ -19,20 +19,20 @@ from typing import NamedTuple, TypeVar
 from msgspec import Struct, convert, msgpack, to_builtins
 from msgspec.structs import replace
 
-from gossipchat.chat import events
-from gossipchat.chat.authority import is_action
-from gossipchat.chat.bodies import MessageKind, Void
-from gossipchat.chat.conversation import Conversation
-from gossipchat.chat.deletions import erased_arrivals
-from gossipchat.chat.entries import try_decode
-from gossipchat.chat.events import (
+from gossipchat.chat.core import events
+from gossipchat.chat.core.deletions import erased_arrivals
+from gossipchat.chat.core.events import (
     Persist,
     RememberRoom,
     RoomRecord,
     StoredBatch,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.spans import Spans, plain_text
+from gossipchat.chat.model.authority import is_action
+from gossipchat.chat.model.bodies import MessageKind, Void
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Spans, plain_text
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.identity.statements import PersistPeople

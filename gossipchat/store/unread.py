@@ -17,10 +17,10 @@ from itertools import groupby, islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, MarkedUp, MessageKind, Written
-from gossipchat.chat.conversation import Conversation, DirectConversation
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.spans import mentioned_people, mentions_here
+from gossipchat.chat.model.bodies import Edit, MarkedUp, MessageKind, Written
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import kind_in
 from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE

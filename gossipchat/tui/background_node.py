@@ -32,11 +32,13 @@ USAGE_ERROR_STATUS = 2
 """The exit status of a node that was given invalid options."""
 
 IDLE_TIMEOUT_VARIABLE = "GOSSIPCHAT_IDLE_TIMEOUT"
-"""The environment variable that makes a node stop when idle (see ``node.process``)."""
+"""
+The environment variable that makes a node stop when idle (see ``node.daemon.process``).
+"""
 
 AWAIT_TEAM_VARIABLE = "GOSSIPCHAT_AWAIT_TEAM"
 """The environment variable that keeps a node off the network until it has a team (see
-``node.process``)."""
+``node.daemon.process``)."""
 
 STOP_TIMEOUT = 10.0
 

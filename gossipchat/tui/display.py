@@ -20,7 +20,7 @@ import urwid
 from urwid.display.raw import Screen
 
 from gossipchat.api import schema
-from gossipchat.chat.spans import plain_text
+from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP

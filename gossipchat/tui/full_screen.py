@@ -20,7 +20,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId, NotifyLevel
+from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
 from gossipchat.client.formatting import (
     escape_controls,
     format_availability,

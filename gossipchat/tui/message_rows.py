@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.spans import Spans, Text
+from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.client.formatting import (
     INDENT,
     TAB_WIDTH,

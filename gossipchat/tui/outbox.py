@@ -9,7 +9,7 @@ from msgspec import Struct, field
 
 from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import strip_invisible
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.errors import GossipChatError, RateLimitError
 from gossipchat.tui.drafts import ReplyTarget
 from gossipchat.tui.requests import PendingRequest, PendingRequests

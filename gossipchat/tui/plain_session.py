@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 
 from gossipchat.api import schema
-from gossipchat.chat.spans import plain_text
+from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
     escape_controls,
     format_message,

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import strip_invisible
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.client.connection import ApiResponse
 from gossipchat.client.formatting import TAB_WIDTH, escape_controls, files_table
 from gossipchat.errors import GossipChatError

@@ -15,8 +15,8 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.spans import (
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.spans import (
     Leaf,
     Mention,
     Spans,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.identity.person import PersonId
 
 REPEAT_INTERVAL = 3.0

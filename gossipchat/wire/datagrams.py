@@ -98,7 +98,7 @@ class ReachabilityReply(ArrayMessage, frozen=True, tag=4):
 
 
 class TypingDatagram(ArrayMessage, frozen=True, tag=5):
-    """An encrypted typing indicator. See ``chat.typing_hints``."""
+    """An encrypted typing indicator. See ``chat.delivery.typing_hints``."""
 
     box: Annotated[bytes, Meta(max_length=512)]
     """The signed hint, sealed for the recipient."""

@@ -25,8 +25,8 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.entries import AuthorIntroduction
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.effects import MemberIdentified, Moment, Started
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
@@ -34,12 +34,12 @@ from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.log.batch import claimed_author
 from gossipchat.log.feed import Author
+from gossipchat.node.attachments.file_service import FileService
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.driver import Driver
-from gossipchat.node.file_service import FileService
-from gossipchat.node.person_view import PersonView
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.status import ClockWarnings
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.monitoring.status import ClockWarnings
+from gossipchat.node.runtime.driver import Driver
 from gossipchat.peer import FILE_EVENTS
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
@@ -48,7 +48,7 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.inline_chat import (
     InlineExecutor,
     InlineReactor,

@@ -25,9 +25,9 @@ from itertools import count
 from pathlib import Path
 from random import Random
 
-from gossipchat.chat.bodies import Invitation, Kick, MessageKind, Say
-from gossipchat.chat.conversation import Conversation, PrivateRoom, PublicRoom
-from gossipchat.chat.room_view import RoomState
+from gossipchat.chat.model.bodies import Invitation, Kick, MessageKind, Say
+from gossipchat.chat.model.conversation import Conversation, PrivateRoom, PublicRoom
+from gossipchat.chat.model.room_view import RoomState
 from gossipchat.effects import RequestRejected
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement

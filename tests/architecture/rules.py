@@ -54,10 +54,10 @@ SHARED_BY_SERVERS = (
 SCHEMA = "gossipchat.api.schema"
 
 SCHEMA_VALUES = (
-    "gossipchat.chat.bodies",
-    "gossipchat.chat.conversation",
-    "gossipchat.chat.replies",
-    "gossipchat.chat.spans",
+    "gossipchat.chat.model.bodies",
+    "gossipchat.chat.model.conversation",
+    "gossipchat.chat.model.replies",
+    "gossipchat.chat.model.spans",
     "gossipchat.identity.person",
     "gossipchat.team.admission_mode",
 )
@@ -100,17 +100,17 @@ RESTRICTED_IMPORTS = {
         "gossipchat.tap",
         "gossipchat.signals",
         # `gossipchat account` edits a file, so it works while the node is stopped.
-        "gossipchat.node.user_files.Accounts",
+        "gossipchat.node.people.preferences.Accounts",
     ),
 }
 """Components that may import only the listed names and ``platforms``, instead of every
 lower layer."""
 
 SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["peer"]}
-SANS_IO.add("simulator")
+SANS_IO.add("testbed")
 
 SANS_IO_DEPENDENCIES = {
-    *("gossipchat", "simulator"),
+    *("gossipchat", "testbed"),
     *("cryptography", "msgpack", "msgspec", "nacl", "re2"),
     *("linkify_it", "markdown_it"),
 }

@@ -12,7 +12,7 @@ from dataclasses import Field, fields
 from itertools import pairwise
 from typing import Any
 
-from gossipchat.node.settings import TABLES, table_config
+from gossipchat.node.config.settings import TABLES, table_config
 
 INTRODUCTION = """\
 # Settings

@@ -9,13 +9,13 @@ import pytest
 
 from gossipchat.api import schema
 from gossipchat.api.slash.table import COMMANDS
-from gossipchat.chat.entries import EntryKind
-from gossipchat.chat.shared_items import ItemKind
+from gossipchat.chat.core.shared_items import ItemKind
+from gossipchat.chat.model.entries import EntryKind
 from gossipchat.cli.group import ALIASES, gossipchat
 from gossipchat.errors import UsageError
 from gossipchat.files.messages import TransferMessage
 from gossipchat.frontends.irc.config import parse_irc_settings
-from gossipchat.node.settings import NodeSettings
+from gossipchat.node.config.settings import NodeSettings
 from gossipchat.store.database import SCHEMA
 from gossipchat.tap import Options
 from gossipchat.wire.datagrams import Datagram

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.node.settings import TABLES, table_config
+from gossipchat.node.config.settings import TABLES, table_config
 from tests.architecture.rules import ROOT
 from tests.architecture.settings_page import render_settings_page
 

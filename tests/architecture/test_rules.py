@@ -17,7 +17,7 @@ from tests.architecture.rules import (
 )
 
 PACKAGE = read_sources("gossipchat")
-SIMULATOR = read_sources("simulator")
+SIMULATOR = read_sources("testbed/simulator")
 
 
 def violations(rule: Callable[[Source], Iterable[str]], *sources: Source) -> list[str]:
@@ -73,7 +73,10 @@ def test_command_line_starts_without_importing_twisted() -> None:
     [
         ("wire/memberlist.py", "from gossipchat.membership import events"),
         ("wire/memberlist.py", "import gossipchat.node.api"),
-        ("membership/machine.py", "from gossipchat.chat.events import ChatMessage"),
+        (
+            "membership/machine.py",
+            "from gossipchat.chat.core.events import ChatMessage",
+        ),
         ("membership/machine.py", "from ..replication import events"),
         ("wire/go_codec.py", "def f():\n    from gossipchat import peer"),
         ("frontends/socket.py", "from gossipchat.node import driver"),
@@ -88,7 +91,7 @@ def test_command_line_starts_without_importing_twisted() -> None:
         ("cli/main.py", "from gossipchat.node import api"),
         ("tui/main.py", "from gossipchat.cli import main"),
         ("tap.py", "from gossipchat.cli import node"),
-        ("node/service.py", "from gossipchat.tap import Options"),
+        ("node/daemon/service.py", "from gossipchat.tap import Options"),
         ("unknown/module.py", "import json"),
         ("wire/memberlist.py", "from gossipchat import unknown"),
     ],
@@ -152,7 +155,7 @@ def test_import_cycle_is_detected_for_every_import_style(closing_import: str) ->
 )
 def test_io_is_rejected_only_in_sans_io_code(text: str, expected_count: int) -> None:
     core = module("membership/machine.py", text)
-    simulator = Source(path="simulator/network.py", text=text)
+    simulator = Source(path="testbed/simulator/network.py", text=text)
     store = module("store/reader.py", text)
 
     assert len(violations(io_violations, core)) == expected_count

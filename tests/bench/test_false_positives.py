@@ -11,7 +11,7 @@ from bench.harness.namespaces import namespaces_unavailable_reason
 from bench.harness.network_config import NetworkConfig
 from bench.harness.systems import GOSSIPCHAT
 from bench.real.false_positives import Tally, count_reports, measure
-from simulator.experiments import Alarms
+from testbed.simulator.experiments import Alarms
 
 
 def loss_run(percent: int, false_positives: int) -> tuple[Job, Alarms]:

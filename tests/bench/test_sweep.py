@@ -16,7 +16,7 @@ SCRIPT = """
 import json
 from distributed import LocalCluster
 from bench.harness.sweep import sweep
-from simulator.experiments import GossipchatProtocol, measure_crash_detection
+from testbed.simulator.experiments import GossipchatProtocol, measure_crash_detection
 
 def simulate(seed):
     return measure_crash_detection(GossipchatProtocol(), 4, seed).last

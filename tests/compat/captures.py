@@ -7,20 +7,20 @@ from typing import Any, get_args, get_type_hints
 
 from msgspec import Struct, msgpack
 
-from gossipchat.chat import bodies
-from gossipchat.chat.attachments import FileRecord
-from gossipchat.chat.decoding import decode_payload
-from gossipchat.chat.encryption import Envelope, RoomKey, key_id_in
-from gossipchat.chat.entries import (
+from gossipchat.chat.core.decoding import decode_payload
+from gossipchat.chat.core.encryption import Envelope, RoomKey, key_id_in
+from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
+from gossipchat.chat.core.shared_items import ItemKind, SharedRoomKeys, decode_items
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.attachments import FileRecord
+from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     BroadcastPayload,
     EntryKind,
     Revocation,
 )
-from gossipchat.chat.known_room import RoomSnapshot
-from gossipchat.chat.presence_types import Profile
-from gossipchat.chat.room_roster import RoomChange, RoomStatement
-from gossipchat.chat.shared_items import ItemKind, SharedRoomKeys, decode_items
+from gossipchat.chat.model.presence_types import Profile
+from gossipchat.chat.private_rooms.known_room import RoomSnapshot
 from gossipchat.files.messages import TransferMessage, decode_message
 from gossipchat.identity.roster.statements import RosterStatement, Team
 from gossipchat.identity.statements import NameStatement

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 import gossipchat
-from gossipchat.node.team_files import read_team
+from gossipchat.node.datadir.team_files import read_team
 from gossipchat.wire import frames
 from tests.compat import scenario
 from tests.compat.captures import Capture, describe, missing_types, objects_in

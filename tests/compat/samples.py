@@ -6,7 +6,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.entries import BroadcastPayload, EntryKind, Revocation
+from gossipchat.chat.model.entries import BroadcastPayload, EntryKind, Revocation
 from gossipchat.files import messages as files
 from gossipchat.files.reference import FileRef
 from gossipchat.log.entry import Entry

@@ -18,7 +18,7 @@ _ADDITIONS = {
     "wire/frames.py": "encode_frame = later.extend_frames(encode_frame)",
     "wire/datagrams.py": "encode_datagram = later.extend_arrays(encode_datagram, 3)",
     "files/messages.py": "encode_message = later.extend_arrays(encode_message)",
-    "chat/encryption.py": "_padded = later.extend_plaintexts(_padded)",
+    "chat/core/encryption.py": "_padded = later.extend_plaintexts(_padded)",
     "log/feed.py": "Author.compose = later.extend_entries(Author.compose)",
 }
 """The statement that the later version has at the end of each of these modules."""

@@ -6,11 +6,11 @@ from typing import Any, cast
 
 from twisted.internet.task import deferLater
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.service import NodeService
+from gossipchat.node.daemon.service import NodeService
 from gossipchat.tap import Options, build_service
 from gossipchat.types import RoomName
 from tests.integration.support import (

@@ -6,13 +6,13 @@ from pathlib import Path
 from random import Random
 from unittest import SkipTest
 
-from gossipchat.chat.bodies import Invitation
+from gossipchat.chat.model.bodies import Invitation
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.reference import CHUNK_BYTES
 from gossipchat.identity.person import PersonKind
+from gossipchat.node.attachments.file_service import FileState, FileStatus
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.file_service import FileState, FileStatus
-from gossipchat.node.person_view import PersonView
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId
 from tests.attachments import read_file, send_file, stored_files
 from tests.integration.nodes import LOBBY, NodeTestCase, say, wait_until_all_alive

@@ -14,11 +14,11 @@ from twisted.internet.defer import CancelledError, Deferred, DeferredList
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.net.joins import send_invite_query
-from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.data_switch import is_switch_pending
-from gossipchat.node.join_relay import JoinRelay, RequestLimiter
-from gossipchat.node.service import NodeService
+from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.datadir.data_switch import is_switch_pending
+from gossipchat.node.people.accounts import SessionKind
+from gossipchat.node.team.join_relay import JoinRelay, RequestLimiter
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode
 from gossipchat.team.join_messages import (

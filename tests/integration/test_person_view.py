@@ -5,7 +5,7 @@ from inspect import getmembers, isawaitable, isfunction
 from pathlib import Path
 from typing import Any
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Archive,
     Invitation,
     Kick,
@@ -14,18 +14,18 @@ from gossipchat.chat.bodies import (
     Say,
     Topic,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     NotifyLevel,
     PrivateRoom,
     PublicRoom,
 )
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.conversations import ConversationState
-from gossipchat.node.person_view import PersonView
+from gossipchat.node.messaging.conversations import ConversationState
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.integration.nodes import NodeTestCase
 from tests.integration.support import wait_until

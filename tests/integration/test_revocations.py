@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.roster.edits import RosterEdit
-from gossipchat.node.accounts import SessionKind
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.data_dir import replace_file
-from gossipchat.node.revocations import SUSPENDED_WARNING
-from gossipchat.node.service import NodeService
+from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.datadir.data_dir import replace_file
+from gossipchat.node.people.accounts import SessionKind
+from gossipchat.node.people.revocations import SUSPENDED_WARNING
 from gossipchat.store.database import set_mark
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.retention import Retention

@@ -3,7 +3,7 @@
 from functools import partial
 
 from gossipchat.membership.events import Status
-from gossipchat.node.service import NodeService
+from gossipchat.node.daemon.service import NodeService
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from gossipchat.membership.events import MemberChanged, Status
-from simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 ALIVE = Status.ALIVE
 SUSPECT = Status.SUSPECT

@@ -10,7 +10,7 @@ from twisted.python import usage
 
 from gossipchat.client.connection import default_data_dir
 from gossipchat.errors import ConfigError, RefusedError
-from gossipchat.node.settings import TABLES, NodeSettings
+from gossipchat.node.config.settings import TABLES, NodeSettings
 from gossipchat.tap import HELP_SECTIONS, HELP_WIDTH, Options
 
 

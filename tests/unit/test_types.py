@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.chat.validation import validate_text
+from gossipchat.chat.model.validation import validate_text
 from gossipchat.errors import UsageError
 from gossipchat.identity.handles import suggest_handle, validate_handle
 from gossipchat.types import (

@@ -10,7 +10,7 @@ from gossipchat.api.caller import Caller, Handlers, refuse_ambiguous_room, resol
 from gossipchat.api.rendering import parse_topic, sent
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Archive,
     Invitation,
     Kick,
@@ -19,7 +19,7 @@ from gossipchat.chat.bodies import (
     RuleChange,
     Topic,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,

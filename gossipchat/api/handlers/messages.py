@@ -21,8 +21,15 @@ from gossipchat.api.streams import (
     call_all,
     no_items,
 )
-from gossipchat.chat.bodies import HISTORY_KINDS, Emote, Notice, Say, Topic, Written
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.model.bodies import (
+    HISTORY_KINDS,
+    Emote,
+    Notice,
+    Say,
+    Topic,
+    Written,
+)
+from gossipchat.chat.model.conversation import Conversation
 from gossipchat.errors import UsageError
 from gossipchat.node.api import (
     ChatMessage,

@@ -196,8 +196,8 @@ from gossipchat.api.schema.team import (
     TeamLeft,
     TeamRequest,
 )
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.team.admission_mode import AdmissionMode
 

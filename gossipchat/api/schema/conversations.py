@@ -13,8 +13,8 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.api.schema.messages import WriteRequest
-from gossipchat.chat.conversation import ConversationId, NotifyLevel
-from gossipchat.chat.spans import Spans
+from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
+from gossipchat.chat.model.spans import Spans
 from gossipchat.identity.person import PersonId
 
 

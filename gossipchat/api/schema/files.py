@@ -13,7 +13,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 
 UploadId = str
 """The secret that identifies an upload, and allows sending its content."""

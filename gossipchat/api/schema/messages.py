@@ -17,10 +17,10 @@ from gossipchat.api.schema.base import (
     StreamRequest,
 )
 from gossipchat.api.schema.files import AttachmentInfo
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.replies import ParentState
-from gossipchat.chat.spans import Spans
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.replies import ParentState
+from gossipchat.chat.model.spans import Spans
 from gossipchat.identity.person import PersonId
 
 MAX_PAGE_LENGTH = 1000

@@ -8,7 +8,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.identity.person import PersonId, PersonKind, Role
 
 

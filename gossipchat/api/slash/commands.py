@@ -12,8 +12,8 @@ from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
 from gossipchat.api.handlers import conversations, messages, people
 from gossipchat.api.schema import InputResult
 from gossipchat.api.slash import descriptions
-from gossipchat.chat.bodies import Emote, MessageKind, Say, Written
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.bodies import Emote, MessageKind, Say, Written
+from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
     MEMBERSHIP_NOTICE,
     DirectConversation,

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     NotifyLevel,

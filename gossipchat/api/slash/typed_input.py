@@ -19,7 +19,7 @@ from gossipchat.api.slash import lookalikes
 from gossipchat.api.slash.commands import CommandCall
 from gossipchat.api.slash.table import COMMANDS, COMMANDS_BY_NAME, SlashCommand
 from gossipchat.api.streams import ItemStream, Listing
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.model.bodies import Say
 from gossipchat.errors import (
     AmbiguousHandleError,
     RefusedError,

@@ -10,7 +10,7 @@ from pathlib import Path
 import click
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.export import ExportedConversation, as_html, as_json, read_history
 from gossipchat.cli.parameters import clean_text

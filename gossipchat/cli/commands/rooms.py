@@ -8,7 +8,7 @@ import sys
 import click
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
     MEMBERSHIP_NOTICE,
     PublicRoom,

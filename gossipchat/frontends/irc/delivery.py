@@ -8,7 +8,7 @@ after a partition, has an old timestamp but a new arrival number, so it is not s
 from collections.abc import Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Room,
 )
 from gossipchat.frontends.irc.client import IrcClient

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     PrivateRoom,
     PublicRoom,

@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals, Tail
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.frontends.irc.directory import UserDirectory

@@ -8,8 +8,8 @@ described at https://modern.ircdocs.horse/formatting.
 
 from collections.abc import Callable
 
-from gossipchat.chat import spans as tree
-from gossipchat.chat.spans import Span, Spans
+from gossipchat.chat.model import spans as tree
+from gossipchat.chat.model.spans import Span, Spans
 from gossipchat.identity.person import PersonId
 from gossipchat.node.api import ChatMessage, has_irc_codes
 

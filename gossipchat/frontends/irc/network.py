@@ -12,7 +12,7 @@ from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
-from gossipchat.chat.conversation import PrivateRoom
+from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.errors import StoreError
 from gossipchat.frontends.admission import LoginQueue
 from gossipchat.frontends.irc.config import IrcSettings

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
 from gossipchat.errors import GossipChatError

@@ -8,10 +8,10 @@ When a user sends PART, they only close their window, and they remain a member.
 
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Kick,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     PrivateRoom,
     describe_continuation,
 )

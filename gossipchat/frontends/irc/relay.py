@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Edit,
     Invitation,
     Kick,
@@ -24,7 +24,7 @@ from gossipchat.chat.bodies import (
     Topic,
     Written,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
     PublicRoom,

@@ -16,7 +16,7 @@ from functools import partial
 from itertools import islice
 from typing import NamedTuple
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Archive,
     Edit,
     Emote,
@@ -34,7 +34,7 @@ from gossipchat.chat.bodies import (
     Void,
     Written,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     DirectConversation,
     Room,
 )

@@ -10,7 +10,7 @@ from contextlib import closing
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import MessageQueue
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     Room,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec import Struct
 
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.identity.person import Person, PersonId, PersonKind
 from gossipchat.node.api import (
     AuthorKey,

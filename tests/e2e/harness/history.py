@@ -18,12 +18,12 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.decoding import build_message
-from gossipchat.chat.entries import EntryKind, MessagePayload
-from gossipchat.chat.events import Persist, Persisted, StoredBatch
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.core.decoding import build_message
+from gossipchat.chat.core.events import Persist, Persisted, StoredBatch
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import StoreError
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.statements import NameStatement

@@ -18,21 +18,23 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import asdict, replace
 
-from gossipchat.chat import bodies
-from gossipchat.chat.attachments import (
+from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
+from gossipchat.chat.core.room_roster import RoomStatement
+from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.attachments import (
     MAX_IMAGE_PIXELS,
     Attachment,
     FileRecord,
     Thumbnail,
 )
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     MAX_MODE_CHANGES,
     MessageKind,
     SendableBody,
 )
-from gossipchat.chat.encryption import Envelope, MessageCipher, RoomKey
-from gossipchat.chat.entries import (
+from gossipchat.chat.model.entries import (
     MAX_IDS_PER_REVOCATION,
     MAX_TEXT_BYTES,
     AuthorIntroduction,
@@ -41,10 +43,8 @@ from gossipchat.chat.entries import (
     MessagePayload,
     Revocation,
 )
-from gossipchat.chat.known_room import RoomSnapshot
-from gossipchat.chat.presence_types import Profile, SessionState
-from gossipchat.chat.room_roster import RoomStatement
-from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY, write_room_keys
+from gossipchat.chat.model.presence_types import Profile, SessionState
+from gossipchat.chat.private_rooms.known_room import RoomSnapshot
 from gossipchat.files.reference import MAX_FILE_BYTES
 from gossipchat.identity.encryption_keys import Readers
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind, person_id

@@ -8,8 +8,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.identity.roster.statements import Team
 from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.net.connections import team_key
-from gossipchat.node.data_dir import read_identity
-from gossipchat.node.team_files import read_team
+from gossipchat.node.datadir.data_dir import read_identity
+from gossipchat.node.datadir.team_files import read_team
 from gossipchat.team.keys import ClusterKey
 from gossipchat.types import NodeName
 from gossipchat.wire import frames

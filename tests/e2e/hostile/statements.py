@@ -16,7 +16,7 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.net.connections import team_key
 from gossipchat.types import NodeName
 from gossipchat.wire import frames
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.e2e.harness import NodeProcess
 from tests.e2e.hostile.link import RawLink
 from tests.teams import TeamBuilder

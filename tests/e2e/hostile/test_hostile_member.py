@@ -17,9 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.model.entries import EntryKind
 from gossipchat.log.batch import Batch
-from gossipchat.node.data_dir import read_encryption_key
+from gossipchat.node.datadir.data_dir import read_encryption_key
 from gossipchat.types import EntryId, Reference
 from gossipchat.wire.keyring import format_key
 from tests.e2e.faults.attackers import in_background

@@ -37,7 +37,7 @@ class PlantedBug(NamedTuple):
 PLANTED_BUGS = {
     "acknowledges_before_persisting": PlantedBug(
         SourceEdit(
-            "chat/outgoing.py",
+            "chat/delivery/outgoing.py",
             "        return _stored_batch(batch, ready), rejections",
             "        if all(_written_in(entry) for entry in ready):\n"
             "            rejections += self.handle_write_done(batch)\n"
@@ -48,7 +48,7 @@ PLANTED_BUGS = {
     ),
     "loses_some_received_batches": PlantedBug(
         SourceEdit(
-            "chat/incoming.py",
+            "chat/delivery/incoming.py",
             "messages=tuple(self.messages),",
             "messages=tuple(self.messages) if self.next_seq % 16 else (),",
         ),
@@ -82,7 +82,7 @@ PLANTED_BUGS = {
     ),
     "sends_private_rooms_unencrypted": PlantedBug(
         SourceEdit(
-            "chat/encryption.py",
+            "chat/core/encryption.py",
             "        self._cipher = ChaCha20Poly1305(key)\n",
             "        from types import SimpleNamespace\n"
             "        copy = lambda nonce, data, associated_data: data\n"
@@ -100,7 +100,7 @@ PLANTED_BUGS = {
     ),
     "lies_in_receipts": PlantedBug(
         SourceEdit(
-            "chat/receipts.py",
+            "chat/delivery/receipts.py",
             "have = filter(tally.has.get, counted)",
             "have = counted",
         ),

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 
 from gossipchat.api import schema
-from gossipchat.chat.bodies import MessageKind
+from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.client.connection import Client
 from gossipchat.errors import GossipChatError
 from tests.e2e.soak.history import MARKER_PATTERN, Snapshot

@@ -12,8 +12,8 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.client.connection import Client, connect
 from gossipchat.client.files import download_file, upload_file
 from gossipchat.errors import GossipChatError, NodeStoppedError, UsageError

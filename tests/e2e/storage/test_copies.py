@@ -14,7 +14,7 @@ from contextlib import closing
 import pytest
 
 from gossipchat.log.feed import Author, FeedEnd
-from gossipchat.node.data_dir import read_identity
+from gossipchat.node.datadir.data_dir import read_identity
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.types import EntryId
 from tests.e2e.chat.test_private_rooms import ROOM, create_room, start_people

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.node.auto_listen import ADVERTISE_FILE
-from gossipchat.node.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
+from gossipchat.node.datadir.auto_listen import ADVERTISE_FILE
+from gossipchat.node.datadir.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.irc import WITH_GUESTS, irc_port
 from tests.e2e.harness.terminal import PtyProcess

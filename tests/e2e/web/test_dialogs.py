@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from gossipchat.node.recovery_key import format_recovery_key, recovery_key_path
+from gossipchat.node.datadir.recovery_key import format_recovery_key, recovery_key_path
 from tests.e2e.harness import Lab
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from tests.e2e.harness.controls import click, close_dialogs, control

@@ -6,7 +6,7 @@ import pytest
 from selenium.webdriver.common.keys import Keys
 
 from gossipchat.identity.roster.statements import TeamRank
-from gossipchat.node.recovery_key import format_recovery_key
+from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.wire.memberlist import OUR_VSN
 from tests.e2e.harness import Lab, NodeProcess
 from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers

@@ -16,19 +16,19 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.presence_types import SessionsChanged, SessionState
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
 from gossipchat.log.batch import sign_batch, verify_batch
 from gossipchat.log.entry import Entry
 from gossipchat.peer import Peer
 from gossipchat.types import RoomName
-from simulator.cluster import SimulatedCluster
-from simulator.disk import SimulatedDisk
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.disk import SimulatedDisk
 from tests.simulation.builders import start_cluster
 
 CLUSTER_SIZE = 8
 
-PROFILED_PACKAGES = ("gossipchat.", "simulator.")
+PROFILED_PACKAGES = ("gossipchat.", "testbed.simulator.")
 
 OPERATIONS: dict[CodeType, str] = {
     verify_batch.__code__: "verifications",

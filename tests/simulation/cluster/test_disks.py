@@ -1,6 +1,6 @@
 """Test clusters with full, failing, slow or corrupt disks, power loss and retention."""
 
-from simulator.disk import SimulatedDisk, WriteBackDisk
+from testbed.simulator.disk import SimulatedDisk, WriteBackDisk
 from tests.simulation.builders import (
     delivered_texts,
     no_duplicate_deliveries,

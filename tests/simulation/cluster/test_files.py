@@ -19,9 +19,9 @@ from gossipchat.files.reference import MAX_BLOCK_BYTES, FileRef
 from gossipchat.peer import Event
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.wire.frames import SegmentAck, TransferSegment
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.network import Bottleneck, NetworkConditions
-from simulator.teams import SimulatedTeam
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.network import Bottleneck, NetworkConditions
+from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import (
     count_suspicions,
     seeds,

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat.bodies import Reaction, Say
+from gossipchat.chat.model.bodies import Reaction, Say
 from gossipchat.replication.events import ForkSeen, FrameReceived
 from gossipchat.types import Reference
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.scenarios import LOSSY_NETWORK
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.scenarios import LOSSY_NETWORK
 from tests.simulation.builders import (
     delivered_texts,
     no_duplicate_deliveries,

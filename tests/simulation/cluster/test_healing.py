@@ -12,8 +12,8 @@ from itertools import combinations
 import pytest
 
 from gossipchat.membership.events import DeclaredDead
-from simulator.cluster import SimulatedCluster
-from simulator.experiments import (
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.experiments import (
     GossipchatProtocol,
     choose_sides,
     measure_partition_recovery,

@@ -12,8 +12,8 @@ import pytest
 
 from gossipchat.membership.events import SyncRequest
 from gossipchat.wire import frames
-from simulator.cluster import SimulatedCluster
-from simulator.teams import SimulatedTeam
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import (
     DEAD,
     delivered_texts,

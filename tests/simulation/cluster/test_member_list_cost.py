@@ -18,7 +18,7 @@ from gossipchat.membership.identity import IDENTITY_TAG, identity_tag
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, Message, Ping, Suspect
 from gossipchat.wire.serf import encode_tags
-from simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 
 SMALL_SIZE = 70
 LARGE_SIZE = 700

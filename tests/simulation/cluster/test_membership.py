@@ -7,8 +7,8 @@ from gossipchat.effects import WarningRaised
 from gossipchat.membership.events import PacketReceived, StreamResponseReceived
 from gossipchat.membership.push_pull import Purpose, PushPullStream
 from gossipchat.wire.memberlist import Dead, PushPull, State
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.experiments import LAB_NETWORK
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.experiments import LAB_NETWORK
 from tests.simulation.builders import (
     ALIVE,
     DEAD,

@@ -7,14 +7,14 @@ from operator import attrgetter
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat import events as chat
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.core import events as chat
+from gossipchat.chat.model.bodies import Say
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.types import EntryId, Reference
-from simulator.cluster import EPOCH_MS, SimulatedNode
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import EPOCH_MS, SimulatedNode
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
     all_delivered,

@@ -2,7 +2,7 @@
 
 import pytest
 
-from simulator.cluster import SimulatedCluster
+from testbed.simulator.cluster import SimulatedCluster
 from tests.simulation.builders import DEAD, SUSPECT, members_reported_as, seeds
 
 VICTIM = "n1"

@@ -4,13 +4,13 @@ from functools import partial
 
 import pytest
 
-from gossipchat.chat.events import ReceiptChanged
+from gossipchat.chat.core.events import ReceiptChanged
 from gossipchat.effects import LinkLost
 from gossipchat.membership import events
 from gossipchat.routing.events import ReachabilityChanged
 from gossipchat.types import Address
-from simulator.cluster import SimulatedCluster
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
     SUSPECT,

@@ -10,8 +10,8 @@ from gossipchat.replication.machine import INVALID_BATCH_REASON
 from gossipchat.routing.events import Reachable
 from gossipchat.types import EntryId
 from gossipchat.wire.frames import Batches, FeedRanges, Frame, Have, Lack
-from simulator.cluster import SimulatedCluster
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
     delivered_texts,
     duplicate_ratio,

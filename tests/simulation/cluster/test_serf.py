@@ -15,8 +15,8 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.serf.serf import estimate_rtt
 from gossipchat.types import Address
 from gossipchat.wire.keyring import format_key
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
     nodes_notified_of,

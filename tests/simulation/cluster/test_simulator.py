@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import DirectConversation
-from simulator.cluster import SimulatedCluster
-from simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
-from simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import DirectConversation
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.experiments import LAB_NETWORK, GossipchatProtocol, Harness
+from testbed.simulator.trace import ACTION, DELIVERY, FRAME, PACKET, Trace
 from tests.simulation.builders import DEAD
 
 ROOT = Path(__file__).parents[3]

@@ -4,8 +4,8 @@ from collections.abc import Callable
 
 import pytest
 
-from simulator.cluster import SimulatedCluster
-from simulator.network import NetworkConditions
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import (
     DEAD,
     all_delivered,

@@ -4,8 +4,8 @@ import pytest
 
 from gossipchat.membership.events import ForgetMemberRequest, MemberChanged, Status
 from gossipchat.replication.events import Dial
-from simulator.cluster import SimulatedCluster
-from simulator.teams import SimulatedTeam
+from testbed.simulator.cluster import SimulatedCluster
+from testbed.simulator.teams import SimulatedTeam
 
 
 def settled_team(size: int, seed: int = 1) -> SimulatedTeam:

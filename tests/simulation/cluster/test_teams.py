@@ -5,14 +5,14 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.events import Persist
+from gossipchat.chat.core.events import Persist
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.membership.events import MemberChanged, Status
 from gossipchat.replication.events import SendFrames
 from gossipchat.team.keys import OLD_KEY_LIFETIME, SECRET_BYTES, ClusterKey
 from gossipchat.wire.frames import SignedKey
-from simulator.cluster import SimulatedCluster, SimulatedNode
-from simulator.teams import SimulatedTeam
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.teams import SimulatedTeam
 from tests.simulation.builders import (
     DEAD,
     SUSPECT,

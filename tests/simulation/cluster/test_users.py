@@ -5,13 +5,17 @@ from hashlib import sha256
 
 import pytest
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import DirectConversation
-from gossipchat.chat.names import CHECK_INTERVAL
-from gossipchat.chat.presence_types import PeopleEdited, SessionsChanged, SessionState
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.presence_types import (
+    PeopleEdited,
+    SessionsChanged,
+    SessionState,
+)
+from gossipchat.chat.presence.names import CHECK_INTERVAL
 from gossipchat.identity.people import People
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
-from simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import seeds
 
 

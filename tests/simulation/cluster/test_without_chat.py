@@ -7,7 +7,7 @@ import pytest
 from gossipchat.membership.identity import GUEST_KIND, KIND_TAG, MEMBER_KIND
 from gossipchat.replication.events import SendFrames
 from gossipchat.wire.frames import MembershipFrame
-from simulator.cluster import SimulatedCluster, SimulatedNode
+from testbed.simulator.cluster import SimulatedCluster, SimulatedNode
 from tests.simulation.builders import DEAD, members_reported_as
 
 

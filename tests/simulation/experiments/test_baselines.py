@@ -5,8 +5,12 @@ from statistics import mean, median
 
 import pytest
 
-from simulator.baselines import MemberlistProtocol, SwimProtocol, lifeguard_variants
-from simulator.experiments import (
+from testbed.simulator.baselines import (
+    MemberlistProtocol,
+    SwimProtocol,
+    lifeguard_variants,
+)
+from testbed.simulator.experiments import (
     LAB_NETWORK,
     Harness,
     measure_crash_detection,
@@ -15,7 +19,7 @@ from simulator.experiments import (
     measure_partition_recovery,
     measure_pauses,
 )
-from simulator.network import NetworkConditions
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import DEAD, SUSPECT, seeds
 
 LOSSLESS = NetworkConditions.uniform(latency=0.002, spread=0.001)

@@ -2,8 +2,8 @@
 
 import pytest
 
-from simulator.experiments import GossipchatProtocol, Harness, measure_firewall
-from simulator.network import NetworkConditions
+from testbed.simulator.experiments import GossipchatProtocol, Harness, measure_firewall
+from testbed.simulator.network import NetworkConditions
 from tests.simulation.builders import ALIVE, DEAD, seeds
 
 DETECTION_DEADLINE = 5.0

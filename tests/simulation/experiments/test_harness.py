@@ -2,11 +2,16 @@
 
 import pytest
 
-from simulator.experiments import PARTITION_SHAPES, Alarms, GossipchatProtocol, Harness
-from simulator.host import Host, Process, Reply
-from simulator.network import Network, NetworkConditions
-from simulator.scheduler import Scheduler
-from simulator.streams import StreamError, send_request
+from testbed.simulator.experiments import (
+    PARTITION_SHAPES,
+    Alarms,
+    GossipchatProtocol,
+    Harness,
+)
+from testbed.simulator.host import Host, Process, Reply
+from testbed.simulator.network import Network, NetworkConditions
+from testbed.simulator.scheduler import Scheduler
+from testbed.simulator.streams import StreamError, send_request
 from tests.simulation.builders import DEAD
 
 

@@ -14,10 +14,10 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.chat import events as chat
-from gossipchat.chat.bodies import text_of
-from gossipchat.chat.incoming import messages_of
+from gossipchat.chat.core import events as chat
+from gossipchat.chat.delivery.incoming import messages_of
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.bodies import text_of
 from gossipchat.effects import (
     BatchesArrived,
     BatchesNotPersisted,
@@ -51,10 +51,10 @@ from gossipchat.wire.frames import (
     Routed,
 )
 from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decode
-from simulator.cluster import Components
-from simulator.links import SimulatedLinks
-from simulator.nat_scenarios import RELAY_SCRIPT
-from simulator.scenarios import (
+from testbed.simulator.cluster import Components
+from testbed.simulator.links import SimulatedLinks
+from testbed.simulator.nat_scenarios import RELAY_SCRIPT
+from testbed.simulator.scenarios import (
     CLOCK_SCRIPT,
     PAUSE_SCRIPT,
     Action,

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 import pytest
 
 from gossipchat.membership.config import MembershipConfig
-from simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
-from simulator.nat_scenarios import NAT_SCRIPT, NatScenario
-from simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
-from simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
+from testbed.simulator.invariants import DETECTION_DEADLINE, Guarantee, InvariantChecker
+from testbed.simulator.nat_scenarios import NAT_SCRIPT, NatScenario
+from testbed.simulator.scenarios import THIRD_SCRIPT, Action, FaultScenario
+from testbed.simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import start_cluster
 from tests.simulation.scenarios.mutants import (
     MUTANTS,

@@ -8,9 +8,9 @@ to try new ones. See docs/explanation/simulator.md.
 
 import pytest
 
-from simulator.file_scenarios import FileScenario
-from simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
-from simulator.scenarios import (
+from testbed.simulator.file_scenarios import FileScenario
+from testbed.simulator.nat_scenarios import NAT_SCRIPT, RELAY_SCRIPT, NatScenario
+from testbed.simulator.scenarios import (
     FIRST_SCRIPT,
     FOURTH_SCRIPT,
     PAUSE_SCRIPT,
@@ -21,7 +21,7 @@ from simulator.scenarios import (
     FaultScenario,
     RestoreScenario,
 )
-from simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
+from testbed.simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
 from tests.simulation.builders import seeds
 
 # These seeds once exposed a bug. A seed only reproduces its scenario with the script

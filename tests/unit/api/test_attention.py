@@ -1,6 +1,6 @@
 """Tests for typing indicators, the list of mentions and notification levels."""
 
-from gossipchat.chat.typing_hints import MAX_RECIPIENTS
+from gossipchat.chat.delivery.typing_hints import MAX_RECIPIENTS
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items
 

@@ -7,7 +7,7 @@ import pytest
 from gossipchat.api.uploads import WRITE_BYTES
 from gossipchat.client.files import safe_file_name
 from gossipchat.identity.person import PersonKind
-from gossipchat.node.uploads import IDLE_TIMEOUT
+from gossipchat.node.attachments.uploads import IDLE_TIMEOUT
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient
 

@@ -10,9 +10,9 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api.connection import MAX_STREAMS
 from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, MessageTotals, Tail
-from gossipchat.chat.bodies import Edit, Say
-from gossipchat.chat.conversation import Conversation, PublicRoom
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.bodies import Edit, Say
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import StoreError
 from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Status

@@ -20,7 +20,7 @@ from gossipchat.api import schema
 from gossipchat.api.dispatch import HANDLERS
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash.table import COMMANDS_BY_NAME
-from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.identity.person import PersonId, PersonKind
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items

@@ -12,7 +12,7 @@ from gossipchat.api.streams import (
     MessageQueue,
     MessageTotals,
 )
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.model.bodies import Say
 from tests.unit.api.builders import (
     STEPS_PER_TURN,
     InMemoryClient,

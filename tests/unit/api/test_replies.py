@@ -5,8 +5,8 @@ import json
 import pytest
 
 from gossipchat.api.protocol import JsonObject
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.events import SendRequest
+from gossipchat.chat.core.events import SendRequest
+from gossipchat.chat.model.bodies import Say
 from gossipchat.identity.person import PersonKind
 from gossipchat.types import EntryId, Reference
 from tests.fakes import FakeNode

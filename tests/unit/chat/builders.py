@@ -8,14 +8,14 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.msgpack import encode
 
-from gossipchat.chat import events
-from gossipchat.chat.bodies import Say, SendableBody
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import Conversation, PublicRoom
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.chat.events import Effect, Event, Persist, SendRequest
+from gossipchat.chat.core import events
+from gossipchat.chat.core.events import Effect, Event, Persist, SendRequest
 from gossipchat.chat.machine import Chat
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.bodies import Say, SendableBody
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import (
     BatchesArrived,
     Moment,
@@ -31,7 +31,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author, Feed, Segment
 from gossipchat.types import Address, AuthorKey, EntryId, FeedId, NodeName, RoomName
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 
 ANN = Ed25519PrivateKey.from_private_bytes(b"a" * 32)
 BOB = Ed25519PrivateKey.from_private_bytes(b"b" * 32)

@@ -5,7 +5,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from gossipchat.chat.attachments import (
+from gossipchat.chat.core.decoding import decode_payload
+from gossipchat.chat.model.attachments import (
     MAX_FILE_NAME_BYTES,
     MAX_IMAGE_PIXELS,
     MAX_THUMBNAIL_BYTES,
@@ -13,9 +14,8 @@ from gossipchat.chat.attachments import (
     Attachment,
     clean_file_name,
 )
-from gossipchat.chat.bodies import attachment_of
-from gossipchat.chat.decoding import decode_payload
-from gossipchat.chat.validation import clean_body
+from gossipchat.chat.model.bodies import attachment_of
+from gossipchat.chat.model.validation import clean_body
 from gossipchat.files.reference import MAX_FILE_BYTES
 
 FILE = {"size": 1, "digest": bytes(32), "key": b"k" * 32}

@@ -9,7 +9,8 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core.encryption import DIRECT_CONTEXT, NodeCipher
+from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     Archive,
     Emote,
@@ -21,9 +22,8 @@ from gossipchat.chat.bodies import (
     SendableBody,
     Topic,
 )
-from gossipchat.chat.conversation import DirectConversation
-from gossipchat.chat.encryption import DIRECT_CONTEXT, NodeCipher
-from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind, MessagePayload
 from gossipchat.effects import RequestRejected
 from gossipchat.errors import RefusedError
 from gossipchat.identity.encryption_keys import seal
@@ -31,7 +31,7 @@ from gossipchat.identity.person import AccountId, PersonKind
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference
-from simulator.encryption import seal_with
+from testbed.simulator.encryption import seal_with
 from tests.ciphers import cipher_of, published_key_of, readers
 from tests.unit.chat.builders import (
     ANN,

@@ -7,9 +7,9 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
+from gossipchat.chat.core import events
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind
 from gossipchat.effects import BatchesPersisted
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.feed import Author

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import json
 
-from gossipchat.chat.markup import find_mentions, may_have_markup, parse_markup
-from gossipchat.chat.markup.links import is_safe_url
-from gossipchat.chat.spans import (
+from gossipchat.chat.model.markup import find_mentions, may_have_markup, parse_markup
+from gossipchat.chat.model.markup.links import is_safe_url
+from gossipchat.chat.model.spans import (
     Bold,
     Code,
     CodeBlock,

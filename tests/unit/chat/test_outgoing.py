@@ -8,9 +8,13 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events
-from gossipchat.chat.authority import is_action
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core import events
+from gossipchat.chat.core.events import Persist
+from gossipchat.chat.core.token_bucket import MAX_SLOWDOWN, TokenBucket
+from gossipchat.chat.delivery.incoming import messages_of
+from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
+from gossipchat.chat.model.authority import is_action
+from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
     Hide,
@@ -25,14 +29,10 @@ from gossipchat.chat.bodies import (
     Topic,
     text_of,
 )
-from gossipchat.chat.conversation import DirectConversation, PublicRoom
-from gossipchat.chat.entries import MAX_TEXT_BYTES, EntryKind
-from gossipchat.chat.events import Persist
-from gossipchat.chat.incoming import messages_of
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
-from gossipchat.chat.spans import Bold, Mention, Text
-from gossipchat.chat.token_bucket import MAX_SLOWDOWN, TokenBucket
+from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, EntryKind
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Bold, Mention, Text
 from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.identity.person import AccountId, PersonKind
 from gossipchat.types import EntryId, Reference, RoomName

@@ -11,19 +11,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind
-from gossipchat.chat.events import Effect, StoredChat
-from gossipchat.chat.presence import PresenceTable
-from gossipchat.chat.presence_types import (
+from gossipchat.chat.core.events import Effect, StoredChat
+from gossipchat.chat.core.state import ChatState, ChatTimer
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.model.presence_types import (
     Kicked,
     Presence,
     Profile,
     SessionsChanged,
     SessionState,
 )
-from gossipchat.chat.state import ChatState, ChatTimer
+from gossipchat.chat.presence.tracker import PresenceTable
 from gossipchat.effects import MemberIdentified, Notify, Publish, StartTimer
 from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.identity.person import AccountId, PersonId, PersonKind

@@ -2,7 +2,12 @@
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.events import Effect, ReceiptChanged, ReceiptRequest, SendRequest
+from gossipchat.chat.core.events import (
+    Effect,
+    ReceiptChanged,
+    ReceiptRequest,
+    SendRequest,
+)
 from gossipchat.effects import MemberForgotten, MemberIdentified, RequestCompleted
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author

@@ -3,16 +3,16 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Reaction, Say
-from gossipchat.chat.markup import parse_markup
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.replies import (
+from gossipchat.chat.model.bodies import Reaction, Say
+from gossipchat.chat.model.markup import parse_markup
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.replies import (
     MAX_EXCERPT_CHARACTERS,
     ParentState,
     ReplyParent,
     excerpt_of,
 )
-from gossipchat.chat.spans import Text
+from gossipchat.chat.model.spans import Text
 from gossipchat.log.entry import MAX_WALL_MS
 from gossipchat.log.feed import Author
 from gossipchat.types import EntryId, Reference

@@ -1,8 +1,8 @@
 """Test how long chat lets the store hold replies whose parents are missing."""
 
-from gossipchat.chat import events
+from gossipchat.chat.core import events
+from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.chat.machine import REVEAL_RETRY_DELAY
-from gossipchat.chat.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.log.feed import Author
 from tests.unit.chat.builders import BOB, FakeChatNode, next_batch, of_type
 

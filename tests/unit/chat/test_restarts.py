@@ -1,6 +1,6 @@
 """Tests for the first entries of a node that continues its feed after a restart."""
 
-from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.model.entries import EntryKind
 from gossipchat.log.feed import Author, FeedEnd
 from tests.unit.chat.builders import ANN, WALL, FakeChatNode, next_batch, say
 

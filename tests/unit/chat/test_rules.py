@@ -8,7 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core.decoding import decode_payload
+from gossipchat.chat.model.bodies import (
     MAX_MODE_CHANGES,
     Archive,
     Invitation,
@@ -17,18 +18,17 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     RuleChange,
 )
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.decoding import decode_payload
-from gossipchat.chat.entries import MessagePayload
-from gossipchat.chat.masks import full_mask, matches
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.modes import (
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import MessagePayload
+from gossipchat.chat.model.masks import full_mask, matches
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.modes import (
     describe_rule_change,
     format_mode_changes,
     parse_mode_changes,
 )
-from gossipchat.chat.presence_types import Kicked, SessionsChanged, SessionState
-from gossipchat.chat.rules import (
+from gossipchat.chat.model.presence_types import Kicked, SessionsChanged, SessionState
+from gossipchat.chat.model.rules import (
     LIST_MODES,
     MAX_MASKS,
     MODES,

@@ -2,12 +2,17 @@
 
 import pytest
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import parse_room
-from gossipchat.chat.markup import parse_markup
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.search_query import SearchQuery, Term, mark_matches, parse_query
-from gossipchat.chat.spans import Match, Spans, plain_text, walk
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import parse_room
+from gossipchat.chat.model.markup import parse_markup
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import (
+    SearchQuery,
+    Term,
+    mark_matches,
+    parse_query,
+)
+from gossipchat.chat.model.spans import Match, Spans, plain_text, walk
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.types import AuthorKey, EntryId

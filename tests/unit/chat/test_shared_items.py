@@ -7,8 +7,8 @@ import pytest
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.encryption import NodeCipher
-from gossipchat.chat.shared_items import (
+from gossipchat.chat.core.encryption import NodeCipher
+from gossipchat.chat.core.shared_items import (
     HeldItem,
     ItemKind,
     SharedItem,

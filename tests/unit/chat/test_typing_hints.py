@@ -2,9 +2,9 @@
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from gossipchat.chat.conversation import DirectConversation
-from gossipchat.chat.events import LocalTyping, PersonTyping
-from gossipchat.chat.typing_hints import DOMAIN, MIN_HINT_INTERVAL
+from gossipchat.chat.core.events import LocalTyping, PersonTyping
+from gossipchat.chat.delivery.typing_hints import DOMAIN, MIN_HINT_INTERVAL
+from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.effects import Notify
 from gossipchat.identity.encryption_keys import seal
 from gossipchat.log.batch import SIGNATURE_BYTES

@@ -1,9 +1,9 @@
 """Build the API's results for tests of code that displays them."""
 
 from gossipchat.api import schema
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import ConversationId
-from gossipchat.chat.spans import Spans, Text
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.spans import Spans, Text
 from gossipchat.identity.person import PersonId
 
 

@@ -15,7 +15,7 @@ from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
-from gossipchat.chat.spans import Text
+from gossipchat.chat.model.spans import Text
 from gossipchat.client.connection import Client, command_for, connect, default_data_dir
 from gossipchat.errors import (
     NodeNotRunningError,

@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from gossipchat.api import schema
 from gossipchat.api.times import iso_time
-from gossipchat.chat.markup import parse_markup
-from gossipchat.chat.spans import Spans
+from gossipchat.chat.model.markup import parse_markup
+from gossipchat.chat.model.spans import Spans
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
 from gossipchat.client.formatting import (
     MAX_MESSAGE_CHARACTERS,

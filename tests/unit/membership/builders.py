@@ -30,7 +30,7 @@ from gossipchat.wire import memberlist
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, Vsn
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
-from simulator.baselines import as_memberlist
+from testbed.simulator.baselines import as_memberlist
 
 LAN_CONFIG = MembershipConfig()
 

@@ -15,20 +15,20 @@ from typing import Any, TypeVar, cast
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.chat.bodies import HISTORY_KINDS, Say
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import Conversation, DirectConversation
-from gossipchat.chat.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.effects import MemberIdentified, Publish, Started
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import REGISTERS, Author
-from gossipchat.node.conversations import ConversationState, RefreshScheduler
+from gossipchat.node.messaging.conversations import ConversationState, RefreshScheduler
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.fakes import FakeDriver, FakeNode
 from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
 from tests.teams import TeamBuilder

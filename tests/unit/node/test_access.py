@@ -6,20 +6,20 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Invitation,
     Kick,
     ModeChange,
     ModeChanges,
     Say,
 )
-from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.replies import ParentState
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.replies import ParentState
 from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.api import PersonView
-from gossipchat.node.people import RENAME_BURST, RENAME_INTERVAL
+from gossipchat.node.people.directory import RENAME_BURST, RENAME_INTERVAL
 from tests.fakes import FakeNode
 
 T = TypeVar("T")

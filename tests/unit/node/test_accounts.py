@@ -8,7 +8,7 @@ from twisted.logger import capturedLogs
 
 from gossipchat.errors import HandleTakenError, RefusedError, StoreError, UsageError
 from gossipchat.identity.person import PersonId, PersonKind
-from gossipchat.node.accounts import (
+from gossipchat.node.people.accounts import (
     CREDENTIALS_FILE,
     LINK_LIFETIME_MS,
     MAX_IDLE_MS,
@@ -18,7 +18,7 @@ from gossipchat.node.accounts import (
     Login,
     SessionKind,
 )
-from gossipchat.node.revocations import Revocations
+from gossipchat.node.people.revocations import Revocations
 from tests.fakes import FakeNode
 
 

@@ -8,7 +8,8 @@ import pytest
 
 from gossipchat.errors import AddressUnavailableError
 from gossipchat.net.addresses import canonical_ip
-from gossipchat.node.auto_listen import (
+from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings
+from gossipchat.node.datadir.auto_listen import (
     ADVERTISE_FILE,
     LISTEN_FILE,
     ListenPlan,
@@ -16,7 +17,6 @@ from gossipchat.node.auto_listen import (
     save_listen_address,
     track_advertise_option,
 )
-from gossipchat.node.settings import ALL_INTERFACES, NodeSettings
 from gossipchat.tap import build_settings
 from gossipchat.types import Address
 

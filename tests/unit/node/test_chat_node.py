@@ -9,27 +9,27 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.events import SendRequest
-from gossipchat.chat.presence_types import Kicked
+from gossipchat.chat.core.events import SendRequest
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.presence_types import Kicked
 from gossipchat.effects import BackfillRequest, Gap, MemberForgotten
 from gossipchat.identity.person import PersonId
 from gossipchat.membership.events import Member, MemberChanged, Status
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.conversations import MIN_REFRESH_INTERVAL
-from gossipchat.node.member import FEEDS_PER_TURN, Change
-from gossipchat.node.messages import (
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.messaging.conversations import MIN_REFRESH_INTERVAL
+from gossipchat.node.messaging.messages import (
     BACKFILL_STALL_TIMEOUT,
     BACKFILL_TIMEOUT,
     POLL_INTERVAL,
 )
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.status import (
+from gossipchat.node.monitoring.status import (
     STATUS_POLL_INTERVAL,
     STATUS_REFRESH_DELAY,
     NodeStatus,
 )
+from gossipchat.node.runtime.member import FEEDS_PER_TURN, Change
 from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome

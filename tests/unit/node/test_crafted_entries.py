@@ -5,7 +5,8 @@ from msgspec import msgpack
 from twisted.internet.defer import maybeDeferred
 
 from gossipchat.api.rendering import MessageRenderer
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core.events import Persist, StoredBatch
+from gossipchat.chat.model.bodies import (
     MAX_MENTIONS,
     MAX_MODE_CHANGES,
     Edit,
@@ -18,10 +19,9 @@ from gossipchat.chat.bodies import (
     Say,
     SendableBody,
 )
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import EntryKind, MessagePayload
-from gossipchat.chat.events import Persist, StoredBatch
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry

@@ -18,7 +18,7 @@ from gossipchat.membership.events import (
     PersistMember,
 )
 from gossipchat.membership.remembered import MAX_MEMBERS
-from gossipchat.node.data_dir import (
+from gossipchat.node.datadir.data_dir import (
     WRITE_DELAY,
     KeyringManager,
     MemberFile,

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.errors import StoreError
-from gossipchat.node.data_switch import (
+from gossipchat.node.datadir.data_switch import (
     finish_switch,
     is_switch_pending,
     pending_moves,

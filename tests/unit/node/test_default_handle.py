@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.node.default_handle import default_handle, personal_login
+from gossipchat.node.datadir.default_handle import default_handle, personal_login
 from gossipchat.types import AuthorKey
 
 KEY = AuthorKey(b"\x1a\x2b" * 16)

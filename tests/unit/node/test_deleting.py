@@ -6,8 +6,8 @@ import pytest
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.chat.bodies import ModeChange, ModeChanges, Redaction, Say
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.model.bodies import ModeChange, ModeChanges, Redaction, Say
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
 from gossipchat.log.entry import MAX_SEQ

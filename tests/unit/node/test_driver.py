@@ -6,8 +6,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.events import Persisted, Reveal, SendRequest
+from gossipchat.chat.core.events import Persisted, Reveal, SendRequest
+from gossipchat.chat.model.bodies import Say
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -21,7 +21,12 @@ from gossipchat.membership.events import (
     ReachabilityRequest,
     SendPacket,
 )
-from gossipchat.node.driver import SETTLE_TIMEOUT, STOPPING, Driver, use_monotonic_clock
+from gossipchat.node.runtime.driver import (
+    SETTLE_TIMEOUT,
+    STOPPING,
+    Driver,
+    use_monotonic_clock,
+)
 from gossipchat.replication.events import (
     Drained,
     FrameReceived,

@@ -6,12 +6,12 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.membership.events import QueryReceived
-from gossipchat.node.event_handlers import (
+from gossipchat.node.config.settings import EventHandler
+from gossipchat.node.daemon.event_handlers import (
     MAX_QUEUED_EVENTS,
     SLOW_HANDLER_THRESHOLD,
     EventHandlers,
 )
-from gossipchat.node.settings import EventHandler
 from gossipchat.types import NodeName
 
 

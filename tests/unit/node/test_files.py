@@ -12,22 +12,22 @@ from typing import Any
 import pytest
 from twisted.internet.defer import Deferred
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import EntryKind
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.spans import Text
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Text
 from gossipchat.effects import ValidEntriesChanged
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.files.events import FinishDownload, OpenDownload, WriteBlocks
 from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.identity.person import PersonKind
-from gossipchat.node.file_service import (
+from gossipchat.node.attachments.file_service import (
     MAX_UPLOADS_PER_PERSON,
     ORPHAN_GRACE,
     FileState,
 )
-from gossipchat.node.uploads import IDLE_TIMEOUT, Upload
+from gossipchat.node.attachments.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId, RoomName
 from tests.attachments import photo, read_file, send_file, stored_files

@@ -5,8 +5,8 @@ import io
 import pytest
 from PIL import Image, ImageSequence
 
-from gossipchat.chat.attachments import UNKNOWN_MEDIA_TYPE, Attachment
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.model.attachments import UNKNOWN_MEDIA_TYPE, Attachment
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.types import EntryId, RoomName
 from tests.attachments import (

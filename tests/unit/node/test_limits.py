@@ -3,16 +3,16 @@
 import pytest
 from msgspec import msgpack
 
-from gossipchat.chat.bodies import MAX_MENTIONS, Reaction, Say, SendableBody
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.bodies import MAX_MENTIONS, Reaction, Say, SendableBody
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.people import MAX_RECALLED_PEOPLE, MAX_REMOTE_PEOPLE
 from gossipchat.identity.person import OWNER, AccountId, PersonKind, person_id
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.node.conversations import MAX_UNOPENED
+from gossipchat.node.messaging.conversations import MAX_UNOPENED
 from gossipchat.store.people import read_people
 from gossipchat.store.reader import MAX_EMOJI
 from gossipchat.types import Reference, RoomName, batched

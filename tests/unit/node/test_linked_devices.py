@@ -10,14 +10,18 @@ from msgspec import msgpack
 from msgspec.structs import replace
 from twisted.trial.unittest import SynchronousTestCase
 
-from gossipchat.chat.bodies import Edit, Redaction, Say
-from gossipchat.chat.conversation import NotifyLevel, PublicRoom
-from gossipchat.chat.encryption import Envelope
-from gossipchat.chat.entries import EntryKind, MessagePayload
-from gossipchat.chat.events import SharePreferences
-from gossipchat.chat.handovers import PREFERENCE_BURST, PREFERENCE_INTERVAL, RETRY_DELAY
-from gossipchat.chat.presence_types import Presence
-from gossipchat.chat.shared_items import MAX_ITEMS_PER_ENTRY
+from gossipchat.chat.core.encryption import Envelope
+from gossipchat.chat.core.events import SharePreferences
+from gossipchat.chat.core.shared_items import MAX_ITEMS_PER_ENTRY
+from gossipchat.chat.devices.handovers import (
+    PREFERENCE_BURST,
+    PREFERENCE_INTERVAL,
+    RETRY_DELAY,
+)
+from gossipchat.chat.model.bodies import Edit, Redaction, Say
+from gossipchat.chat.model.conversation import NotifyLevel, PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonKind
 from gossipchat.log.batch import Batch

@@ -16,8 +16,12 @@ from gossipchat.membership.events import (
     PacketRejected,
     Status,
 )
-from gossipchat.node.log_events import MAX_LINE_BURST, MAX_SUBJECTS, EventLog
-from gossipchat.node.status import MAX_WARNINGS, UNDECODABLE_WARNING_TTL, ActiveWarnings
+from gossipchat.node.monitoring.log_events import MAX_LINE_BURST, MAX_SUBJECTS, EventLog
+from gossipchat.node.monitoring.status import (
+    MAX_WARNINGS,
+    UNDECODABLE_WARNING_TTL,
+    ActiveWarnings,
+)
 from gossipchat.types import Address, NodeName
 
 BOB = NodeName("bob")

@@ -2,7 +2,7 @@
 
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.edits import RosterEdit
-from gossipchat.node.roster_text import RosterText
+from gossipchat.node.team.roster_text import RosterText
 from tests.inline_team import InlineTeam
 from tests.teams import TeamBuilder
 

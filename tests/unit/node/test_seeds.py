@@ -9,7 +9,7 @@ from twisted.internet.task import Clock
 from twisted.logger import capturedLogs, formatEvent
 
 from gossipchat.errors import AddressUnavailableError
-from gossipchat.node.seeds import (
+from gossipchat.node.runtime.seeds import (
     ADDRESS_CHECK_INTERVAL,
     MAX_RETRY_DELAY,
     MAX_RETRY_DELAY_WHEN_ALONE,

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from gossipchat.node.settings import NodeSettings
+from gossipchat.node.config.settings import NodeSettings
 from gossipchat.tap import ConfigFileError, Options
 from gossipchat.wire.keyring import format_key
 

@@ -9,7 +9,7 @@ from gossipchat.effects import LinkLost, WarningCleared, WarningRaised
 from gossipchat.membership.events import PacketReceived, Status, StreamReceived
 from gossipchat.memory import MIB, LruCache, MemoryCap
 from gossipchat.net.connections import ClockOffsetMeasured
-from gossipchat.node.status import (
+from gossipchat.node.monitoring.status import (
     FIRST_CONTACT_TIMEOUT,
     MAX_SILENT_PERIODS,
     MAX_UNPROBED_PERIODS,

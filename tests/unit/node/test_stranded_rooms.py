@@ -2,9 +2,9 @@
 
 from typing import Any
 
-from gossipchat.chat.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
-from gossipchat.chat.events import CreateRoomRequest
-from gossipchat.node.removal_text import describe_stranded
+from gossipchat.chat.core.events import CreateRoomRequest
+from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
+from gossipchat.node.team.removal_text import describe_stranded
 from gossipchat.types import RoomName
 from tests.inline_team import InlineTeam, TeamNode
 from tests.teams import TeamBuilder

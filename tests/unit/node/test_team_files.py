@@ -7,9 +7,14 @@ import pytest
 from msgspec import msgpack
 
 from gossipchat.errors import RefusedError, StoreError
-from gossipchat.node.bootstrap import make_team
-from gossipchat.node.settings import NodeSettings
-from gossipchat.node.team_files import TeamFile, read_team, update_team, write_team
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.datadir.team_files import (
+    TeamFile,
+    read_team,
+    update_team,
+    write_team,
+)
+from gossipchat.node.runtime.bootstrap import make_team
 from gossipchat.team.stored import TeamRevision
 from tests.teams import TeamBuilder
 

@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from twisted.internet.task import Clock
 
-from gossipchat.chat.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
-from gossipchat.node.user_files import (
+from gossipchat.node.people.preferences import (
     MAX_BOOKMARKS,
     MAX_MUTED,
     SAVE_DELAY,

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from gossipchat.chat.bodies import Topic
-from gossipchat.chat.entries import EntryKind
+from gossipchat.chat.model.bodies import Topic
+from gossipchat.chat.model.entries import EntryKind
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.store.cutoffs import read_arrivals, rewind
 from tests.inline_team import InlineTeam, TeamNode, forge

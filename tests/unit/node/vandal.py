@@ -7,10 +7,10 @@ from random import Random
 
 from msgspec import msgpack
 
-from gossipchat.chat import bodies
-from gossipchat.chat.bodies import MessageKind, SendableBody
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import (
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.bodies import MessageKind, SendableBody
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     BroadcastPayload,
     EntryKind,

@@ -25,19 +25,19 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import bodies
-from gossipchat.chat import events as chat
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import (
+from gossipchat.chat.core import events as chat
+from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     EntryKind,
     MessagePayload,
     Revocation,
 )
-from gossipchat.chat.known_room import RoomSnapshot
-from gossipchat.chat.machine import Chat
-from gossipchat.chat.presence_types import Profile, SessionState
+from gossipchat.chat.model.presence_types import Profile, SessionState
+from gossipchat.chat.private_rooms.known_room import RoomSnapshot
 from gossipchat.effects import (
     HandlingFailed,
     Moment,
@@ -76,7 +76,7 @@ from gossipchat.types import (
 from gossipchat.wire import memberlist
 from gossipchat.wire.frames import Batches, FeedRanges, Have, decode_frame, encode_frame
 from gossipchat.wire.serf import encode_tags
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.ciphers import cipher_of, readers
 from tests.room_statements import create_room, entry_of, sign_under
 from tests.unit.membership.builders import ME, alive, local_node, private_key_of

@@ -13,12 +13,8 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat import bodies
-from gossipchat.chat.bodies import SendableBody
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.decoding import build_message
-from gossipchat.chat.entries import EntryKind, MessagePayload
-from gossipchat.chat.events import (
+from gossipchat.chat.core.decoding import build_message
+from gossipchat.chat.core.events import (
     JudgeActions,
     Persist,
     Persisted,
@@ -26,8 +22,12 @@ from gossipchat.chat.events import (
     Revealed,
     StoredBatch,
 )
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.search_query import parse_query
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.bodies import SendableBody
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import parse_query
 from gossipchat.identity.person import OWNER, AccountId, person_id
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry

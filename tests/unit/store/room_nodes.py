@@ -18,23 +18,24 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
 from gossipchat import effects
-from gossipchat.chat import bodies, events
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.conversation import PrivateRoom, Room
-from gossipchat.chat.entries import (
+from gossipchat.chat.core import events
+from gossipchat.chat.core.room_roster import RoomStatement
+from gossipchat.chat.delivery.outgoing import MAX_HOLD_AFTER_START
+from gossipchat.chat.devices.handovers import SEND_DELAY
+from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.conversation import PrivateRoom, Room
+from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     EntryDraft,
     MessagePayload,
 )
-from gossipchat.chat.handovers import SEND_DELAY
-from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.modes import parse_mode_changes
-from gossipchat.chat.outgoing import MAX_HOLD_AFTER_START
-from gossipchat.chat.presence_types import PeopleEdited
-from gossipchat.chat.room_access import RoomAccess
-from gossipchat.chat.room_roster import RoomStatement
-from gossipchat.chat.room_view import PrivateRoomView, RoomMember
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.modes import parse_mode_changes
+from gossipchat.chat.model.presence_types import PeopleEdited
+from gossipchat.chat.model.room_view import PrivateRoomView, RoomMember
+from gossipchat.chat.private_rooms.room_access import RoomAccess
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
 from gossipchat.identity.roster.events import RosterChanged
@@ -51,7 +52,7 @@ from gossipchat.store.database import SCHEMA
 from gossipchat.store.reader import Reader
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, Reference, RoomName
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.room_statements import entry_of, sign_under
 from tests.teams import TeamBuilder
 from tests.unit.store.builders import expire_at

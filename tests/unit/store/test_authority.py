@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import msgpack
 
-from gossipchat.chat import events
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core import events
+from gossipchat.chat.model.bodies import (
     AS_MEMBER,
     Action,
     Archive,
@@ -21,9 +21,9 @@ from gossipchat.chat.bodies import (
     SendableBody,
     Topic,
 )
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.entries import EntryKind, MessagePayload
-from gossipchat.chat.rules import RoomRules
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.rules import RoomRules
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank

@@ -10,7 +10,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from gossipchat.chat.events import OpenMessages
+from gossipchat.chat.core.events import OpenMessages
 from gossipchat.errors import StoreError
 from gossipchat.store.store import Store
 from tests.privileges import requires_other_users

@@ -7,7 +7,9 @@ from contextlib import suppress
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.core.deletions import DeletionHeaders
+from gossipchat.chat.core.events import SendRequest, StoredBatch
+from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
     MessageKind,
@@ -18,8 +20,6 @@ from gossipchat.chat.bodies import (
     Topic,
     Void,
 )
-from gossipchat.chat.deletions import DeletionHeaders
-from gossipchat.chat.events import SendRequest, StoredBatch
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.identity.person import PersonId

@@ -14,7 +14,7 @@ from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.config import FilesConfig
 from gossipchat.files.format import FileEncryptor
 from gossipchat.files.reference import CHUNK_BYTES, FileRef
-from gossipchat.node.status import file_warnings
+from gossipchat.node.monitoring.status import file_warnings
 from gossipchat.store.file_store import (
     MIN_CHARGE,
     DiskFile,

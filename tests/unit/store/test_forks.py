@@ -3,8 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.events import Reveal
+from gossipchat.chat.core.events import Reveal
+from gossipchat.chat.model.bodies import Say
 from gossipchat.effects import BatchesArrived, Rename
 from gossipchat.errors import UsageError
 from gossipchat.log.batch import Batch, sign_batch

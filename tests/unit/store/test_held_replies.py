@@ -4,8 +4,8 @@ from itertools import permutations
 
 import pytest
 
-from gossipchat.chat.bodies import Say
-from gossipchat.chat.events import Reveal, Revealed
+from gossipchat.chat.core.events import Reveal, Revealed
+from gossipchat.chat.model.bodies import Say
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author
 from gossipchat.store.tables import MAX_ENTRIES_PER_STEP

@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.chat.attachments import Attachment
-from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, Say
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.search_query import parse_query
+from gossipchat.chat.model.attachments import Attachment
+from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, Say
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.search_query import parse_query
 from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.store.database import get_mark

@@ -2,8 +2,8 @@
 
 import pytest
 
-from gossipchat.chat.conversation import PublicRoom
-from gossipchat.chat.events import RevokeRequest
+from gossipchat.chat.core.events import RevokeRequest
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.log.feed import is_permanent
 from gossipchat.store.accounting import read_usage

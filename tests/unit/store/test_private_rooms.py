@@ -16,21 +16,21 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat.bodies import MessageKind, ModeChange, Say
-from gossipchat.chat.conversation import PrivateRoom
-from gossipchat.chat.encryption import MAX_SEEN_CHANGES, RoomKey
-from gossipchat.chat.entries import EntryDraft, EntryKind, MessagePayload
-from gossipchat.chat.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
-from gossipchat.chat.room_keys import MAX_BACKFILLED_KEYS
-from gossipchat.chat.room_roster import (
+from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, RoomKey
+from gossipchat.chat.core.room_roster import (
     MAX_CHANGE_BYTES,
     MAX_MEMBERS,
     MAX_READERS,
     RATIFIED_PER_STATEMENT,
     RoomStatement,
 )
-from gossipchat.chat.room_view import RoomState
-from gossipchat.chat.search_query import Term
+from gossipchat.chat.model.bodies import MessageKind, ModeChange, Say
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
+from gossipchat.chat.model.room_view import RoomState
+from gossipchat.chat.model.search_query import Term
+from gossipchat.chat.private_rooms.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
+from gossipchat.chat.private_rooms.room_keys import MAX_BACKFILLED_KEYS
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank

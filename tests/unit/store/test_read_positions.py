@@ -8,7 +8,7 @@ from random import Random
 import pytest
 from msgspec import msgpack
 
-from gossipchat.chat.shared_items import MAX_VALUE_BYTES
+from gossipchat.chat.core.shared_items import MAX_VALUE_BYTES
 from gossipchat.effects import Rename
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS

@@ -8,12 +8,16 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat import bodies
-from gossipchat.chat.authority import is_action
-from gossipchat.chat.bodies import HISTORY_KINDS, MessageKind, SendableBody
-from gossipchat.chat.conversation import DirectConversation, PrivateRoom, PublicRoom
-from gossipchat.chat.message import ChatMessage
-from gossipchat.chat.search_query import parse_query
+from gossipchat.chat.model import bodies
+from gossipchat.chat.model.authority import is_action
+from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, SendableBody
+from gossipchat.chat.model.conversation import (
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import parse_query
 from gossipchat.effects import Gap
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.identity.person import AccountId, person_id

@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.chat import events
-from gossipchat.chat.bodies import MessageKind, Say
-from gossipchat.chat.conversation import PublicRoom, Room
-from gossipchat.chat.message import ChatMessage
+from gossipchat.chat.core import events
+from gossipchat.chat.model.bodies import MessageKind, Say
+from gossipchat.chat.model.conversation import PublicRoom, Room
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.types import Reference, RoomName
 from tests.unit.store.room_nodes import CONFIG, ROOM, Node, play, sync
 

@@ -9,13 +9,13 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat import effects
-from gossipchat.chat import events
-from gossipchat.chat.encryption import MAX_SEEN_CHANGES, Envelope, RoomKey
-from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.events import RoomRecord
-from gossipchat.chat.handovers import RETRY_DELAY
-from gossipchat.chat.known_room import MAX_SENDERS
-from gossipchat.chat.shared_items import MAX_ROOM_KEYS_PER_ENTRY
+from gossipchat.chat.core import events
+from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, Envelope, RoomKey
+from gossipchat.chat.core.events import RoomRecord
+from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY
+from gossipchat.chat.devices.handovers import RETRY_DELAY
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.private_rooms.known_room import MAX_SENDERS
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.statements import MAX_DEVICES, TeamRank
 from gossipchat.log.batch import Batch

@@ -18,10 +18,10 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.events import Persist, Reveal
+from gossipchat.chat.core.events import Persist, Reveal
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.types import Address, NodeName
-from simulator.disk import SimulatedDisk
+from testbed.simulator.disk import SimulatedDisk
 from tests.unit.store.builders import (
     ANN,
     ANN_ID,

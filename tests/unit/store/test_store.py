@@ -9,7 +9,7 @@ from threading import Event
 
 import pytest
 
-from gossipchat.chat.events import Persist, Persisted, Revealed
+from gossipchat.chat.core.events import Persist, Persisted, Revealed
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.log.feed import Segment

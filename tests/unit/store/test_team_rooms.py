@@ -5,10 +5,10 @@ from hashlib import sha256
 import pytest
 from msgspec import msgpack
 
-from gossipchat.chat.encryption import RoomKey
-from gossipchat.chat.entries import EntryDraft, EntryKind
-from gossipchat.chat.known_room import VOUCHED_BYTES, RoomSnapshot
-from gossipchat.chat.room_view import RoomState
+from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.model.room_view import RoomState
+from gossipchat.chat.private_rooms.known_room import VOUCHED_BYTES, RoomSnapshot
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.chains import TipsByDevice

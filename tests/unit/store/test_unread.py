@@ -5,8 +5,8 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from gossipchat.chat.bodies import Edit, Say, Written
-from gossipchat.chat.conversation import DirectConversation
+from gossipchat.chat.model.bodies import Edit, Say, Written
+from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
 from gossipchat.store.reader import Reader

@@ -13,7 +13,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     public_key_of,
 )
-from gossipchat.node.recovery_key import format_recovery_key, parse_recovery_key
+from gossipchat.node.datadir.recovery_key import format_recovery_key, parse_recovery_key
 from gossipchat.team.inviter import Inviter, IssuedInvite
 from gossipchat.team.join_code import CODE_PREFIX, JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (

@@ -17,7 +17,7 @@ from gossipchat.identity.roster.statements import (
     TeamRank,
     prove_first_device,
 )
-from gossipchat.node.status import team_warnings
+from gossipchat.node.monitoring.status import team_warnings
 from gossipchat.team.budgets import (
     DEFAULT_LIMITS,
     StatementClass,
@@ -34,7 +34,7 @@ from gossipchat.wire.frames import (
     RosterQuery,
     RosterStatements,
 )
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.team.network import Device, TeamNetwork

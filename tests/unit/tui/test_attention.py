@@ -5,7 +5,7 @@ import time
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import ConversationId
+from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.tui.typists import EXPIRY, REPEAT_INTERVAL, Typists
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items

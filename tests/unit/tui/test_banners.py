@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
-from gossipchat.node.status import StatusWarning
+from gossipchat.node.monitoring.status import StatusWarning
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
 from tests.teams import TeamBuilder

@@ -6,7 +6,7 @@ import pytest
 from urwid import ExitMainLoop
 
 from gossipchat.api import schema
-from gossipchat.chat.conversation import parse_room
+from gossipchat.chat.model.conversation import parse_room
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import Status
 from gossipchat.tui.drafts import MAX_HISTORY

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 
 from gossipchat.api.streams import MessageQueue
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     MessageKind,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
 )

@@ -13,14 +13,14 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     Emote,
     Notice,
     Say,
     TagsOnly,
     Written,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.errors import (

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Room,
 )
 from gossipchat.errors import UsageError

@@ -8,7 +8,7 @@ handlers translate a command into a request to the node, and a refusal into a nu
 from collections.abc import Iterator
 from itertools import zip_longest
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Invitation,
     Kick,
@@ -17,7 +17,7 @@ from gossipchat.chat.bodies import (
     ModeChanges,
     Topic,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
     MEMBERSHIP_NOTICE,
     PrivateRoom,

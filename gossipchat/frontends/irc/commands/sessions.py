@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,

@@ -2,11 +2,11 @@
 
 from collections.abc import Sequence
 
-from gossipchat.chat import conversation as conversations
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model import conversation as conversations
+from gossipchat.chat.model.bodies import (
     MessageKind,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
     PrivateRoom,

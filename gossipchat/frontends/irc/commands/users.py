@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     Room,
 )
 from gossipchat.errors import GossipChatError, UsageError

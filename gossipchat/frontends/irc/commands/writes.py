@@ -5,11 +5,11 @@ from typing import TypeVar
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.chat.bodies import (
+from gossipchat.chat.model.bodies import (
     RuleChange,
     Topic,
 )
-from gossipchat.chat.conversation import (
+from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )

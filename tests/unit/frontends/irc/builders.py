@@ -14,8 +14,8 @@ from twisted.internet.ssl import CertificateOptions
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from gossipchat.chat.bodies import MessageKind
-from gossipchat.chat.conversation import PublicRoom
+from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.frontends.admission import ConnectionSlots
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import COMMANDS, IrcConnection

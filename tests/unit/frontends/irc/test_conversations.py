@@ -1,6 +1,6 @@
 """Tests that IRC clients share rooms, read markers and mutes with other frontends."""
 
-from gossipchat.chat.bodies import Archive, Kick, Topic
+from gossipchat.chat.model.bodies import Archive, Kick, Topic
 from gossipchat.frontends.irc.rendering import format_time
 from gossipchat.node.api import ConversationState, PersonView
 from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts

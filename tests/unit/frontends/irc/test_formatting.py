@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.chat.bodies import Emote, Notice, Say
+from gossipchat.chat.model.bodies import Emote, Notice, Say
 from tests.unit.frontends.irc.builders import (
     LOBBY,
     FakeClient,

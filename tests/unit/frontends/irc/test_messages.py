@@ -1,6 +1,6 @@
 """Tests for the delivery of messages to clients, both live and by replay."""
 
-from gossipchat.chat.bodies import Say
+from gossipchat.chat.model.bodies import Say
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.irc.commands.capabilities import MAX_MULTILINE_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER

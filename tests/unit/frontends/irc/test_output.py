@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.api.streams import MAX_QUEUED_MESSAGES
-from gossipchat.chat.bodies import Edit, Emote, Kick, Say
+from gossipchat.chat.model.bodies import Edit, Emote, Kick, Say
 from gossipchat.frontends.irc.client import SKIP_NOTICE
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
 from gossipchat.frontends.irc.dispatcher import PING_AFTER

@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.chat.bodies import Invitation, Say
-from gossipchat.chat.conversation import PrivateRoom
+from gossipchat.chat.model.bodies import Invitation, Say
+from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.frontends.irc.presence import PARTITION_NOTICE_DELAY
 from gossipchat.frontends.irc.private_rooms import SYNC_DELAY
 from gossipchat.node.api import Status

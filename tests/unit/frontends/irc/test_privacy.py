@@ -4,8 +4,8 @@ from itertools import product
 
 import pytest
 
-from gossipchat.chat.bodies import Invitation, Say, Topic
-from gossipchat.chat.conversation import Conversation
+from gossipchat.chat.model.bodies import Invitation, Say, Topic
+from gossipchat.chat.model.conversation import Conversation
 from gossipchat.frontends.irc.commands.capabilities import CAPABILITIES
 from gossipchat.frontends.irc.connection import COMMANDS
 from gossipchat.node.api import EntryId

@@ -2,7 +2,7 @@
 
 import pytest
 
-from gossipchat.chat.bodies import Invitation, Say
+from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.errors import RateLimitError
 from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.identity.person import PersonKind

@@ -27,7 +27,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.log.chains import CutoffTip
 from gossipchat.types import AuthorKey
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 
 
 class FakeTeam:

@@ -29,7 +29,7 @@ from gossipchat.identity.roster.statements import (
     sign_consent,
 )
 from gossipchat.log.chains import CutoffTip
-from simulator.encryption import encryption_key_for
+from testbed.simulator.encryption import encryption_key_for
 from tests.teams import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.identity.roster.histories import PADDING

@@ -1,0 +1,158 @@
+"""
+Turn the payload of a log entry into a ``ChatMessage``.
+
+These functions use no state, so the store can call them from its own thread.
+"""
+
+from typing import Protocol
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core.deletions import is_allowed_in
+from gossipchat.chat.model.bodies import (
+    Action,
+    Amendment,
+    Body,
+    Edit,
+    MarkedUp,
+    Redaction,
+    Topic,
+    Void,
+    Written,
+    text_of,
+)
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
+from gossipchat.chat.model.markup import parse_markup
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Spans
+from gossipchat.chat.model.validation import clean_body, is_oversized
+from gossipchat.identity.person import AccountId, PersonId
+from gossipchat.log.entry import MAX_SEQ, Entry
+from gossipchat.types import AuthorKey, EntryId, Reference
+
+RoomOnlyBody = Topic | Action
+"""The bodies that have no meaning in a direct conversation."""
+
+_AUTHOR_KEY_BYTES = 32
+
+
+class Senders(Protocol):
+    """The thread-safe methods of ``People`` that say who uses a device."""
+
+    def sender_of(
+        self, device: AuthorKey, account: AccountId, person: PersonId | None
+    ) -> PersonId | None:
+        """Return the person on whose behalf a device wrote an entry."""
+
+    def is_someone_elses(self, device: AuthorKey, person: PersonId) -> bool:
+        """Return whether a device is known not to be one of a person's devices."""
+
+
+def decode_payload(packed: bytes) -> MessagePayload | None:
+    """Decode a message's payload, or return None if it is malformed."""
+    payload = try_decode(packed, MessagePayload)
+    if payload is None:
+        return None
+    body = payload.body
+    if len(packed) > MAX_TEXT_BYTES and len(text_of(body).encode()) > MAX_TEXT_BYTES:
+        return None
+    if isinstance(body, Written):
+        return payload  # The other checks are for other kinds of body.
+    if is_oversized(body):
+        return None
+    if isinstance(body, Amendment) and not _is_valid_reference(body.target):
+        return None
+    return payload
+
+
+def build_message(
+    id: EntryId,
+    entry: Entry,
+    payload: MessagePayload,
+    *,
+    conversation: Conversation,
+    sender: PersonId,
+    senders: Senders | None = None,
+) -> ChatMessage:
+    """
+    Build a message from a remote entry, cleaning and parsing its text.
+
+    Without ``senders``, the entry can edit or delete only messages that were signed
+    by the same device.
+    """
+    body: Body = clean_body(payload.body)
+    if isinstance(body, Written):
+        if body.reply_to is not None and not _can_precede(body.reply_to, entry):
+            # Show this as an ordinary message, because a reply cannot predate its
+            # parent.
+            body = replace(body, reply_to=None)
+    elif not is_allowed_in(entry, body) or _is_forged(id, body, sender, senders):
+        body = Void()
+    return ChatMessage(
+        id=id,
+        hlc=entry.hlc,
+        wall_ms=entry.wall_ms,
+        conversation=conversation,
+        sender=sender,
+        body=body,
+        formatting=formatting_of(body),
+        tags=payload.tags if payload.tags.isprintable() else "",
+        token=payload.token,
+    )
+
+
+def build_direct_message(
+    id: EntryId, entry: Entry, plaintext: bytes, senders: Senders
+) -> ChatMessage | None:
+    """Build a direct message from its decrypted body, or return None if invalid."""
+    payload = decode_payload(plaintext)
+    if payload is None or payload.to is None or isinstance(payload.body, RoomOnlyBody):
+        return None
+    # The sender is derived from the signature, so a node can write only to the
+    # conversations of the people who use that node.
+    sender = senders.sender_of(id.author, payload.account, payload.person)
+    if sender is None:
+        return None
+    direct = DirectConversation.between(sender, payload.to)
+    return build_message(
+        id, entry, payload, conversation=direct, sender=sender, senders=senders
+    )
+
+
+def formatting_of(body: Body) -> Spans | None:
+    """Parse the text of a body, or return None if it is plain or has no markup."""
+    if isinstance(body, MarkedUp):
+        return parse_markup(body.text, body.mentions)
+    return None
+
+
+def _is_forged(
+    id: EntryId, body: Body, sender: PersonId, senders: Senders | None
+) -> bool:
+    """
+    Return whether a body edits or deletes a message from someone else's device.
+
+    The store would not apply such a change, but IRC clients and scripts that follow new
+    messages cannot tell, and would remove or replace the message.
+    """
+    if not isinstance(body, Edit | Redaction) or body.target.id.author == id.author:
+        return False
+    return senders is None or senders.is_someone_elses(body.target.id.author, sender)
+
+
+def _can_precede(parent: Reference, reply: Entry) -> bool:
+    """Return whether a reply's parent reference is valid and predates the reply."""
+    is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
+    return is_earlier and _is_valid_reference(parent)
+
+
+def _is_valid_reference(reference: Reference) -> bool:
+    """Return whether an entry with this ID and timestamp could exist."""
+    id = reference.id
+    return (
+        len(id.author) == _AUTHOR_KEY_BYTES
+        and id.epoch >= 0
+        and 1 <= id.seq <= MAX_SEQ
+        and (reference.hlc is None or reference.hlc >= 0)
+    )

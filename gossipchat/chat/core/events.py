@@ -1,0 +1,788 @@
+"""
+The events that the chat state machine handles and the effects that it returns.
+
+All of them are frozen values. Those that chat shares with replication and membership
+are defined in ``gossipchat.effects``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from hashlib import sha256
+from typing import NamedTuple
+
+from msgspec import Struct, field, msgpack
+
+from gossipchat import effects
+from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
+from gossipchat.chat.core.room_roster import Standing
+from gossipchat.chat.core.shared_items import HeldItem, SharedItem, SharedRoomKeys
+from gossipchat.chat.model.bodies import Invitation, SendableBody
+from gossipchat.chat.model.conversation import Conversation, PrivateRoom
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
+from gossipchat.chat.model.room_view import PrivateRoomSummary
+from gossipchat.chat.model.rules import Rules
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.admins import Admins
+from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
+from gossipchat.log.batch import Batch
+from gossipchat.log.chains import ValidRanges
+from gossipchat.types import AuthorKey, EntryId, NodeName, RoomName
+from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
+
+NO_GRANT = b""
+"""The grant under which ``RoomSource`` files the statements that found a room, and the
+snapshots that this node can decrypt. Their publisher counts as their creator."""
+
+# --- Values that frontends show -------------------------------------------------------
+
+
+class Broadcast(Struct, frozen=True, kw_only=True):
+    """A payload that a program sent to every member with ``Cluster.broadcast``."""
+
+    id: EntryId
+    wall_ms: int
+    """The time of sending, according to the author's clock."""
+    topic: str
+    payload: bytes
+
+
+class PrivateRoomChanged(Struct, frozen=True):
+    """A notification that a private room's members or their states may have changed."""
+
+    room: RoomName
+
+
+class PreferencesChanged(Struct, frozen=True):
+    """A notification that the owner's shared preferences or devices have changed."""
+
+    names: tuple[bytes, ...] | None = None
+    """The preferences that have new values on disk, or None if the devices changed."""
+
+
+class MessagesHidden(Struct, frozen=True):
+    """A notification that a removal or a loss of authority has voided messages."""
+
+    messages: tuple[ChatMessage, ...]
+    """The messages, each with a ``Void`` body in place of its content."""
+
+
+class RulesReloaded(Struct, frozen=True):
+    """A notification that any room's rules may have changed without a new message."""
+
+
+class PersonTyping(Struct, frozen=True):
+    """A notification that a person is typing in a conversation."""
+
+    person: PersonId
+    conversation: Conversation
+
+
+class Receipt(Struct, frozen=True):
+    """The nodes that report having an entry on disk."""
+
+    have: tuple[NodeName, ...]
+    of: int
+    """The number of members whose receipts are tallied: the entry's author and at most
+    64 others."""
+    members: int
+    """Total number of members, excluding those that have left."""
+    room: RoomName | None = None
+    """If set, only the nodes in this private room are counted."""
+
+
+class ReceiptChanged(Struct, frozen=True):
+    """A notification that more nodes have our entry ``id``, the last of its batch."""
+
+    id: EntryId
+    receipt: Receipt
+
+
+# --- Values that the store persists ---------------------------------------------------
+
+
+class RoomRecord(NamedTuple):
+    """
+    A log entry with a private room's membership change, key or invitation data.
+
+    The record is stored separately, so it remains after retention deletes its batch.
+    """
+
+    id: EntryId
+    """The ID that the entry was signed with, even if it is now in a branch."""
+    kind: str
+    body: bytes
+
+
+class RoomSender(NamedTuple):
+    """A device that publishes keys in a private room on behalf of one member."""
+
+    room: bytes
+    grant: bytes
+    """The ID of the statement that gave the member their role."""
+    author: AuthorKey
+
+
+class KeyOwner(NamedTuple):
+    """Everything apart from the key that decides how a sender's messages decode."""
+
+    room: PrivateRoom
+    standing: Standing
+
+    def digest(self) -> bytes:
+        """Return a hash that changes whenever the messages may decode differently."""
+        person, is_operator, cutoffs, is_complete, demotion = self.standing
+        tips = [
+            None if each is None else sorted(each.items())
+            for each in (cutoffs, demotion)
+        ]
+        encoded = msgpack.encode(
+            [self.room.name, person, is_operator, tips, is_complete]
+        )
+        return sha256(encoded).digest()
+
+
+class StoredBatch(Struct, frozen=True):
+    """A batch, together with the values that its entries decode to."""
+
+    batch: Batch
+    messages: tuple[ChatMessage, ...]
+    """The chat messages that this node can read, in order. There may be none."""
+    records: tuple[RoomRecord, ...] = ()
+    broadcasts: tuple[Broadcast, ...] = ()
+    """The store ignores these, because a broadcast is delivered only on arrival."""
+    shared: tuple[HeldItem, ...] = ()
+    """The keys and preferences that the batch shares among the owner's devices."""
+    room_keys: tuple[SharedRoomKeys, ...] = ()
+    """The earlier keys of private rooms that the batch sends to this node."""
+    may_erase: frozenset[AuthorKey] | None = None
+    """The devices whose messages the batch may erase. None means that it may erase only
+    the messages of its own author."""
+
+
+class StoredName(NamedTuple):
+    """
+    A statement that sets a person's name, and the ID of the log entry that contains it.
+    """
+
+    entry: EntryId
+    statement: NameStatement
+
+
+class StoredRecord(NamedTuple):
+    """A private room's record, as read from disk."""
+
+    position: int
+    """Orders the records by arrival."""
+    record: RoomRecord
+    secret: bytes
+    """The key that another node has shared for the record, if any."""
+
+
+class ChangedRoom(NamedTuple):
+    """A change to a private room for which this node has been sent a snapshot."""
+
+    id: bytes
+    number: int
+    """Increases with each change to any room."""
+    has_only_keys: bool = False
+
+
+class RoomsChecked(NamedTuple):
+    """How far chat has checked the private rooms. See ``private_rooms``."""
+
+    position: int = 0
+    """The number of the last change whose consequences are on disk."""
+    team: bytes = b""
+    """A hash of the team's roster at the time."""
+
+
+class CheckedRoom(Struct, frozen=True, kw_only=True):
+    """The result of checking a private room, for the store to save."""
+
+    id: bytes
+    summary: PrivateRoomSummary | None
+    owners: Mapping[RoomSender, KeyOwner] = field(default_factory=dict)
+    """The owners of some senders' keys. If one differs from the stored digest, all of
+    that sender's messages are decrypted again."""
+    has_all_senders: bool = False
+    """Whether the senders that are not in ``owners`` have lost their statements."""
+
+
+class RoomSource:
+    """
+    Chat's read-only view of the stored records of private rooms.
+
+    This class stands for a node that has none. ``store.room_records`` has the real
+    queries, which raise ``StoreError`` if the disk cannot be read.
+    """
+
+    def next_change(self, after: int) -> ChangedRoom | None:
+        """Return the room whose latest change is the first with a higher number."""
+        return None
+
+    def creators(
+        self, room: bytes, kind: str, grant: bytes, among: Collection[AuthorKey] | None
+    ) -> Sequence[AuthorKey]:
+        """Return the devices that have made records under a grant, oldest first."""
+        return ()
+
+    def records(
+        self, room: bytes, kind: str, grant: bytes, creator: AuthorKey
+    ) -> Iterable[StoredRecord]:
+        """Return a device's records under a grant, without any keys it has replaced."""
+        return ()
+
+    def statement_records(self, room: bytes, id: bytes) -> Sequence[StoredRecord]:
+        """Return the records that carry a statement, in order of arrival."""
+        return ()
+
+    def rooms_founded_by(self, device: AuthorKey) -> Sequence[bytes]:
+        """Return the IDs of the rooms that were created on a device."""
+        return ()
+
+    def has_changes_by(self, device: AuthorKey) -> bool:
+        """Return whether a device has published statements or snapshots for us."""
+        return False
+
+
+class StoredChat(Struct, frozen=True, kw_only=True):
+    """The state that chat loads from disk at startup."""
+
+    highest_hlc: int = 0
+    """The highest ``Persist.highest_hlc`` that has been stored."""
+    people: Sequence[PersonRecord] = ()
+    """Everyone that this node knows, in any order."""
+    restricted_devices: tuple[AuthorKey, ...] = ()
+    """The devices whose stored messages may be hidden because they left the roster."""
+    has_due_messages: bool = False
+    """Whether any restored messages or released replies wait for a ``Reveal``."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
+    rules: Rules = field(default_factory=Rules)
+    """The current rules of all rooms. Chat takes this table over."""
+    private_rooms: tuple[PrivateRoomSummary, ...] = ()
+    room_source: RoomSource = field(default_factory=RoomSource)
+    rooms_checked: RoomsChecked = RoomsChecked()
+    room_names: tuple[RememberRoom, ...] = ()
+    shared: tuple[HeldItem, ...] = ()
+    """The items that the owner's devices share, except the keys of direct messages."""
+    has_due_room_messages: bool = False
+    """Whether stored messages are waiting for a ``Reread``."""
+    has_due_actions: bool = False
+    """Whether stored actions are waiting for a ``JudgeActions``."""
+
+
+# --- Events ---------------------------------------------------------------------------
+
+
+class SendRequest(Struct, frozen=True):
+    """
+    A local person's request to send a message.
+
+    The request completes with the message's ID once the message is on disk. If the body
+    refers to another message, as an edit does, the caller must have checked that this
+    message exists and that the sender may amend it.
+    """
+
+    request_id: Hashable
+    sender: PersonId
+    conversation: Conversation
+    body: SendableBody
+    """The body. Chat fills in its mentions."""
+    token: str | None = None
+    """Stored with the message, so that a client can check whether it was sent."""
+    tags: str = ""
+    """The client-only tags that an IRC client attached."""
+    target_lock: bytes | None = None
+    """The hash of the key that erases the message being edited or deleted, if it is
+    known."""
+
+
+class SharePreferences(Struct, frozen=True):
+    """A request to send changed preferences to the owner's other devices."""
+
+    values: Mapping[bytes, bytes]
+
+
+class LocalTyping(Struct, frozen=True):
+    """A request to tell a conversation's participants that a local person is typing."""
+
+    person: PersonId
+    conversation: Conversation
+
+
+class BroadcastRequest(Struct, frozen=True, kw_only=True):
+    """A request to send a ``Broadcast``. It completes with the ID, once on disk."""
+
+    request_id: Hashable
+    topic: str
+    payload: bytes
+
+
+class RevokeRequest(Struct, frozen=True, kw_only=True):
+    """A request to write a ``Revocation``. It completes once the entry is on disk."""
+
+    request_id: Hashable
+    ids: tuple[str, ...]
+
+
+class RevocationsFound(Struct, frozen=True):
+    """Another node has returned revocations that this device wrote before a restore."""
+
+    ids: tuple[str, ...]
+
+
+class CreateRoomRequest(Struct, frozen=True):
+    """A request to create a private room. It completes with its first entry's ID."""
+
+    request_id: Hashable
+    sender: PersonId
+    name: str
+    continues: bytes = b""
+    """The ID of the stranded room that the new room continues, if any."""
+
+
+class JoinRoomRequest(Struct, frozen=True):
+    """A request to accept the invitation to a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+
+
+class LeaveRoomRequest(Struct, frozen=True):
+    """A request to give up membership of a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+
+
+class InviteRequest(Struct, frozen=True):
+    """A request to add a person to a private room."""
+
+    request_id: Hashable
+    sender: PersonId
+    room: PrivateRoom
+    invitation: Invitation
+    topic: str = ""
+    """The room's topic, which the invitee may be unable to read from its history."""
+    token: str | None = None
+
+
+RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest | InviteRequest
+"""The requests that change the members of a private room."""
+
+WriteRequest = SendRequest | BroadcastRequest | RevokeRequest | RoomRequest
+"""The requests that append entries to the local feed."""
+
+
+class ReceiptRequest(Struct, frozen=True):
+    """
+    A request to find out which nodes have an entry. It completes with a ``Receipt``.
+    """
+
+    request_id: Hashable
+    id: EntryId
+    room: PrivateRoom | None = None
+    """The entry's room if it is private. Only its members' nodes are then queried."""
+
+
+class Persisted(Struct, frozen=True):
+    """The response to ``Persist``: the write with this number is on disk."""
+
+    number: int
+    first_n: int
+    """The arrival number of the first entry. The others are numbered consecutively."""
+    already_stored: tuple[int, ...] = ()
+    """The indexes of the batches that were already on disk, and so were already
+    shown."""
+    erased: frozenset[int] = frozenset()
+    """The arrival numbers of the messages that had been deleted before they arrived.
+    Their content was not written, and must not be shown."""
+    has_new_keys: bool = False
+    """Whether the write stored new keys with which ``OpenMessages`` can decrypt
+    messages."""
+    has_due_room_messages: bool = False
+    """Whether the write has left messages of private rooms for a ``Reread``."""
+    changed_rooms: tuple[ChangedRoom, ...] = ()
+    has_due_actions: bool = False
+    """Whether the write has left actions for a ``JudgeActions``. A remote action is not
+    shown until it has been judged, and then gets a new arrival number."""
+    held: frozenset[int] = frozenset()
+    """The arrival numbers of the replies that must not be shown yet, because their
+    parents are not visible. ``Reveal`` later gives them new numbers."""
+    has_due_replies: bool = False
+    """Whether the write stored the parent of a held reply, which is now due."""
+    late: frozenset[int] = frozenset()
+    """The arrival numbers of the messages that sort before one that was shown."""
+
+
+class PersistFailed(Struct, frozen=True):
+    """The response to a ``Persist`` that wrote nothing. Users see the reason."""
+
+    number: int
+    reason: str
+
+
+class Revealed(Struct, frozen=True):
+    """
+    The response to ``Reveal``: stored messages that have become visible.
+
+    The messages have new arrival numbers.
+    """
+
+    messages: tuple[ChatMessage, ...]
+    has_due_messages: bool = False
+    """Whether another ``Reveal`` is needed."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
+    failed: bool = False
+
+
+class RereadDone(Struct, frozen=True):
+    """The response to ``Reread``."""
+
+    messages: tuple[ChatMessage, ...]
+    """The messages that now decode differently, with new arrival numbers."""
+    ciphers: tuple[MessageCipher, ...] = ()
+    """The keys that the store has used."""
+    has_more: bool = False
+    needed_room: bytes | None = None
+    """The room of the next due message, if it was missing from ``Reread.owners``."""
+    has_due_actions: bool = False
+    """Whether the step has left actions for a ``JudgeActions``."""
+    has_due_messages: bool = False
+    """Whether any stored message waits for a ``Reveal``."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
+    failed: bool = False
+
+
+class RemovalApplied(Struct, frozen=True, kw_only=True):
+    """
+    The store's result for one step of hiding or restoring a removed device's messages.
+
+    This is the response to ``ApplyRemoval``.
+    """
+
+    hidden: tuple[ChatMessage, ...] = ()
+    """The messages that this step has hidden, without their content."""
+    resume_from: int | None = None
+    """The position for the next step, or None if this step was the last."""
+    has_due_messages: bool = False
+    """Whether any stored message, such as a restored one, waits for a ``Reveal``."""
+    names: tuple[StoredName, ...] = ()
+    """The latest name statements of the requested devices that are not hidden. Only the
+    last step returns them."""
+    branch_records: frozenset[bytes] = frozenset()
+    """The digests of the device's private room records that remain valid but are stored
+    in a branch of a forked feed. Only the last step returns them."""
+    failed: bool = False
+
+
+class ActionsJudged(Struct, frozen=True, kw_only=True):
+    """The response to ``JudgeActions``."""
+
+    counted: tuple[ChatMessage, ...] = ()
+    """The actions that have begun to count."""
+    shown: tuple[ChatMessage, ...] = ()
+    """The actions that have become visible, with new arrival numbers."""
+    retracted: tuple[ChatMessage, ...] = ()
+    """The actions that no longer count, each with a ``Void`` body."""
+    rules: Rules | None = None
+    """The rules of all rooms, if they have been derived again after a retraction."""
+    has_more: bool = False
+    failed: bool = False
+
+
+class RoomKeysFound(Struct, frozen=True, kw_only=True):
+    """The response to ``FindRoomKeys``."""
+
+    keys: tuple[bytes, ...] = ()
+    copies: tuple[RoomKey, ...] = ()
+    """Copies of the keys' records that the recipient may be unable to fetch."""
+    resume_after: int = 0
+    is_finished: bool = False
+    """Whether the search has reached the end and has no keys left to send."""
+    failed: bool = False
+
+    def __repr__(self) -> str:
+        # The keys must not reach a log.
+        return f"RoomKeysFound({len(self.keys)} keys)"
+
+
+class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
+    """
+    The direct message keys that the owner's other devices lack, as found by the store.
+
+    This is the response to ``FindUnsharedKeys``.
+    """
+
+    devices: frozenset[AuthorKey]
+    items: tuple[SharedItem, ...] = ()
+    resume_after: int = 0
+    is_finished: bool = False
+    failed: bool = False
+
+
+class MessagesOpened(Struct, frozen=True, kw_only=True):
+    """
+    The direct messages that the store decrypted with keys from a linked device.
+
+    This is the response to ``OpenMessages``. The messages have new arrival numbers.
+    """
+
+    messages: tuple[ChatMessage, ...] = ()
+    has_more: bool = False
+    has_due_messages: bool = False
+    """Whether any stored message waits for a ``Reveal``."""
+    has_held_replies: bool = False
+    """Whether any stored reply is waiting for its parent."""
+    failed: bool = False
+
+
+_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened | RoomKeysFound
+_FromUsers = (
+    WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
+)
+_FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
+_FromStore = Persisted | PersistFailed | Revealed | RereadDone
+_FromPeers = effects.MemberIdentified | effects.MemberForgotten
+_FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
+_AboutRemovals = effects.ValidEntriesChanged | RemovalApplied | ActionsJudged
+Event = (
+    _FromUsers
+    | _FromDevices
+    | _AboutRemovals
+    | _FromNode
+    | _FromStore
+    | _FromPeers
+    | _FromLogs
+    | DatagramMessage
+)
+
+# --- Effects --------------------------------------------------------------------------
+
+
+class Persist(Struct, frozen=True):
+    """
+    Write batches atomically. Responses must arrive in the order of ``number``.
+
+    If ``is_local`` is true, this node wrote the batch, and it must be fsynced before
+    the response.
+    """
+
+    number: int
+    batches: tuple[StoredBatch, ...]
+    is_local: bool
+    arrived_ms: int
+    highest_hlc: int = 0
+    """The value of the node's ``OrderClock``, from which a restart continues."""
+    hidden_parents: frozenset[EntryId] = frozenset()
+    """The parents that replies must not wait for, because the removal of their device
+    has invalidated them."""
+
+
+class Reread(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to decrypt the next few room messages that may now decode differently.
+
+    The store first saves the results of checking rooms, which can make messages due.
+    It calls the functions from its own thread, stores the resulting messages and
+    responds with ``RereadDone``.
+    """
+
+    checked_rooms: tuple[CheckedRoom, ...]
+    checked: RoomsChecked
+    owners: Mapping[bytes, Callable[[RoomSender], KeyOwner | None]]
+    """``KnownRoom.owner_of`` for each room that is loaded."""
+    unwrap: Callable[[AuthorKey, RoomKey], bytes]
+    """Returns the key that an author published, or empty bytes if it is not for us."""
+    read: Callable[
+        [KeyOwner, MessageCipher, Batch, int, bool | None], ChatMessage | None
+    ]
+    """Decrypts an entry of a batch. See ``room_decryption.decrypt_entry``."""
+    wall_ms: int
+
+
+class ApplyRemoval(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to update which of a device's messages are hidden.
+
+    Removing a device from the team hides its messages, except for the entries that the
+    removal lists as still valid. Each request processes a limited number of messages.
+
+    The store responds with ``RemovalApplied``.
+    """
+
+    device: AuthorKey
+    valid: ValidRanges | None
+    """The device's entries that remain valid, or None if all of them do."""
+    is_all_valid: bool = False
+    """Whether ``valid`` covers every stored entry, so that no branch has to be read."""
+    position: int = 0
+    """Where to resume: 0 at first, then the ``resume_from`` of the previous
+    response."""
+    name_sources: Mapping[AuthorKey, ValidRanges | None] = field(default_factory=dict)
+    """The devices whose name statements the store reads in the last step. Each is
+    mapped to its valid entries, or to None if all of its entries are valid."""
+
+
+class JudgeActions(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to judge the next few actions whose verdicts may have changed.
+
+    The store responds with ``ActionsJudged``. See ``authority``.
+    """
+
+    admins: Admins | None
+    """The team's admins, or None outside a team. If they differ from those of the
+    previous request, all actions are judged again."""
+    roster_label: bytes = b""
+    """The same applies if this differs, because a removal may have been invalidated.
+    ``devices`` would say so too, but does not survive a crash."""
+    is_discarded: Callable[[EntryId], bool]
+    """Returns whether a removal has discarded an entry. It must be thread-safe."""
+    is_cut_off: Callable[[EntryId], bool]
+    """Like ``is_discarded``, but false if the roster merely lacks the device."""
+    devices: frozenset[AuthorKey] = frozenset()
+    """The devices whose actions must all be judged again."""
+    wall_ms: int
+
+
+class KeyRecipient(Struct, frozen=True, kw_only=True):
+    """The devices of one person that are entitled to a private room's earlier keys."""
+
+    id: bytes
+    """The name under which the store saves the progress of the transfer."""
+    devices: frozenset[AuthorKey]
+    readers: frozenset[AuthorKey]
+    """The devices for which the keys are encrypted. If this node is one of them, it
+    stores which devices have been sent each key."""
+    since: int = 0
+    """The order key of the earliest key that the person may have."""
+    invitation: tuple[PersonId, int] | None = None
+    """The invitee and the invitation's order key, or None for the owner's devices."""
+    snapshots: frozenset[bytes] = frozenset()
+    """The hashes of the snapshots' keys that the person may have."""
+
+    def needs(self, kind: str, room_key: RoomKey, *, is_late: bool) -> bool:
+        """Return whether to send the key of a stored record."""
+        if kind == EntryKind.ROOM_SNAPSHOT:
+            return room_key.envelope.sum in self.snapshots
+        if kind != EntryKind.ROOM_KEY or room_key.hlc < self.since:
+            return False
+        return not is_late or self.needs_late_key(room_key)
+
+    def needs_late_key(self, room_key: RoomKey) -> bool:
+        """Return whether to send a key that arrives after the transfer has begun."""
+        # A creator who knew of the invitation has either encrypted the key for the
+        # invitee, or knows of a removal that has yet to arrive here.
+        return self.invitation is None or not room_key.may_follow(*self.invitation)
+
+
+class FindRoomKeys(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store for the next few keys of a private room that a recipient lacks.
+
+    The store responds with ``RoomKeysFound``.
+    """
+
+    room: bytes
+    recipient: KeyRecipient
+    after: int | None
+    """The ``resume_after`` of the previous response, once its keys have been sent. The
+    store persists this position, and resumes from it if a request passes None."""
+    unwrap: Callable[[AuthorKey, RoomKey], bytes]
+    """See ``Reread.unwrap``."""
+
+
+class FindUnsharedKeys(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store for the keys of direct messages that a person's other devices lack.
+
+    Each request covers a limited number of messages. The store responds with
+    ``UnsharedKeysFound``.
+    """
+
+    person: PersonId
+    devices: frozenset[AuthorKey]
+    after: int | None
+    """The arrival number of the last message whose key has been sent to the devices.
+    The store persists this position, and resumes from it when a later request for the
+    same devices passes None."""
+    key_of: Callable[[AuthorKey, Envelope], bytes]
+    """Returns the key of an author's envelope, or empty bytes if it is not for us."""
+
+
+class OpenMessages(Struct, frozen=True, kw_only=True):
+    """
+    Ask the store to decrypt direct messages with keys that a linked device has sent.
+
+    Each request covers a limited number of messages. The store responds with
+    ``MessagesOpened``.
+    """
+
+    read: Callable[[Batch, int, bytes], ChatMessage | None]
+    """Decrypts the entry with a sequence number in a batch, given its key."""
+    wall_ms: int
+
+
+class RememberRoom(Struct, frozen=True):
+    """Persist the name that a private room has on this node."""
+
+    id: bytes
+    name: RoomName
+
+
+class Deliver(Struct, frozen=True):
+    """Show these messages in the given order. They are already on disk."""
+
+    messages: tuple[ChatMessage, ...]
+
+
+class DeliverBroadcasts(Struct, frozen=True):
+    """Hand these broadcasts to the application. They are already on disk."""
+
+    broadcasts: tuple[Broadcast, ...]
+
+
+class Reveal(Struct, frozen=True):
+    """
+    Ask the store to show the restored messages and held replies that are now due.
+
+    The store responds with ``Revealed``.
+    """
+
+    wall_ms: int
+    """The time to record as their arrival time."""
+    ends_reply_wait: bool = False
+    """Whether to also show the replies whose parents are still missing."""
+
+
+_ToUsers = (
+    effects.RequestCompleted | effects.RequestRejected | Deliver | DeliverBroadcasts
+)
+_ToNode = effects.StartTimer | effects.Notify
+_ToStore = (
+    Persist
+    | Reveal
+    | ApplyRemoval
+    | JudgeActions
+    | Reread
+    | RememberRoom
+    | FindRoomKeys
+    | FindUnsharedKeys
+    | OpenMessages
+    | PersistPeople
+)
+_ToPeers = effects.Publish | SendDatagram
+_ToLogs = (
+    effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest
+)
+Effect = _ToUsers | _ToNode | _ToStore | _ToPeers | _ToLogs

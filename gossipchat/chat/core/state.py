@@ -1,0 +1,140 @@
+"""The state that all parts of chat share: identity, clocks and timers."""
+
+from collections.abc import Callable, Hashable, Sequence
+from math import inf
+from typing import NamedTuple, Protocol
+
+from gossipchat.chat.core.discarded import HiddenEntries
+from gossipchat.chat.core.events import Effect, StoredChat
+from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.model.entries import AuthorIntroduction
+from gossipchat.effects import StartTimer
+from gossipchat.identity.encryption_keys import SignedEncryptionKey
+from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.log.batch import Batch
+from gossipchat.log.clock import OrderClock
+from gossipchat.log.feed import Author, Feed, Segment
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
+
+TimerCallback = Callable[..., list[Effect]]
+
+
+class ChatTimer(NamedTuple):
+    """A timer key. When the timer fires, ``callback`` is called with ``args``."""
+
+    callback: TimerCallback
+    args: tuple[Hashable, ...] = ()
+
+
+class LogView(Protocol):
+    """Chat's read-only view of the log, which replication maintains."""
+
+    @property
+    def last_backfill_at(self) -> float:
+        """The monotonic time at which the latest backfilled entry arrived."""
+
+    def holds(self, entry: EntryId) -> bool:
+        """Return whether an entry is on disk or waiting to be written."""
+
+    def contiguous_end(self, feed: FeedId) -> int:
+        """
+        Return the sequence number of the last entry before a feed's first gap.
+
+        Entries that are not yet persisted count as present.
+        """
+
+    def segment_up_to(self, entry: EntryId) -> Segment | None:
+        """
+        Return the last range of a feed that starts at or before an entry.
+
+        Entries that are not yet persisted, or that retention has deleted, are included.
+        """
+
+    def tip_at(self, entry: EntryId) -> bytes | None:
+        """Return the hash of the batch that ends with an entry, if it is in memory."""
+
+    def is_caught_up(self, feed: FeedId, now: float) -> bool:
+        """Return whether a neighbor has compared logs, and none has more of a feed."""
+
+    def with_current_feed(self, batch: Batch) -> Batch:
+        """
+        Return an unpersisted batch with its current feed ID, which a fork can change.
+        """
+
+    def signed_feed(self, feed: FeedId) -> FeedId:
+        """Return the ID that a feed was signed with. A branch has a different ID."""
+
+    def feeds_of(self, signed: FeedId) -> Sequence[Feed]:
+        """Return the feed with this ID, along with its branches if it has forked."""
+
+    def feeds_by(self, author: AuthorKey) -> Sequence[Feed]:
+        """Return an author's feeds, in the order in which they were added."""
+
+    def registers_of(self, author: AuthorKey) -> Sequence[Batch]:
+        """Return the latest batch of each of an author's registers."""
+
+
+class ChatState:
+    """
+    The state that the parts of the chat state machine share.
+
+    Args:
+        author: Writes the local feed.
+        introduction: The body of that feed's first entry.
+        config: The chat settings.
+        stored: The state that was loaded from disk.
+        log: The view of the replicated log.
+        roster: The team's roster, or None outside a team.
+        person: In a team, the person whom this device belongs to.
+        encryption_key: This device's public encryption key.
+    """
+
+    def __init__(
+        self,
+        author: Author,
+        introduction: AuthorIntroduction,
+        config: ChatConfig,
+        stored: StoredChat,
+        log: LogView,
+        *,
+        roster: TeamRoster | None = None,
+        person: PersonId | None = None,
+        encryption_key: SignedEncryptionKey | None = None,
+    ) -> None:
+        self.author = author
+        self.introduction = introduction
+        self.config = config
+        self.log = log
+        self.local_key = author.feed.author
+        self.name = NodeName(introduction.name)
+        self.now = 0.0
+        """The monotonic time of the event that is being handled."""
+        self.wall_ms = 0
+        """The wall time of that event."""
+        self.clock = OrderClock(stored.highest_hlc, step=author.clock_step)
+        self.timers: set[ChatTimer] = set()
+        self.hidden = HiddenEntries(roster, self.local_key)
+        self.rules = stored.rules
+        self.people = People(
+            self.local_key,
+            stored.people,
+            roster=roster,
+            person=person,
+            encryption_key=encryption_key,
+        )
+
+    def call_later(
+        self, delay: float, callback: TimerCallback, *args: Hashable
+    ) -> list[Effect]:
+        """Start a timer, unless it is already running or the delay is infinite."""
+        timer = ChatTimer(callback, args)
+        if timer in self.timers or delay == inf:
+            return []
+        self.timers.add(timer)
+        return [StartTimer(timer, delay)]
+
+    def is_scheduled(self, callback: TimerCallback) -> bool:
+        """Return whether a timer is running for a callback that takes no arguments."""
+        return ChatTimer(callback) in self.timers

@@ -1,0 +1,1 @@
+"""Check, sign and persist outgoing messages, and decode incoming ones."""

@@ -1,0 +1,361 @@
+"""
+Decode the batches that arrive from other nodes.
+
+The ``BatchDecoder`` turns their entries into values for the store. Batches arrive in
+any order, and none waits for another. The store holds back only replies.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Sequence
+from operator import attrgetter
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from gossipchat.chat.core.decoding import (
+    build_direct_message,
+    build_message,
+    decode_payload,
+)
+from gossipchat.chat.core.events import Broadcast, RoomRecord, StoredBatch
+from gossipchat.chat.core.shared_items import (
+    HeldItem,
+    SharedRoomKeys,
+    read_handover,
+    read_room_keys,
+)
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.bodies import MarkedUp, attachment_of
+from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.entries import (
+    AuthorIntroduction,
+    BroadcastPayload,
+    EntryKind,
+    try_decode,
+)
+from gossipchat.chat.model.markup import may_have_markup
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.private_rooms.tracker import PrivateRooms, records_in
+from gossipchat.effects import HandlingFailed
+from gossipchat.errors import UsageError
+from gossipchat.identity.statements import NameStatement
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.types import AuthorKey, EntryId, room_name
+
+MICROSECONDS_PER_TURN = 4000
+"""Estimated CPU time after which further entries are left for the next reactor turn.
+The time is estimated, not measured, so that a simulation can be replayed."""
+
+BATCH_MICROSECONDS = 20
+"""Estimated CPU time for a batch, in addition to its entries."""
+
+ENTRY_MICROSECONDS = 8
+"""Estimated CPU time for decoding an entry."""
+
+ENVELOPE_MICROSECONDS = 150
+"""Estimated CPU time for decrypting an entry."""
+
+ITEM_MICROSECONDS = 5
+"""Estimated CPU time for checking a key or preference from a linked device."""
+
+STATEMENT_MICROSECONDS = 250
+"""Estimated CPU time for applying a name statement."""
+
+ATTACHMENT_MICROSECONDS = 100
+"""Estimated CPU time for sanitizing an attachment's name."""
+
+MARKUP_MICROSECONDS = 150
+MARKUP_MICROSECONDS_PER_CHARACTER = 10
+"""Estimated CPU time per character for parsing a text with markup, in addition to the
+fixed cost ``MARKUP_MICROSECONDS``."""
+
+PLAIN_CHARACTERS_PER_MICROSECOND = 50
+"""Estimated number of characters without markup that are processed per microsecond."""
+
+
+class IncomingBatch(Struct, frozen=True, kw_only=True):
+    """A batch from another node that is waiting to be decoded."""
+
+    batch: Batch
+    is_live: bool
+    """Whether the batch was broadcast, rather than backfilled."""
+    records: tuple[RoomRecord, ...]
+    first_hlc: int
+
+
+class _PartialBatch(Struct):
+    """A partly decoded batch. Decoding resumes at entry ``next_seq``."""
+
+    incoming: IncomingBatch
+    next_seq: int
+    messages: list[ChatMessage] = field(default_factory=list)
+    broadcasts: list[Broadcast] = field(default_factory=list)
+    shared: list[HeldItem] = field(default_factory=list)
+    room_keys: list[SharedRoomKeys] = field(default_factory=list)
+
+    @property
+    def is_complete(self) -> bool:
+        return self.next_seq > self.incoming.batch.last
+
+    def finish(self) -> StoredBatch:
+        return StoredBatch(
+            batch=self.incoming.batch,
+            messages=tuple(self.messages),
+            records=self.incoming.records,
+            broadcasts=tuple(self.broadcasts),
+            shared=tuple(self.shared),
+            room_keys=tuple(self.room_keys),
+        )
+
+
+class BatchDecoder:
+    """
+    Decode batches in order, a limited amount in each reactor turn.
+
+    Parsing one message can take milliseconds, so a single batch may need many turns.
+    The queue needs no limit of its own, because replication limits the batches that
+    have arrived but are not yet persisted.
+    """
+
+    def __init__(self, state: ChatState, rooms: PrivateRooms) -> None:
+        self._state = state
+        self._rooms = rooms
+        self._queue: deque[_PartialBatch] = deque()
+        self._microseconds_left = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every batch has been decoded."""
+        return not self._queue
+
+    @property
+    def is_mid_batch(self) -> bool:
+        """Whether some of a batch's entries have been decoded, but not all of them."""
+        if not self._queue:
+            return False
+        current = self._queue[0]
+        return current.next_seq > current.incoming.batch.first
+
+    def waiting(self) -> list[Batch]:
+        """Return the batches that have yet to be decoded completely."""
+        return [queued.incoming.batch for queued in self._queue]
+
+    def add(self, arrivals: Iterable[IncomingBatch]) -> None:
+        """Queue batches that have arrived together, so that few messages are late."""
+        for incoming in sorted(arrivals, key=attrgetter("first_hlc")):
+            self._queue.append(_PartialBatch(incoming, next_seq=incoming.batch.first))
+
+    def step(self) -> tuple[list[StoredBatch], list[HandlingFailed]]:
+        """
+        Decode for one reactor turn, and return the finished batches and any failures.
+
+        A turn that resumes a partly decoded batch does not start another one. Even
+        under constant load, there are therefore regular moments when no batch is partly
+        decoded, which ``Chat._reread`` waits for.
+        """
+        self._microseconds_left = MICROSECONDS_PER_TURN
+        is_resuming = self.is_mid_batch
+        finished = []
+        failures = []
+        while self._queue and self._microseconds_left > 0:
+            current = self._queue.popleft()
+            try:
+                self._advance(current)
+            except Exception as exc:  # A bug must not affect the other batches.
+                failures.append(HandlingFailed(current.incoming, exc))
+                continue
+            if current.is_complete:
+                self._microseconds_left -= BATCH_MICROSECONDS
+                finished.append(current.finish())
+            else:
+                self._queue.appendleft(current)
+            if is_resuming:
+                break
+        return finished, failures
+
+    def _advance(self, current: _PartialBatch) -> None:
+        batch = current.incoming.batch
+        for entry in batch.entries()[current.next_seq - batch.first :]:
+            self._decode_entry(current, batch.feed.entry(current.next_seq), entry)
+            current.next_seq += 1
+            if self._microseconds_left <= 0:
+                return
+
+    def _decode_entry(self, current: _PartialBatch, id: EntryId, entry: Entry) -> None:
+        """
+        Decode an entry as a message, a broadcast, shared keys or a name statement.
+        """
+        self._microseconds_left -= ENTRY_MICROSECONDS
+        if entry.is_erased:
+            return
+        if self._state.hidden.hides(id):
+            # Replication rejects hidden entries, but this entry was accepted before the
+            # removal. Its message is stored without being shown, in case the removal is
+            # invalidated.
+            if message := self._decode_message(current.incoming, id, entry):
+                self._microseconds_left -= _markup_microseconds(message)
+                current.messages.append(replace(message, is_withheld=True))
+        else:
+            self._decode_counting_entry(current, id, entry)
+
+    def _decode_counting_entry(
+        self, current: _PartialBatch, id: EntryId, entry: Entry
+    ) -> None:
+        if message := self._decode_message(current.incoming, id, entry):
+            self._microseconds_left -= _markup_microseconds(message)
+            current.messages.append(message)
+        elif entry.kind == EntryKind.BROADCAST:
+            if broadcast := _decode_broadcast(id, entry):
+                current.broadcasts.append(broadcast)
+        elif entry.kind == EntryKind.HANDOVER:
+            current.shared += self._decode_handover(id, entry)
+        elif entry.kind == EntryKind.ROOM_HISTORY:
+            self._microseconds_left -= ENVELOPE_MICROSECONDS
+            current.room_keys += read_room_keys(
+                self._state.people, self._rooms.cipher, id.author, entry
+            )
+        elif entry.kind == EntryKind.PERSON:
+            self._microseconds_left -= STATEMENT_MICROSECONDS
+            if statement := NameStatement.decode(entry.body):
+                self._state.people.apply(statement, id)
+        elif entry.kind == EntryKind.INTRODUCTION:
+            self._name_device(id.author, entry)
+
+    def _name_device(self, device: AuthorKey, entry: Entry) -> None:
+        """
+        Learn a team device's name from its log, in case we never see the device online.
+        """
+        people = self._state.people
+        if people.roster is None or people.device_name(device) is not None:
+            return
+        introduction = try_decode(entry.body, AuthorIntroduction)
+        if introduction is not None:
+            people.name_device(device, introduction.name)
+
+    def _decode_message(
+        self, incoming: IncomingBatch, id: EntryId, entry: Entry
+    ) -> ChatMessage | None:
+        message = self._decode_by_kind(incoming.batch, id, entry)
+        if message is None:
+            return None
+        state = self._state
+        # Backfill that arrives after its request has timed out looks live too.
+        is_new = incoming.is_live and state.clock.is_recent(entry.hlc)
+        return message.with_displayed_time(state.wall_ms, is_new=is_new)
+
+    def _decode_by_kind(
+        self, batch: Batch, id: EntryId, entry: Entry
+    ) -> ChatMessage | None:
+        match entry.kind:
+            case EntryKind.MESSAGE:
+                return self._decode_public_message(id, entry)
+            case EntryKind.DIRECT_MESSAGE:
+                return self._decode_direct_message(id, entry)
+            case EntryKind.ROOM_MESSAGE:
+                return self._rooms.keys.decrypt(batch, id.seq)
+        return None
+
+    def _decode_public_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
+        payload = decode_payload(entry.body)
+        if payload is None:
+            return None
+        try:
+            room = PublicRoom(room_name(payload.room))
+        except UsageError:
+            return None
+        people = self._state.people
+        sender = people.sender_of(id.author, payload.account, payload.person)
+        if sender is None:
+            return None
+        return build_message(
+            id, entry, payload, conversation=room, sender=sender, senders=people
+        )
+
+    def _decode_direct_message(self, id: EntryId, entry: Entry) -> ChatMessage | None:
+        self._microseconds_left -= ENVELOPE_MICROSECONDS
+        plaintext = self._rooms.cipher.decrypt(id.author, entry.body)
+        return build_direct_message(id, entry, plaintext, self._state.people)
+
+    def _decode_handover(self, id: EntryId, entry: Entry) -> list[HeldItem]:
+        state = self._state
+        cipher = self._rooms.cipher
+        items = read_handover(
+            state.people, cipher, id.author, entry, state.clock.ceiling
+        )
+        self._microseconds_left -= ENVELOPE_MICROSECONDS + ITEM_MICROSECONDS * len(
+            items
+        )
+        return items
+
+
+def receive_batch(
+    state: ChatState, rooms: PrivateRooms, batch: Batch, *, is_live: bool
+) -> IncomingBatch:
+    """
+    Prepare a remote batch for decoding, and adopt its order keys.
+
+    Any keys of private rooms in the batch are added to ``rooms``.
+    """
+    for entry in batch.entries():
+        state.clock.adopt(entry.hlc)
+    return IncomingBatch(
+        batch=batch,
+        is_live=is_live,
+        records=rooms.receive(records_in(batch)),
+        first_hlc=batch.entries()[0].hlc,
+    )
+
+
+def messages_of(
+    stored: StoredBatch, first_n: int, arrived_ms: int
+) -> list[ChatMessage]:
+    """Return a batch's visible messages, with arrival numbers from ``first_n`` on."""
+    offset = first_n - stored.batch.first
+    return [
+        message.with_arrival(offset + message.id.seq, arrived_ms)
+        for message in _in_current_feed(stored)
+        if not message.is_withheld
+    ]
+
+
+def broadcasts_of(stored: StoredBatch) -> list[Broadcast]:
+    """Return a batch's broadcasts, with new IDs if its feed has forked meanwhile."""
+    feed = stored.batch.feed
+    return [
+        replace(broadcast, id=feed.entry(broadcast.id.seq))
+        for broadcast in stored.broadcasts
+    ]
+
+
+def _in_current_feed(stored: StoredBatch) -> Sequence[ChatMessage]:
+    """Return a batch's messages, with new IDs if its feed has forked meanwhile."""
+    feed = stored.batch.feed
+    is_branch = feed != stored.batch.signed
+    if not stored.messages or (not is_branch and stored.messages[0].id.feed == feed):
+        return stored.messages
+    return [
+        replace(message, id=feed.entry(message.id.seq), fork=is_branch)
+        for message in stored.messages
+    ]
+
+
+def _decode_broadcast(id: EntryId, entry: Entry) -> Broadcast | None:
+    content = try_decode(entry.body, BroadcastPayload)
+    if content is None:
+        return None
+    return Broadcast(
+        id=id, wall_ms=entry.wall_ms, topic=content.topic, payload=content.payload
+    )
+
+
+def _markup_microseconds(message: ChatMessage) -> int:
+    body = message.body
+    if not isinstance(body, MarkedUp):
+        return 0
+    cost = 0 if attachment_of(body) is None else ATTACHMENT_MICROSECONDS
+    if not may_have_markup(body.text, body.mentions):
+        return cost + len(body.text) // PLAIN_CHARACTERS_PER_MICROSECOND
+    return (
+        cost + MARKUP_MICROSECONDS + MARKUP_MICROSECONDS_PER_CHARACTER * len(body.text)
+    )

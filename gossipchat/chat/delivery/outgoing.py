@@ -1,0 +1,514 @@
+"""
+Turn the requests of local people into signed, persisted batches.
+
+Each request is validated (see ``drafts``) and queued. The queued entries are signed
+together as one batch of the local feed, which gives each of them its ID. Only one batch
+is written at a time, and the requests that arrive in the meantime form the next batch.
+
+Revocations and the actions of moderators in public rooms go into the permanent feed
+instead (see ``log.feed``), in batches of their own.
+
+A batch is published, and its requests complete, only after it is on disk. If the write
+fails, every queued request is rejected. The batch's IDs are then reused, which is safe
+because no other node has seen them.
+"""
+
+from collections import deque
+from collections.abc import Iterable, Iterator, Sequence
+from math import inf
+
+from msgspec import Struct, field, msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.core.deletions import DeletionHeaders, DeletionSecrets
+from gossipchat.chat.core.events import (
+    Broadcast,
+    BroadcastRequest,
+    InviteRequest,
+    LeaveRoomRequest,
+    RevokeRequest,
+    SendRequest,
+    StoredBatch,
+    WriteRequest,
+)
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.core.token_bucket import TokenBucket
+from gossipchat.chat.delivery.drafts import (
+    Drafter,
+    KeylessJoin,
+    Pending,
+    ReadyEntry,
+    UnencryptedMessage,
+    UnplannedChange,
+    ready_entry,
+)
+from gossipchat.chat.model.attachments import Attachment
+from gossipchat.chat.model.bodies import Action, Amendment, Written, attachment_of
+from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.spans import Spans
+from gossipchat.chat.private_rooms.room_actions import RoomActions
+from gossipchat.chat.private_rooms.tracker import records_in
+from gossipchat.effects import RequestCompleted, RequestRejected
+from gossipchat.errors import RateLimitError, RefusedError, UsageError
+from gossipchat.identity.person import PersonId
+from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.feed import Author
+from gossipchat.memory import MIB
+from gossipchat.types import BoundedDict, EntryId, Reference
+
+MAX_BATCH_BODY_BYTES = 160 * 1024
+"""Maximum total size of a batch's bodies. With overhead, it stays below 256 KiB."""
+
+MAX_BATCH_KEY_BYTES = 4096
+"""Total size of the new room keys in a batch above which further encrypted messages
+wait for the next batch. Wrapping a key for about 50 nodes takes milliseconds."""
+
+MAX_WAITING_BYTES = 16 * MIB
+"""Total size of the queued bodies above which further requests are rejected."""
+
+MAX_RATE_LIMITED_PEOPLE = 10_000
+"""Maximum number of people for whom a send rate is tracked."""
+
+SINGLE_MESSAGE_COST = 0.8
+"""Tokens spent on a batch of one message. It is less than one, so that a sender at
+exactly the signing rate gradually refills the bucket and stops being delayed."""
+
+MAX_HOLD_AFTER_START = 5.0
+"""Seconds after a restart for which automatic entries wait for a neighbor."""
+
+UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest | RevokeRequest
+"""The requests that ``say_rate`` does not apply to. Recreating a room invites all of
+its members in one burst, and a room limits its membership changes itself."""
+
+
+class _NextBatch(Struct):
+    """The entries that have been taken from the queue for the next batch."""
+
+    entries: list[ReadyEntry] = field(default_factory=list)
+    body_bytes: int = 0
+    key_bytes: int = 0
+    has_room_change: bool = False
+    is_permanent: bool = False
+
+    def add(self, entry: ReadyEntry) -> None:
+        self.entries.append(entry)
+        self.body_bytes += entry.size
+        if entry.draft.kind is EntryKind.ROOM_KEY:
+            self.key_bytes += entry.size
+        elif entry.draft.kind is EntryKind.ROOM_CHANGE:
+            self.has_room_change = True
+
+    def can_take(self, pending: Pending) -> bool:
+        """
+        Return whether a queued item can be added to the batch that is being built.
+
+        A change to a private room takes effect only once it is on disk. A message that
+        may depend on such a change therefore waits for the next batch, and so does a
+        change that may depend on earlier entries.
+        """
+        if not self.entries:
+            return True
+        if _must_last(pending) != self.is_permanent:
+            return False
+        if isinstance(pending, UnplannedChange):
+            return False
+        if self.body_bytes + pending.size > MAX_BATCH_BODY_BYTES:
+            return False
+        # One position is reserved for the introduction.
+        free_positions = MAX_BATCH_ENTRIES - 1 - len(self.entries)
+        if _attachment_in(pending) is not None:
+            # The file's record takes the position after the message.
+            free_positions -= 1
+        if isinstance(pending, ReadyEntry):
+            return free_positions >= 1
+        # An encrypted message may need a new key before it.
+        has_room_for_key = free_positions >= 2 and self.key_bytes <= MAX_BATCH_KEY_BYTES
+        return has_room_for_key and not self.has_room_change
+
+
+class LocalFeed:
+    """
+    The feed that this node writes, and the queue of entries waiting to enter it.
+
+    Attributes:
+        signing_limiter: Limits how often a batch is signed.
+    """
+
+    def __init__(
+        self, state: ChatState, rooms: RoomActions, secrets: DeletionSecrets
+    ) -> None:
+        self._state = state
+        self._rooms = rooms
+        self._author = state.author
+        permanent_feed = state.author.permanent.feed
+        state.author.resume_permanent_feed(state.log.feeds_of(permanent_feed))
+        self._config = state.config
+        self._drafter = Drafter(state, rooms.cipher)
+        self._deletion_headers = DeletionHeaders(
+            secrets=secrets, log=state.log, random_bytes=rooms.cipher.random_bytes
+        )
+        self.signing_limiter = TokenBucket(
+            burst=state.config.signing_burst, interval=state.config.signing_interval
+        )
+        self._needs_introduction = not state.log.feeds_by(state.local_key)
+        """Whether to write the feed's first entry, which announces this node's name,
+        even if there is nothing else to send. A node's first start needs this. So does
+        a new permanent feed, which a restart continues only along with this feed."""
+        self._hold_until = -inf
+        self._waiting: deque[Pending] = deque()
+        self._waiting_bytes = 0
+        self._writing: list[ReadyEntry] = []
+        """The entries of the batch that is being written."""
+        self._send_limiters = BoundedDict[PersonId, TokenBucket](
+            MAX_RATE_LIMITED_PEOPLE
+        )
+        """Each local person's rate limiter. The least recently active is evicted."""
+
+    def start(self) -> None:
+        """
+        Begin to hold back automatic entries, if an earlier feed is being continued.
+
+        The disk may have been restored from a snapshot. Writing before a neighbor has
+        had the chance to reveal that would fork the feed. A fork loses nothing, so this
+        is never worth delaying a person's message.
+        """
+        if self._author.next_seq > 1:
+            self._hold_until = self._state.now + MAX_HOLD_AFTER_START
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every queued entry is on disk."""
+        return not self._waiting and not self._writing
+
+    def is_holding_back(self) -> bool:
+        """Return whether the queued entries wait for a neighbor. See ``start``."""
+        state = self._state
+        if not self._waiting or state.now >= self._hold_until:
+            return False
+        return not state.log.is_caught_up(self._author.feed, state.now)
+
+    def enqueue(self, request: WriteRequest) -> None:
+        """
+        Validate a request and queue it for signing.
+
+        Raises:
+            UsageError: The request is invalid.
+            RefusedError: The queue is full, or the recipient is unavailable.
+            RateLimitError: The person is sending too fast.
+        """
+        count = len(self._waiting)
+        if count >= self._config.max_pending or self._waiting_bytes > MAX_WAITING_BYTES:
+            raise RefusedError(
+                f"{count} messages are already waiting to be saved; try again later"
+            )
+        # The rate is checked first, because preparing a message can take milliseconds.
+        limiter = self._check_rate_limit(request)
+        if isinstance(request, SendRequest):
+            self._deletion_headers.check(request)
+        self._push(self._drafter.prepare(request))
+        self._hold_until = -inf
+        if limiter is not None:
+            limiter.spend(self._state.now)
+
+    def enqueue_entries(self, drafts: Iterable[EntryDraft]) -> None:
+        """Queue entries that the node generates itself, without a request."""
+        for draft in drafts:
+            self._push(ready_entry(draft))
+
+    def signing_delay(self) -> float:
+        """Return the seconds until a batch can be signed, or infinity if idle."""
+        has_work = self._waiting or self._needs_introduction
+        if self._writing or not has_work:
+            return inf
+        return self.signing_limiter.time_until_token(self._state.now)
+
+    def sign(self) -> tuple[StoredBatch | None, list[RequestRejected]]:
+        """
+        Sign the next batch, which the caller must then persist.
+
+        Returns:
+            The batch, or None if there is nothing to sign, and the rejections of any
+            requests that turned out to be invalid.
+        """
+        state = self._state
+        taken, rejections = self._take_next_entries()
+        ready = taken.entries
+        writer = self._author.permanent if taken.is_permanent else self._author
+        is_first_batch = writer.next_seq == 1
+        must_introduce = self._needs_introduction and is_first_batch
+        self._needs_introduction = taken.is_permanent and self._author.next_seq == 1
+        if not ready and not must_introduce:
+            return None, rejections
+
+        cost = SINGLE_MESSAGE_COST if len(ready) == 1 else 1.0
+        self.signing_limiter.spend(state.now, cost)
+        if is_first_batch:
+            introduction = msgpack.encode(state.introduction)
+            draft = EntryDraft(EntryKind.INTRODUCTION, introduction)
+            ready.insert(0, ready_entry(draft))
+        self._writing = ready
+        batch = writer.compose(list(self._timestamped(ready, writer)))
+        return _stored_batch(batch, ready), rejections
+
+    def handle_write_done(self, batch: Batch) -> list[RequestCompleted]:
+        """Complete the requests in a persisted batch, each with its entry's ID."""
+        written = self._writing
+        self._writing = []
+        return [
+            RequestCompleted(entry.request_id, batch.feed.entry(seq))
+            for seq, entry in enumerate(written, batch.first)
+            if entry.request_id is not None
+        ]
+
+    def handle_write_failed(self, batch: Batch, reason: str) -> list[RequestRejected]:
+        """Roll back a batch that failed to persist, and reject every queued request."""
+        self._author.roll_back(batch)
+        self._rooms.handle_write_failed()
+        abandoned = [*self._writing, *self._waiting]
+        self._writing = []
+        self._waiting.clear()
+        self._waiting_bytes = 0
+        return [
+            RequestRejected(pending.request_id, reason, is_disk_failure=True)
+            for pending in abandoned
+            if pending.request_id is not None
+        ]
+
+    # --- The queue --------------------------------------------------------------------
+
+    def _check_rate_limit(self, request: WriteRequest) -> TokenBucket | None:
+        """
+        Check the sender's rate limit, and return their token bucket if one applies.
+
+        Raises RateLimitError if the sender is over the limit.
+
+        Excess messages are rejected rather than delayed, since every node stores them.
+        """
+        rate = self._config.say_rate
+        burst = self._config.say_burst
+        if not rate or isinstance(request, UnlimitedRequest):
+            return None
+        limiter = self._send_limiters.get(request.sender)
+        if limiter is None:
+            limiter = TokenBucket(burst=burst, interval=1 / rate)
+        self._send_limiters.put(request.sender, limiter)
+        wait = limiter.time_until_token(self._state.now)
+        if wait:
+            nick = self._state.people.get(request.sender).nick
+            raise RateLimitError(
+                f"{nick} is sending too fast: the limit is {rate:g} messages per"
+                f" second, in bursts of {burst}; try again in {wait:.1f} s",
+                retry_after=wait,
+            )
+        return limiter
+
+    def _push(self, pending: Pending) -> None:
+        self._waiting.append(pending)
+        self._waiting_bytes += pending.size
+
+    def _take_next_entries(self) -> tuple[_NextBatch, list[RequestRejected]]:
+        """Dequeue the entries for the next batch, and reject any invalid requests."""
+        batch = _NextBatch()
+        rejections = []
+        while self._waiting and batch.can_take(self._waiting[0]):
+            pending = self._waiting.popleft()
+            batch.is_permanent = _must_last(pending)
+            self._waiting_bytes -= pending.size
+            try:
+                for entry in self._finish(pending, position=len(batch.entries)):
+                    batch.add(entry)
+                if attachment := _attachment_in(pending):
+                    record = msgpack.encode(attachment.record())
+                    batch.add(ready_entry(EntryDraft(EntryKind.FILE, record)))
+            except UsageError as exc:
+                if pending.request_id is not None:
+                    rejections.append(RequestRejected(pending.request_id, str(exc)))
+        return batch, rejections
+
+    def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
+        """Turn a queued item into entries, which start at ``position`` in the batch."""
+        parent = _parent_of(pending)
+        if parent is not None and parent.hlc is None:
+            raise UsageError(
+                f"cannot reply to {parent.id}: the reference to it lacks the"
+                " message's order key"
+            )
+        if isinstance(pending, ReadyEntry):
+            return [pending]
+        if isinstance(pending, UnplannedChange):
+            self._expand(pending)
+            return []
+        # Entry 1 is always the introduction.
+        id = self._author.feed.entry(max(self._author.next_seq, 2) + position)
+        if isinstance(pending, KeylessJoin):
+            return [self._create_key(pending, id)]
+        return self._encrypt(pending, id)
+
+    def _expand(self, change: UnplannedChange) -> None:
+        """
+        Replace a queued change to a private room with the entries that carry it out.
+
+        The entries are put at the front of the queue.
+        """
+        plan = self._rooms.plan(change.request)
+        steps = [self._drafter.prepare_step(step) for step in plan]
+        # The request completes once its last step is on disk.
+        steps[-1] = replace(steps[-1], request_id=change.request_id)
+        self._waiting.extendleft(reversed(steps))
+        self._waiting_bytes += sum(step.size for step in steps)
+
+    def _create_key(self, join: KeylessJoin, id: EntryId) -> ReadyEntry:
+        room = join.request.room
+        key = self._rooms.new_key(room, join.request.sender, id)
+        self._republish_changes(room, join.request.sender)
+        return replace(ready_entry(key), request_id=join.request_id)
+
+    def _encrypt(self, message: UnencryptedMessage, id: EntryId) -> list[ReadyEntry]:
+        """
+        Encrypt a room message, and return its entry, preceded by a new key if needed.
+
+        ``id`` is the ID that the first returned entry will get.
+        """
+        request = message.request
+        *keys, encrypted = self._rooms.encrypt(
+            message.room, request.sender, message.plaintext, id
+        )
+        if keys:
+            self._republish_changes(message.room, request.sender)
+        last = ReadyEntry(
+            request_id=message.request_id,
+            size=len(encrypted.body),
+            formatting=message.formatting,
+            draft=encrypted,
+            content=request,
+        )
+        return [*map(ready_entry, keys), last]
+
+    def _republish_changes(self, room: PrivateRoom, sender: PersonId) -> None:
+        """
+        Republish a room's expired membership changes, so others can verify a new key.
+        """
+        self.enqueue_entries(self._rooms.changes_to_republish(room, sender))
+
+    # --- Signing ----------------------------------------------------------------------
+
+    def _timestamped(
+        self, ready: Sequence[ReadyEntry], writer: Author
+    ) -> Iterator[Entry]:
+        """Yield the log entries, with order keys, times and deletion fields."""
+        state = self._state
+        feed = writer.feed
+        message: Entry | None = None
+        for seq, item in enumerate(ready, start=writer.next_seq):
+            entry = Entry(
+                hlc=state.clock.tick(above=_key_to_exceed(item)),
+                wall_ms=state.wall_ms,
+                kind=item.draft.kind.value,
+                body=item.draft.body,
+            )
+            if isinstance(item.content, SendRequest):
+                entry = self._deletion_headers.complete(
+                    entry, feed.entry(seq), item.content
+                )
+                message = entry
+            elif item.draft.kind is EntryKind.FILE and message is not None:
+                entry = self._deletion_headers.attach(
+                    entry, message, feed.entry(seq - 1)
+                )
+            yield entry
+
+
+def _must_last(pending: Pending) -> bool:
+    """
+    Return whether a queued item belongs in the permanent feed.
+
+    A restored node needs its old revocations, and a newcomer needs a public room's old
+    actions (see ``authority``). A private room's members hand over its state instead.
+    """
+    if not isinstance(pending, ReadyEntry):
+        return False
+    request = pending.content
+    if isinstance(request, SendRequest) and isinstance(request.body, Action):
+        return isinstance(request.conversation, PublicRoom)
+    return pending.draft.kind is EntryKind.REVOCATION
+
+
+def _key_to_exceed(item: ReadyEntry) -> int:
+    """Return the order key of the message that an entry answers or changes, or 0."""
+    target = _parent_of(item)
+    request = item.content
+    if isinstance(request, SendRequest) and isinstance(request.body, Amendment):
+        target = request.body.target
+    return 0 if target is None else target.hlc or 0
+
+
+def _parent_of(pending: Pending) -> Reference | None:
+    """Return the message that a queued item replies to, if it is a reply."""
+    body = _written_in(pending)
+    return None if body is None else body.reply_to
+
+
+def _attachment_in(pending: Pending) -> Attachment | None:
+    body = _written_in(pending)
+    return None if body is None else attachment_of(body)
+
+
+def _written_in(pending: Pending) -> Written | None:
+    if isinstance(pending, ReadyEntry):
+        request = pending.content
+    elif isinstance(pending, UnencryptedMessage):
+        request = pending.request
+    else:
+        return None
+    if isinstance(request, SendRequest) and isinstance(request.body, Written):
+        return request.body
+    return None
+
+
+def _stored_batch(batch: Batch, ready: Sequence[ReadyEntry]) -> StoredBatch:
+    """
+    Build the ``StoredBatch`` for a batch that this node has signed.
+
+    The messages are taken from the original requests, which avoids decrypting them.
+    """
+    messages = []
+    broadcasts = []
+    pairs = zip(ready, batch.entries(), strict=True)
+    for seq, (item, entry) in enumerate(pairs, batch.first):
+        id = batch.feed.entry(seq)
+        if isinstance(item.content, SendRequest):
+            messages.append(_message_for(item.content, item.formatting, id, entry))
+        elif isinstance(item.content, BroadcastRequest):
+            broadcasts.append(_broadcast_for(item.content, id, entry))
+    return StoredBatch(
+        batch=batch,
+        messages=tuple(messages),
+        records=records_in(batch),
+        broadcasts=tuple(broadcasts),
+    )
+
+
+def _message_for(
+    request: SendRequest, formatting: Spans | None, id: EntryId, entry: Entry
+) -> ChatMessage:
+    message = ChatMessage(
+        id=id,
+        hlc=entry.hlc,
+        wall_ms=entry.wall_ms,
+        conversation=request.conversation,
+        sender=request.sender,
+        body=request.body,
+        formatting=formatting,
+        tags=request.tags,
+        token=request.token,
+    )
+    return message.with_displayed_time(arrived_ms=entry.wall_ms)
+
+
+def _broadcast_for(request: BroadcastRequest, id: EntryId, entry: Entry) -> Broadcast:
+    return Broadcast(
+        id=id, wall_ms=entry.wall_ms, topic=request.topic, payload=request.payload
+    )

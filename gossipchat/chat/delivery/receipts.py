@@ -1,0 +1,447 @@
+"""
+Track which nodes have persisted a message.
+
+Each member reports to an author, over UDP, a range of the author's feed that it has on
+disk, and the hash at the end of that range. The author tallies these reports for its
+own messages, and any node can ask which members have a given entry. A report counts
+only if its hash matches ours, because a fork gives two entries the same ID.
+
+The sender of a datagram is not authenticated (see ``wire.datagrams``), so receipts are
+only shown to users. No protocol decision depends on them.
+"""
+
+from collections.abc import Callable, Hashable, Iterable
+from functools import lru_cache, partial
+from hashlib import sha256
+from heapq import nsmallest
+from itertools import islice
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core import events
+from gossipchat.chat.core.events import Effect, Receipt
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.effects import (
+    MemberIdentified,
+    Notify,
+    RequestCompleted,
+    RequestRejected,
+)
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import Segment
+from gossipchat.types import AuthorKey, BoundedDict, EntryId, FeedId, NodeName
+from gossipchat.wire.datagrams import (
+    DatagramMessage,
+    ReceiptDatagram,
+    ReceiptQueryDatagram,
+    SendDatagram,
+)
+
+FIRST_REPORT_DELAY = 0.125
+"""Seconds before the first receipt is sent to an author. The delay lets the message
+spread before receipts compete with it."""
+
+REPORT_INTERVAL = 1.0
+"""Seconds between receipts to authors that keep sending. They are sent together."""
+
+FOLLOW_UP_INTERVAL = 2.0
+"""Seconds between queries to the members that have not confirmed our message."""
+
+FOLLOW_UP_TIMEOUT = 30.0
+"""Seconds after which this node stops querying the members that have not confirmed a
+local message."""
+
+MAX_TALLIES = 64
+"""Maximum number of tracked local batches, and also of pending receipt requests."""
+
+MAX_REPORTERS = 64
+"""Maximum number of members that send receipts to an author. Those with the lowest
+hash(author, member) are chosen, so both sides agree without coordinating."""
+
+RESPONSE_TIMEOUTS = (0.3, 0.5, 1.0)
+"""Seconds to wait for receipts after each round of queries. The receipt request
+completes after the last wait."""
+
+TIMER_SLACK = 1e-6
+"""Seconds by which a timer may fire early."""
+
+
+class Tally(NamedTuple):
+    """The delivery receipts for one log entry: which members have it or lack it."""
+
+    id: EntryId
+    room: PrivateRoom | None
+    """If set, only the nodes in this room are counted."""
+    has: dict[AuthorKey, bool]
+    since: float = 0.0
+
+
+class _Member(NamedTuple):
+    name: NodeName
+    is_reachable: bool
+    rank: bytes = b""
+    """The member's ``_rank`` as a reporter to this node. It is stored because hashing
+    10,000 members again after every change would take 20 ms."""
+
+
+class Receipts:
+    """
+    Send receipts to other authors, and tally the receipts for local messages.
+
+    Args:
+        state: The shared chat state.
+        persisted_range: Returns the last range of a feed that is on disk and starts at
+            or before an entry.
+        room_nodes: Returns the nodes in a private room.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        persisted_range: Callable[[EntryId], Segment | None],
+        room_nodes: Callable[[PrivateRoom], frozenset[AuthorKey]],
+    ) -> None:
+        self._state = state
+        self._local_key = state.local_key
+        self._persisted_range = persisted_range
+        self._room_nodes = room_nodes
+        self._members = {state.local_key: _Member(name=state.name, is_reachable=True)}
+        """The members that have not left."""
+        self._keys_by_name: dict[NodeName, set[AuthorKey]] = {}
+        """The keys in ``_members`` by name, except for the local one."""
+        self._counted = lru_cache(maxsize=256)(self._choose_counted)
+        self._reports_to = lru_cache(maxsize=256)(self._is_counted)
+        self.tallies = BoundedDict[EntryId, Tally](MAX_TALLIES)
+        self.pending_requests: dict[Hashable, Tally] = {}
+        self._unreported: dict[AuthorKey, FeedId] = {}
+        """The feed for which each author is owed a receipt."""
+        self._reported: set[AuthorKey] = set()
+        """The authors that were sent a receipt in the current ``REPORT_INTERVAL``."""
+
+    def handle_member(self, member: MemberIdentified) -> None:
+        """Record that a member has joined, left or changed."""
+        is_gone = member.left or not self._state.people.is_admitted(member.key)
+        if is_gone or member.key not in self._members:
+            self._clear_caches()
+        self._unindex(member.key)
+        if is_gone and member.key != self._local_key:
+            self._members.pop(member.key, None)
+            return
+        self._members[member.key] = _Member(
+            name=member.name,
+            is_reachable=member.reachable,
+            rank=_rank(self._local_key, member.key),
+        )
+        if member.key != self._local_key:
+            self._keys_by_name.setdefault(member.name, set()).add(member.key)
+
+    def forget(self, name: NodeName) -> None:
+        """
+        Stop expecting receipts from a member that was dropped from the member list.
+        """
+        for key in self._keys_by_name.pop(name, ()):
+            del self._members[key]
+            self._clear_caches()
+
+    def forget_removed(self) -> None:
+        """
+        Stop expecting receipts from devices that are no longer on the team's roster.
+        """
+        for key in list(self._members):
+            if key != self._local_key and not self._state.people.is_admitted(key):
+                self._unindex(key)
+                del self._members[key]
+                self._clear_caches()
+
+    def _unindex(self, key: AuthorKey) -> None:
+        """Remove a key from ``_keys_by_name``, if it is listed there."""
+        member = self._members.get(key)
+        if member is None or key == self._local_key:
+            return
+        keys = self._keys_by_name[member.name]
+        keys.remove(key)
+        if not keys:
+            del self._keys_by_name[member.name]
+
+    def handle_datagram(self, received: DatagramMessage) -> list[Effect]:
+        """Respond to a receipt query, or tally a receipt."""
+        sender = received.sender
+        datagram = received.datagram
+        if isinstance(datagram, ReceiptQueryDatagram):
+            entry = datagram.feed.entry(datagram.seq)
+            return [self._send_receipt(sender, entry, datagram.end)]
+        if isinstance(datagram, ReceiptDatagram):
+            return [
+                *self._update_tallies(sender, datagram),
+                *self._update_requests(sender, datagram),
+            ]
+        return []
+
+    # --- Sending receipts for remote messages -----------------------------------------
+
+    def handle_persisted(self, feeds: Iterable[FeedId]) -> list[Effect]:
+        """Schedule receipts for the remote feeds that have newly persisted entries."""
+        for feed in feeds:
+            if feed.author in self._members and self._reports_to(feed.author):
+                self._unreported[feed.author] = feed
+        if self._reported.issuperset(self._unreported):
+            # All of these authors have had a receipt in this interval, so they get the
+            # next one when it ends.
+            return []
+        return self._state.call_later(FIRST_REPORT_DELAY, self._report)
+
+    def _report(self) -> list[Effect]:
+        """
+        Send the pending receipts, at most one to each author per ``REPORT_INTERVAL``.
+        """
+        due = [author for author in self._unreported if author not in self._reported]
+        if not due:
+            return []
+        self._reported.update(due)
+        effects = self._state.call_later(REPORT_INTERVAL, self._end_interval)
+        for author in due:
+            newest = self._unreported.pop(author).entry(MAX_SEQ)
+            effects.append(self._send_receipt(author, newest))
+        return effects
+
+    def _end_interval(self) -> list[Effect]:
+        self._reported.clear()
+        return self._report()
+
+    def _send_receipt(
+        self, to: AuthorKey, entry: EntryId, their_end: int = MAX_SEQ
+    ) -> SendDatagram:
+        feed = entry.feed
+        part = self._persisted_range(entry)
+        if part is None:
+            return SendDatagram(to, ReceiptDatagram(feed, first=0, end=0, tip=b""))
+        receipt = ReceiptDatagram(feed, first=part.first, end=part.last, tip=part.tip)
+        if part.first <= their_end < part.last:
+            tip = self._state.log.tip_at(feed.entry(their_end))
+            if tip is not None:
+                receipt = replace(receipt, end=their_end, tip=tip)
+        return SendDatagram(to, receipt)
+
+    # --- Checking receipts ------------------------------------------------------------
+
+    def _query(self, to: AuthorKey, id: EntryId) -> SendDatagram:
+        part = self._state.log.segment_up_to(id)
+        end = 0 if part is None else part.last
+        return SendDatagram(to, ReceiptQueryDatagram(id.feed, seq=id.seq, end=end))
+
+    def _confirms(self, receipt: ReceiptDatagram, id: EntryId) -> bool | None:
+        """Return whether a receipt covers an entry, or None if we cannot tell."""
+        if receipt.feed != id.feed:
+            return None
+        if id.seq > receipt.end or receipt.first > self._first_required(id):
+            return False
+        tip = self._state.log.tip_at(id.feed.entry(receipt.end))
+        return None if tip is None else tip == receipt.tip
+
+    def _first_required(self, id: EntryId) -> int:
+        """
+        Return the entry from which a member needs a feed for an entry to be confirmed.
+
+        Clients apply the receipt for a local message to the earlier ones too. Entries
+        that we can no longer send are exempt, because they may be gone for good.
+        """
+        if id.author != self._local_key:
+            return id.seq
+        log = self._state.log
+        for feed in log.feeds_of(log.signed_feed(id.feed)):
+            for first, last in feed.ranges:
+                if feed.id == id.feed and first <= id.seq <= last:
+                    return first
+        return id.seq
+
+    # --- Tracking local messages ------------------------------------------------------
+
+    def track(self, id: EntryId, room: PrivateRoom | None) -> list[Effect]:
+        """
+        Start tallying the receipts for a local entry.
+
+        Args:
+            id: The last entry of a batch that concerns ``room``.
+            room: The private room whose nodes are counted, or None for all members.
+        """
+        if len(self._members) == 1:
+            return []
+        tally = Tally(
+            id=id, room=room, has={self._local_key: True}, since=self._state.now
+        )
+        self.tallies.put(id, tally)
+        timer = self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
+        return [self._notify(tally), *timer]
+
+    def _update_tallies(
+        self, sender: AuthorKey, receipt: ReceiptDatagram
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for id, tally in self.tallies.items():
+            if sender not in tally.has and self._confirms(receipt, id):
+                tally.has[sender] = True
+                effects.append(self._notify(tally))
+        return effects
+
+    def _follow_up(self) -> list[Effect]:
+        """
+        Query the members that have not yet confirmed a local message.
+
+        Messages whose tracking has finished are dropped.
+        """
+        now = self._state.now
+        overdue = []
+        for id, tally in list(self.tallies.items()):
+            if now >= tally.since + FOLLOW_UP_TIMEOUT or not self._unresponsive(tally):
+                del self.tallies[id]
+            elif now + TIMER_SLACK >= tally.since + FOLLOW_UP_INTERVAL:
+                overdue.append(tally)
+
+        # Receipts are cumulative, so only the newest tally of each room matters, and
+        # one query per member covers all rooms.
+        newest_by_room = {tally.room: tally for tally in overdue}
+        recipients = dict.fromkeys(
+            key
+            for tally in newest_by_room.values()
+            for key in self._unresponsive(tally)
+        )
+        effects: list[Effect] = [self._query(key, overdue[-1].id) for key in recipients]
+        if self.tallies:
+            effects += self._state.call_later(FOLLOW_UP_INTERVAL, self._follow_up)
+        return effects
+
+    def _notify(self, tally: Tally) -> Notify:
+        return Notify(events.ReceiptChanged(id=tally.id, receipt=self._receipt(tally)))
+
+    # --- Receipt requests -------------------------------------------------------------
+
+    def handle_request(self, request: events.ReceiptRequest) -> list[Effect]:
+        """
+        Start asking the members whether they have an entry.
+
+        The request is rejected if too many others are pending.
+        """
+        if len(self.pending_requests) >= MAX_TALLIES:
+            reason = "too many receipt requests are in progress; try again later"
+            return [RequestRejected(request.request_id, reason)]
+        part = self._persisted_range(request.id)
+        is_here = part is not None and part.last >= request.id.seq
+        self.pending_requests[request.request_id] = Tally(
+            id=request.id, room=request.room, has={self._local_key: is_here}
+        )
+        return self._poll_unresponsive(request.request_id, attempts=0)
+
+    def _poll_unresponsive(self, request_id: Hashable, attempts: int) -> list[Effect]:
+        """
+        Query the members that have not yet responded to a receipt request.
+
+        The request completes once all have responded, or after the last attempt.
+        """
+        tally = self.pending_requests.get(request_id)
+        if tally is None:
+            return []
+        unresponsive = self._unresponsive(tally)
+        if not unresponsive or attempts == len(RESPONSE_TIMEOUTS):
+            return [self._respond(request_id)]
+        timer = self._state.call_later(
+            RESPONSE_TIMEOUTS[attempts],
+            self._poll_unresponsive,
+            request_id,
+            attempts + 1,
+        )
+        return [*(self._query(key, tally.id) for key in unresponsive), *timer]
+
+    def _update_requests(
+        self, sender: AuthorKey, receipt: ReceiptDatagram
+    ) -> list[Effect]:
+        effects: list[Effect] = []
+        for request_id, tally in list(self.pending_requests.items()):
+            has_entry = self._confirms(receipt, tally.id)
+            if sender not in tally.has and has_entry is not None:
+                tally.has[sender] = has_entry
+                if not self._unresponsive(tally):
+                    effects.append(self._respond(request_id))
+        return effects
+
+    def _respond(self, request_id: Hashable) -> RequestCompleted:
+        tally = self.pending_requests.pop(request_id)
+        return RequestCompleted(request_id, self._receipt(tally))
+
+    # --- Choosing the members to count ------------------------------------------------
+
+    def _clear_caches(self) -> None:
+        self._counted.cache_clear()
+        self._reports_to.cache_clear()
+
+    def _choose_counted(self, author: AuthorKey) -> list[AuthorKey]:
+        """
+        Return the members whose receipts are tallied for an author's messages.
+
+        At most ``MAX_REPORTERS`` others are chosen. The author is included if it is a
+        member.
+        """
+        others = [key for key in self._members if key != author]
+        if len(others) > MAX_REPORTERS:
+            others = nsmallest(
+                MAX_REPORTERS, others, key=partial(self._rank_of, author)
+            )
+        return [author, *others] if author in self._members else others
+
+    def _rank_of(self, author: AuthorKey, member: AuthorKey) -> bytes:
+        if author == self._local_key:
+            return self._members[member].rank
+        return _rank(author, member)
+
+    def _is_counted(self, author: AuthorKey) -> bool:
+        """
+        Return whether this node is one of those chosen to send receipts to an author.
+
+        This runs for every author that sends, so it stops as early as it can instead of
+        hashing all members.
+        """
+        if len(self._members) <= MAX_REPORTERS or author == self._local_key:
+            return True
+        local_rank = _rank(author, self._local_key)
+        preferred = (
+            key
+            for key in self._members
+            if key != author and _rank(author, key) < local_rank
+        )
+        return len(list(islice(preferred, MAX_REPORTERS))) < MAX_REPORTERS
+
+    def _counted_in(self, tally: Tally) -> list[AuthorKey]:
+        if tally.room is None:
+            return self._counted(tally.id.author)
+        return sorted(self._room_nodes(tally.room))
+
+    def _unresponsive(self, tally: Tally) -> list[AuthorKey]:
+        """Return the reachable members from which a tally still expects a receipt."""
+        silent = (key for key in self._counted_in(tally) if key not in tally.has)
+        members = self._members
+        return [key for key in silent if key in members and members[key].is_reachable]
+
+    def _receipt(self, tally: Tally) -> Receipt:
+        counted = self._counted_in(tally)
+        have = filter(tally.has.get, counted)
+        names = [self._members[key].name for key in have if key in self._members]
+        if tally.room is None:
+            return Receipt(
+                have=tuple(names), of=len(counted), members=len(self._members)
+            )
+        return Receipt(
+            have=tuple(sorted(names)),
+            of=len(counted),
+            members=len(counted),
+            room=tally.room.name,
+        )
+
+
+def _rank(author: AuthorKey, member: AuthorKey) -> bytes:
+    """
+    Return a member's rank, as a hash, for sending receipts to an author.
+
+    The members with the lowest hashes are chosen to send receipts.
+    """
+    return sha256(author + member).digest()

@@ -1,0 +1,212 @@
+"""
+Tell the other people in a conversation that someone is typing.
+
+A hint is a datagram that goes straight to the devices of the people who are online in
+the conversation. It is never stored, retried or forwarded, and there is no message that
+ends it: a client shows the indicator for a few seconds after each hint.
+
+Every member can read and forge ordinary datagrams, and relays carry them. A hint is
+therefore padded to a fixed size, signed, and sealed for its recipient.
+"""
+
+from math import inf
+
+from msgspec import Struct, msgpack
+from msgspec.structs import replace
+
+from gossipchat.chat.core.events import Effect, LocalTyping, PersonTyping, SendRequest
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.delivery.moderation import Moderation
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.model.entries import try_decode
+from gossipchat.chat.presence.tracker import PresenceTable
+from gossipchat.chat.private_rooms.room_access import RoomAccess
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
+from gossipchat.effects import Notify
+from gossipchat.errors import UsageError
+from gossipchat.identity.encryption_keys import Readers
+from gossipchat.identity.person import PersonId
+from gossipchat.log.batch import SIGNATURE_BYTES, is_valid_signature
+from gossipchat.types import AuthorKey, BoundedDict
+from gossipchat.wire.datagrams import SendDatagram, TypingDatagram
+
+DOMAIN = b"gossipchat typing 1\0"
+
+MAX_RECIPIENTS = 32
+"""Maximum number of devices that are sent a typing hint. A conversation with more
+devices has no typing indicator."""
+
+MIN_HINT_INTERVAL = 1.0
+"""Minimum seconds between two typing hints from one person. More frequent hints are
+dropped."""
+
+MAX_TRACKED = 256
+"""Maximum number of people whose last hint is remembered."""
+
+PLAINTEXT_BYTES = 256
+
+
+class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The plaintext of a typing hint. Exactly one of the last three fields is set."""
+
+    person: PersonId
+    hlc: int
+    """An order key, by which the recipient recognizes a replayed hint."""
+    public_room: str | None = None
+    private_room: bytes | None = None
+    """The room's ID, because each node chooses its own name for a private room."""
+    recipient: PersonId | None = None
+
+
+class TypingHints:
+    """
+    Send typing hints for local people, and notify clients of anyone who is typing.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        *,
+        presence: PresenceTable,
+        moderation: Moderation,
+        rooms: PrivateRooms,
+        access: RoomAccess,
+    ) -> None:
+        self._state = state
+        self._people = state.people
+        self._presence = presence
+        self._moderation = moderation
+        self._rooms = rooms
+        self._access = access
+        self._cipher = rooms.cipher
+        self._last_hint_at = BoundedDict[PersonId, float](MAX_TRACKED)
+        self._last_hint_key = BoundedDict[AuthorKey, int](MAX_TRACKED)
+
+    def handle_local(self, typing: LocalTyping) -> list[Effect]:
+        """Send a typing hint, unless the person may not write in the conversation."""
+        person = typing.person
+        conversation = typing.conversation
+        if not self._is_due(person) or not self._may_send(person, conversation):
+            return []
+        effects: list[Effect] = [Notify(PersonTyping(person, conversation))]
+        recipients = dict(self._readers_of(conversation))
+        recipients.pop(self._state.local_key, None)
+        if len(recipients) > MAX_RECIPIENTS:
+            return effects
+
+        encoded = msgpack.encode(self._hint_for(person, conversation))
+        plaintext = (encoded + b"\x80").ljust(PLAINTEXT_BYTES, b"\0")
+        for recipient, public_key in sorted(recipients.items()):
+            context = self._context(self._state.local_key, recipient)
+            signature = self._state.author.signing_key.sign(context + plaintext)
+            box = self._cipher.seal(public_key, context, signature + plaintext)
+            if box is not None:
+                effects.append(SendDatagram(recipient, TypingDatagram(box=box)))
+        return effects
+
+    def handle_datagram(
+        self, sender: AuthorKey, datagram: TypingDatagram
+    ) -> list[Effect]:
+        """
+        Notify clients of a typing hint, if it is new and from the typist's device.
+        """
+        hint = self._decrypt(sender, datagram.box)
+        if hint is None or hint.hlc <= self._last_hint_key.get(sender, 0):
+            return []
+        self._last_hint_key.put(sender, hint.hlc)
+        is_known = hint.person in self._people
+        if not is_known or sender not in self._people.devices_of(hint.person):
+            return []
+        if not self._is_due(hint.person):
+            return []
+        conversation = self._conversation_of(hint)
+        if conversation is None:
+            return []
+        return [Notify(PersonTyping(hint.person, conversation))]
+
+    def _is_due(self, person: PersonId) -> bool:
+        """
+        Return whether the rate limit allows a typing hint from a person now.
+
+        An allowed hint counts toward the limit.
+        """
+        now = self._state.now
+        if now - self._last_hint_at.get(person, -inf) < MIN_HINT_INTERVAL:
+            return False
+        self._last_hint_at.put(person, now)
+        return True
+
+    def _may_send(self, person: PersonId, conversation: Conversation) -> bool:
+        request = SendRequest(
+            request_id=None,
+            sender=person,
+            conversation=conversation,
+            body=Say(text="."),
+        )
+        try:
+            self._moderation.authorize(request)
+            if isinstance(conversation, DirectConversation):
+                self._people.require_trusted(conversation.other(person), person)
+        except UsageError:
+            return False
+        return True
+
+    def _readers_of(self, conversation: Conversation) -> Readers:
+        if isinstance(conversation, PrivateRoom):
+            return self._access.known(conversation).roster.encryption_keys()
+        if isinstance(conversation, PublicRoom):
+            present = self._presence.in_room(conversation.name)
+            people = [presence.person for presence in present if presence.reachable]
+        else:
+            people = list(conversation.people)
+        return self._people.encryption_keys_of(*people)
+
+    def _hint_for(self, person: PersonId, conversation: Conversation) -> _Hint:
+        hint = _Hint(person=person, hlc=self._state.clock.tick())
+        match conversation:
+            case PublicRoom():
+                return replace(hint, public_room=conversation.name)
+            case PrivateRoom():
+                return replace(hint, private_room=self._access.known(conversation).id)
+            case DirectConversation():
+                return replace(hint, recipient=conversation.other(person))
+
+    def _conversation_of(self, hint: _Hint) -> Conversation | None:
+        """
+        Return the conversation that a typing hint is about.
+
+        Returns None for an unknown private room, or a public room that the typist is
+        not in.
+        """
+        if hint.recipient is not None:
+            return DirectConversation.between(hint.person, hint.recipient)
+        if hint.private_room is not None:
+            # ``PersonView`` checks room membership for each reader.
+            summary = self._rooms.summary_of(hint.private_room)
+            return None if summary is None else PrivateRoom(summary.name)
+        presence = self._presence.get(hint.person)
+        for name in presence.rooms if presence else ():
+            if name == hint.public_room:
+                return PublicRoom(name)
+        return None
+
+    def _decrypt(self, sender: AuthorKey, box: bytes) -> _Hint | None:
+        context = self._context(sender, self._state.local_key)
+        signed = self._cipher.unseal(context, box)
+        if signed is None:
+            return None
+        padded = signed[SIGNATURE_BYTES:]
+        if not is_valid_signature(sender, signed[:SIGNATURE_BYTES], context + padded):
+            return None
+        return try_decode(padded.rstrip(b"\0")[:-1], _Hint)
+
+    def _context(self, sender: AuthorKey, recipient: AuthorKey) -> bytes:
+        roster = self._people.roster
+        team = roster.team.id if roster else bytes(32)
+        return DOMAIN + sender + recipient + team

@@ -1,0 +1,1 @@
+"""Share state among a person's devices, and discard entries of removed devices."""

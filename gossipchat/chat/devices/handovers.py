@@ -1,0 +1,561 @@
+"""
+Share keys and preferences among the devices of this node's owner.
+
+There is one rule. A device sends a key or preference (an *item*, see ``shared_items``)
+if one of the owner's other current devices is not known to have it.
+The item travels in a log entry called a *handover*, which is encrypted for all of the
+owner's current devices. Every node stores and forwards that entry, so two devices need
+never be online together.
+
+A device is known to have an item, and is one of its *holders*, if an entry that
+contains the item was encrypted for that device. The store records the holders in the
+transaction that writes the entry, so nothing is lost or repeated after a restart. Only
+one entry is written at a time, which paces a large transfer.
+
+The keys of direct messages do not fit in memory. The store therefore searches for the
+keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
+keys that those devices have sent (``OpenMessages``). For the keys of private rooms,
+see ``room_sharing``.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core import events
+from gossipchat.chat.core.decoding import Senders, build_direct_message
+from gossipchat.chat.core.encryption import (
+    DIRECT_CONTEXT,
+    Envelope,
+    NodeCipher,
+    open_with_key,
+)
+from gossipchat.chat.core.events import Effect, StoredBatch
+from gossipchat.chat.core.shared_items import (
+    MAX_ITEMS,
+    MAX_ITEMS_PER_ENTRY,
+    HeldItem,
+    ItemKind,
+    SharedItem,
+    deletion_secret_item,
+    read_handover,
+    write_handover,
+)
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.core.token_bucket import TokenBucket
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.effects import Notify
+from gossipchat.identity.person import OWNER, PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.types import AuthorKey
+
+SEND_DELAY = 0.1
+"""Seconds for which keys and preferences are collected before they are sent to the
+owner's other devices."""
+
+SCAN_DELAY = 1.0
+"""Seconds between a direct message and the check that the owner's other devices can
+decrypt it."""
+
+RETRY_DELAY = 5.0
+"""Seconds before a step is repeated after a disk error."""
+
+PREFERENCE_BURST = 10
+PREFERENCE_INTERVAL = 15.0
+"""Minimum seconds between log entries that share changed preferences, after an initial
+burst. The rate is limited because read markers change with every message, and every
+node stores every entry."""
+
+MAX_ITEM_BYTES_PER_ENTRY = 32 * 1024
+
+SPARE_GENERATIONS = 16
+"""Number of deletion secrets beyond the current one to try when deleting a local
+message. A device moves on to its next secret whenever one of the owner's devices is
+removed, and moves back if that removal is invalidated, so later secrets may have been
+used."""
+
+_ItemId = tuple[ItemKind, bytes]
+
+
+class Handovers:
+    """
+    Share keys and preferences with the other devices of this node's owner.
+
+    This lets a newly linked device read the owner's earlier direct messages and private
+    rooms. It applies only in a team.
+
+    Args:
+        state: The shared chat state.
+        cipher: This node's cipher.
+        stored: The items that were loaded from disk, oldest first.
+        append: Queues entries for signing.
+        has_sent_room_keys: Returns whether no keys of private rooms are left to send.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        cipher: NodeCipher,
+        stored: Iterable[HeldItem],
+        append: Callable[[Iterable[EntryDraft]], list[Effect]],
+        has_sent_room_keys: Callable[[], bool],
+    ) -> None:
+        self._state = state
+        self._people = state.people
+        self._cipher = cipher
+        self._append = append
+        self._has_sent_room_keys = has_sent_room_keys
+        self.local_key = state.local_key
+        self.other_devices = self._find_other_devices()
+        """The owner's other current devices. A removed device has none."""
+        self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
+            kind: {} for kind in MAX_ITEMS
+        }
+        """The keys and preferences that are on disk, by kind and name."""
+        self._unsent: dict[_ItemId, SharedItem] = {}
+        self._changed_preferences: dict[bytes, SharedItem] = {}
+        """The preferences that have changed on this device, and that the rate limit has
+        not yet allowed to be sent."""
+        self._preference_limiter = TokenBucket(PREFERENCE_BURST, PREFERENCE_INTERVAL)
+        self._sending: list[SharedItem] = []
+        """The items in the entry that is being written."""
+        self._sending_to = self.other_devices
+        self._shared_generation = 0
+        self._scan_position: int | None = None
+        """The arrival number of the last direct message checked for unshared keys, or
+        None to resume from the store's saved position. The store saves the position
+        once the keys have been sent."""
+        self._needs_scan = True
+        self._is_scanning = False
+        self._needs_opening = self._people.roster is not None
+        self._is_opening = False
+        for held in stored:
+            self._hold(held)
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @property
+    def is_complete(self) -> bool:
+        """
+        Whether this device has been sent all the keys from before it was linked.
+
+        This is always true of the owner's first device.
+        """
+        is_first_device = self._people.linked_to is None
+        return is_first_device or self.local_key in self._held[ItemKind.COMPLETION]
+
+    @property
+    def order_key(self) -> int:
+        """The order key that this node has reached."""
+        return self._state.clock.value
+
+    def preference_names(self) -> list[bytes]:
+        """Return the names of the preferences that are on disk."""
+        return list(self._held[ItemKind.PREFERENCE])
+
+    def stored_preference(self, name: bytes) -> bytes | None:
+        """Return the value of a preference on disk, or None if it has none."""
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        return None if held is None else held.item.value
+
+    def unsaved_preference(self, name: bytes) -> bytes | None:
+        """
+        Return a preference's value if a local change to it is not yet on disk.
+
+        Returns None if there is no such change.
+        """
+        latest = self._latest_preference(name)
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        if latest is None or (held is not None and held.item == latest):
+            return None
+        return latest.value
+
+    def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
+        """
+        Yield the secrets that may be needed to erase messages sent from a device.
+
+        The key that erases a message is derived from a secret of the device that sent
+        it. ``sender`` must be a local person. Another device's secrets are available
+        only for the owner, and only once that device has shared them.
+        """
+        if device != self.local_key:
+            if sender == self._people.owner:
+                for name, held in self._held[ItemKind.DELETION_SECRET].items():
+                    if name.startswith(device):
+                        yield held.item.value
+            return
+        yield self.current_deletion_secret(sender)
+        if sender == self._people.owner:
+            yield from self._own_secrets(self._generation() + SPARE_GENERATIONS)
+
+    def current_deletion_secret(self, sender: PersonId) -> bytes:
+        """
+        Return the master secret for a person's new messages.
+
+        The key that erases each message is derived from this secret.
+        """
+        account = self._people.account_on(sender, self.local_key) or OWNER
+        generation = self._generation() if account == OWNER else 0
+        return self._state.author.deletion_secret(account, generation)
+
+    def _generation(self) -> int:
+        # A removed device knows the earlier secrets, so each removal starts a new
+        # secret.
+        former = self._people.former_devices_of(self._people.owner)
+        generation = len(former)
+        # If an earlier removal was invalidated, the count has decreased, and a removed
+        # device may already know this generation's secret.
+        while former and not self._holders_of_secret(generation).isdisjoint(former):
+            generation += 1
+        return generation
+
+    def _holders_of_secret(self, generation: int) -> frozenset[AuthorKey]:
+        secret = self._state.author.deletion_secret(OWNER, generation)
+        name = deletion_secret_item(self.local_key, secret).name
+        held = self._held[ItemKind.DELETION_SECRET].get(name)
+        return frozenset() if held is None else held.holders - {self.local_key}
+
+    def _own_secrets(self, last_generation: int) -> Iterator[bytes]:
+        for generation in range(last_generation + 1):
+            yield self._state.author.deletion_secret(OWNER, generation)
+
+    # --- Sharing ----------------------------------------------------------------------
+
+    def start(self) -> list[Effect]:
+        """
+        Queue every key and preference that another of the owner's devices lacks.
+
+        Call this again whenever the owner's set of devices changes.
+        """
+        self._share_own_secrets()
+        if self.other_devices:
+            for table in self._held.values():
+                for held in table.values():
+                    if not self.other_devices <= held.holders:
+                        self._queue(held.item)
+        return self.advance()
+
+    def _share_own_secrets(self) -> None:
+        self._shared_generation = self._generation()
+        if self.other_devices:
+            for secret in self._own_secrets(self._shared_generation):
+                self._queue(deletion_secret_item(self.local_key, secret))
+
+    def handle_roster_changed(self) -> list[Effect]:
+        """
+        Restart the sharing of keys and preferences if the owner's devices changed.
+        """
+        other_devices = self._find_other_devices()
+        if other_devices != self.other_devices:
+            self.other_devices = other_devices
+            self._scan_position = None
+            self._needs_scan = True
+        elif self._generation() == self._shared_generation:
+            return []
+        return [Notify(events.PreferencesChanged()), *self.start()]
+
+    def announce_completion(self) -> list[Effect]:
+        """Tell the owner's other devices if they have been sent all earlier keys."""
+        is_scanned = not self._needs_scan and not self._is_scanning
+        if not is_scanned or not self.is_complete:
+            return self.advance()
+        if not self._has_sent_room_keys():
+            retry = self._state.call_later(SCAN_DELAY, self.announce_completion)
+            return retry + self.advance()
+        for device in sorted(self.other_devices):
+            self._queue(SharedItem(ItemKind.COMPLETION, device))
+        return self.advance()
+
+    def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
+        """
+        Change preferences, and queue them to be sent to the owner's other devices.
+
+        Each new value gets a version that is higher than any this device has seen for
+        that preference, so that it replaces the older values.
+        """
+        for name, value in changed.values.items():
+            latest = self._latest_preference(name)
+            if latest is not None and latest.value == value:
+                continue
+            version = self._state.clock.tick(above=latest.version if latest else 0)
+            if len(self._changed_preferences) < MAX_ITEMS[ItemKind.PREFERENCE]:
+                item = SharedItem(ItemKind.PREFERENCE, name, value, version)
+                self._changed_preferences[name] = item
+        return self._release_preferences()
+
+    def advance(self) -> list[Effect]:
+        """
+        Start any pending work to share keys among the owner's devices.
+
+        There are three tasks: decrypting direct messages with keys that other devices
+        sent, sending queued keys and preferences, and scanning direct messages for keys
+        that another device lacks. A task that is already running is not started again,
+        and a scan starts only when nothing is waiting to be sent.
+        """
+        result = self._open_messages()
+        if not self.other_devices or self._sending:
+            return result
+        if self._unsent:
+            return result + self._state.call_later(SEND_DELAY, self._send)
+        return result + self._scan()
+
+    def _find_other_devices(self) -> frozenset[AuthorKey]:
+        devices = frozenset(self._people.devices_of(self._people.owner))
+        local_key = self.local_key
+        return devices - {local_key} if local_key in devices else frozenset()
+
+    def _latest_preference(self, name: bytes) -> SharedItem | None:
+        held = self._held[ItemKind.PREFERENCE].get(name)
+        candidates = [
+            held.item if held else None,
+            self._unsent.get((ItemKind.PREFERENCE, name)),
+            self._changed_preferences.get(name),
+        ]
+        known = (item for item in candidates if item is not None)
+        return max(known, key=lambda item: (item.version, item.value), default=None)
+
+    def _release_preferences(self) -> list[Effect]:
+        if not self._changed_preferences:
+            return []
+        now = self._state.now
+        wait = self._preference_limiter.time_until_token(now)
+        if wait:
+            return self._state.call_later(wait, self._release_preferences)
+        self._preference_limiter.spend(now)
+        for item in self._changed_preferences.values():
+            self._queue(item)
+        self._changed_preferences.clear()
+        return self.advance()
+
+    def _queue(self, item: SharedItem) -> None:
+        queued = self._unsent.get((item.kind, item.name))
+        if self._is_needed(item) and (queued is None or item.supersedes(queued)):
+            self._unsent[item.kind, item.name] = item
+
+    def _is_needed(self, item: SharedItem) -> bool:
+        """
+        Return whether a key or preference still has to be sent to another device.
+
+        The result is False if a newer value is on disk, or if all of the owner's
+        devices already have this one.
+        """
+        held = self._held.get(item.kind, {}).get(item.name)
+        if held is None or item.supersedes(held.item):
+            return True
+        return item == held.item and not self.other_devices <= held.holders
+
+    def _send(self) -> list[Effect]:
+        """
+        Write a log entry that sends queued keys and preferences to the other devices.
+        """
+        if not self.other_devices or self._sending:
+            return []
+        free_bytes = MAX_ITEM_BYTES_PER_ENTRY
+        for item in list(islice(self._unsent.values(), MAX_ITEMS_PER_ENTRY)):
+            if not self._is_needed(item):
+                del self._unsent[item.kind, item.name]  # Another device sent it.
+            elif free_bytes > 0:
+                free_bytes -= len(item.name) + len(item.value)
+                self._sending.append(item)
+        if not self._sending:
+            return self.advance()
+        self._sending_to = self.other_devices
+        return self._append([write_handover(self._people, self._cipher, self._sending)])
+
+    # --- Writes -----------------------------------------------------------------------
+
+    def items_in(self, batch: Batch) -> tuple[HeldItem, ...]:
+        """
+        Return the shared keys and preferences in a local batch, for the store to save.
+        """
+        if not self._sending:
+            return ()
+        author = batch.feed.author
+        ceiling = self._state.clock.ceiling
+        return tuple(
+            chain.from_iterable(
+                read_handover(self._people, self._cipher, author, entry, ceiling)
+                for entry in batch.entries()
+                if entry.kind == EntryKind.HANDOVER
+            )
+        )
+
+    def handle_persisted(
+        self, write: events.Persist, done: events.Persisted
+    ) -> list[Effect]:
+        """
+        Process the shared keys, preferences and direct messages in a completed write.
+        """
+        result: list[Effect] = []
+        arrived = [held for stored in write.batches for held in stored.shared]
+        new = [held.item for held in arrived if self._hold(held)]
+        if write.is_local and _has_handover(write.batches):
+            self._finish_sending()
+        elif not write.is_local:
+            # The sender may not have known of our newest device.
+            for item in new:
+                self._queue(item)
+
+        if arrived and self._generation() != self._shared_generation:
+            self._share_own_secrets()
+
+        names = tuple(item.name for item in new if item.kind is ItemKind.PREFERENCE)
+        if names:
+            result.append(Notify(events.PreferencesChanged(names)))
+        if any(item.kind is ItemKind.COMPLETION for item in new):
+            self._needs_scan = True
+        self._needs_opening |= done.has_new_keys
+        for stored in write.batches:
+            result += self.handle_messages(stored.messages)
+        return result + self.advance()
+
+    def handle_write_failed(self) -> list[Effect]:
+        """
+        Schedule another attempt to send keys and preferences after a failed disk write.
+
+        A failed write discards all queued log entries, which may include the entry that
+        carries the keys and preferences.
+        """
+        if not self._sending:
+            return []
+        self._sending = []
+        return self._state.call_later(RETRY_DELAY, self.advance)
+
+    def _finish_sending(self) -> None:
+        # If a device was linked during the write, the items have to be sent again.
+        if self.other_devices <= self._sending_to:
+            for item in self._sending:
+                if self._unsent.get((item.kind, item.name)) == item:
+                    del self._unsent[item.kind, item.name]
+        self._sending = []
+
+    def _hold(self, arrived: HeldItem) -> bool:
+        """Cache a persisted key or preference, and return whether its value is new."""
+        item = arrived.item
+        table = self._held.get(item.kind)
+        if table is None:
+            return False
+        known = table.get(item.name)
+        merged = arrived.merge(known)
+        if merged == known:
+            return False
+        table.pop(item.name, None)
+        table[item.name] = merged
+        if len(table) > MAX_ITEMS[item.kind]:
+            evicted = table.pop(next(iter(table))).item
+            self._unsent.pop((evicted.kind, evicted.name), None)
+        return known is None or known.item != merged.item
+
+    # --- The keys of direct messages --------------------------------------------------
+
+    def handle_messages(self, messages: Sequence[ChatMessage]) -> list[Effect]:
+        """
+        Schedule a check that the owner's other devices can decrypt new direct messages.
+
+        Nothing is scheduled if ``messages`` contains no direct message.
+        """
+        conversations = (message.conversation for message in messages)
+        if self.other_devices and DirectConversation in map(type, conversations):
+            return self._state.call_later(SCAN_DELAY, self._request_scan)
+        return []
+
+    def handle_keys_found(self, found: events.UnsharedKeysFound) -> list[Effect]:
+        """
+        Queue direct message keys to be sent to the owner's devices that lack them.
+
+        ``found`` is the result of one step of the store's search for those keys.
+        """
+        self._is_scanning = False
+        if found.failed:
+            return self._state.call_later(RETRY_DELAY, self._request_scan)
+        if found.devices != self.other_devices:
+            return self.advance()
+        self._scan_position = found.resume_after
+        for item in found.items:
+            self._queue(item)
+        # After sending keys, one more step lets the store record the position.
+        self._needs_scan |= bool(found.items) or not found.is_finished
+        return self.announce_completion()
+
+    def handle_messages_opened(self, opened: events.MessagesOpened) -> list[Effect]:
+        """
+        Handle the store's report that it decrypted direct messages with shared keys.
+
+        If more messages can be decrypted, or the attempt failed, the store is asked
+        again.
+        """
+        self._is_opening = False
+        self._needs_opening |= opened.has_more or opened.failed
+        if opened.failed:
+            return self._state.call_later(RETRY_DELAY, self.advance)
+        return self.handle_messages(opened.messages) + self.advance()
+
+    def _request_scan(self) -> list[Effect]:
+        self._needs_scan = True
+        return self.advance()
+
+    def _scan(self) -> list[Effect]:
+        if self._is_scanning or not self._needs_scan:
+            return []
+        self._is_scanning = True
+        self._needs_scan = False
+        request = events.FindUnsharedKeys(
+            person=self._people.owner,
+            devices=self.other_devices,
+            after=self._scan_position,
+            key_of=partial(_key_of, self._cipher),
+        )
+        return [request]
+
+    def _open_messages(self) -> list[Effect]:
+        if self._is_opening or not self._needs_opening:
+            return []
+        self._is_opening = True
+        self._needs_opening = False
+        people = self._people
+        read = partial(_read_message, people.owner, people, self._state.wall_ms)
+        return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
+
+
+def _has_handover(batches: Iterable[StoredBatch]) -> bool:
+    entries = chain.from_iterable(stored.batch.entries() for stored in batches)
+    return any(entry.kind == EntryKind.HANDOVER for entry in entries)
+
+
+# The store calls the following functions from its own thread.
+
+
+def _key_of(cipher: NodeCipher, author: AuthorKey, envelope: Envelope) -> bytes:
+    key, _ = cipher.open_envelope(DIRECT_CONTEXT, author, envelope)
+    return key
+
+
+def _read_message(
+    owner: PersonId,
+    senders: Senders,
+    now_ms: int,
+    batch: Batch,
+    seq: int,
+    key: bytes,
+) -> ChatMessage | None:
+    """Decrypt a direct message with a key from another of the owner's devices."""
+    entry = batch.entries()[seq - batch.first]
+    envelope = try_decode(entry.body, Envelope)
+    if entry.kind != EntryKind.DIRECT_MESSAGE or envelope is None:
+        return None
+    plaintext = open_with_key(DIRECT_CONTEXT, batch.feed.author, envelope, key)
+    message = build_direct_message(batch.feed.entry(seq), entry, plaintext, senders)
+    if message is None:
+        return None
+    conversation = message.conversation
+    if (
+        isinstance(conversation, DirectConversation)
+        and owner not in conversation.people
+    ):
+        return None
+    message = replace(message, fork=batch.feed != batch.signed)
+    return message.with_displayed_time(now_ms)

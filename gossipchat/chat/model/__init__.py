@@ -1,0 +1,1 @@
+"""The plain values of chat, such as messages, conversations and rules."""

@@ -1,0 +1,131 @@
+"""
+The kinds of log entry, and the formats of their bodies.
+
+A body is a msgpack map (docs/reference/wire-format.md) in which unknown keys are
+ignored. An entry with an unknown kind or a malformed body is still stored and
+forwarded, but shows nothing.
+"""
+
+from enum import StrEnum
+from typing import Annotated, NamedTuple, TypeVar
+
+from msgspec import DecodeError, Meta, Struct, msgpack
+
+from gossipchat.chat.model.bodies import SendableBody
+from gossipchat.identity.person import OWNER, CheckedAccountId, CheckedPersonId
+from gossipchat.log.batch import Batch
+
+MAX_TEXT_BYTES = 30_000
+MAX_TOKEN_CHARACTERS = 64
+MAX_TAGS_BYTES = 4094
+MAX_IDS_PER_REVOCATION = 256
+
+Value = TypeVar("Value")
+Bytes32 = Annotated[bytes, Meta(min_length=32, max_length=32)]
+Unsigned = Annotated[int, Meta(ge=0)]
+
+
+class EntryKind(StrEnum):
+    """
+    The kinds of entry that this version writes.
+
+    The tests in ``tests/e2e/hostile`` require every kind to have a test that floods a
+    node with such entries.
+    """
+
+    INTRODUCTION = "open"
+    """The first entry of each feed: an ``AuthorIntroduction``."""
+    PERSON = "person"
+    """A statement of a person's handle and display name."""
+    PRESENCE = "presence"
+    """An entry in a presence register."""
+    MESSAGE = "message"
+    """A ``MessagePayload`` for a public room."""
+    DIRECT_MESSAGE = "direct"
+    """A ``MessagePayload`` that is encrypted to the devices of two people."""
+    BROADCAST = "broadcast"
+    """A ``BroadcastPayload``, which a program sent through the library."""
+    ROOM_MESSAGE = "room-message"
+    """A ``MessagePayload`` that is encrypted with the key of a private room."""
+    ROOM_CHANGE = "room-change"
+    """A ``RoomChange``: a statement about the members of a private room."""
+    ROOM_KEY = "room-key"
+    """A key with which one member encrypts messages for a private room."""
+    ROOM_SNAPSHOT = "room-welcome"
+    """The state of a private room, encrypted for a person who is being invited."""
+    ROOM_HISTORY = "room-history"
+    """Earlier keys of a private room, encrypted for an invitee or a linked device."""
+    HANDOVER = "handover"
+    """Keys and preferences, encrypted for the devices of the author's own person."""
+    FILE = "file"
+    """A ``FileRecord`` for the attachment of the preceding message."""
+    REVOCATION = "revocation"
+    """A ``Revocation``, which only its own author reads."""
+
+
+class EntryDraft(NamedTuple):
+    """The content of a local entry that does not have an ID or a timestamp yet."""
+
+    kind: EntryKind
+    body: bytes
+
+
+class MessagePayload(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A chat message in the log. It has the same format when it is encrypted."""
+
+    account: CheckedAccountId = OWNER
+    """The sender's account on the node that signed the entry."""
+    person: CheckedPersonId | None = None
+    """The person who owns the sending node, if that node is a linked device."""
+    body: SendableBody
+    room: str = ""
+    """The name of the room, if it is public."""
+    to: CheckedPersonId | None = None
+    """The recipient of a direct message."""
+    token: Annotated[str, Meta(max_length=MAX_TOKEN_CHARACTERS)] | None = None
+    """The sender's idempotency token."""
+    tags: Annotated[str, Meta(max_length=MAX_TAGS_BYTES)] = ""
+    """The client-only tags that an IRC client attached."""
+
+
+class BroadcastPayload(Struct, frozen=True, kw_only=True):
+    """The arguments of ``Cluster.broadcast``."""
+
+    topic: str
+    payload: bytes
+
+
+class AuthorIntroduction(Struct, frozen=True):
+    """The body of the entry that starts each feed and describes its author."""
+
+    name: Annotated[str, Meta(max_length=512)]
+    """The name of the author's node."""
+    program: str = ""
+
+
+class Revocation(Struct, frozen=True):
+    """The IDs of invites, sessions and passwords that the author no longer accepts."""
+
+    ids: Annotated[
+        tuple[Annotated[str, Meta(max_length=64)], ...],
+        Meta(max_length=MAX_IDS_PER_REVOCATION),
+    ]
+
+
+def revoked_in(batch: Batch) -> list[str]:
+    """Return the IDs of the credentials that a batch revokes."""
+    ids: list[str] = []
+    for entry in batch.entries():
+        if entry.kind != EntryKind.REVOCATION:
+            continue
+        if revocation := try_decode(entry.body, Revocation):
+            ids += revocation.ids
+    return ids
+
+
+def try_decode(packed: bytes, kind: type[Value]) -> Value | None:
+    """Decode msgpack as the given type, or return None if it is malformed."""
+    try:
+        return msgpack.decode(packed, type=kind)
+    except (DecodeError, ValueError, RecursionError):
+        return None

@@ -1,0 +1,73 @@
+"""
+Parse the text of a message into spans. See docs/reference/formatting.md for the syntax.
+
+A text is read either as Markdown or, if it contains IRC formatting codes, as IRC text.
+Links and mentions are then found in the parts that are not code. Every step limits its
+work, because any member can send 30 KB of the slowest input that it can find.
+"""
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+
+from gossipchat.chat.model.markup.irc_codes import has_irc_codes, parse_irc_codes
+from gossipchat.chat.model.markup.links import LINK_START, add_links
+from gossipchat.chat.model.markup.markdown import (
+    MARKDOWN_SYNTAX,
+    TRACEBACK_HEADING,
+    parse_markdown,
+)
+from gossipchat.chat.model.markup.mentions import add_mentions, find_mentions
+from gossipchat.chat.model.spans import Spans, Text
+from gossipchat.identity.person import PersonId
+
+__all__ = ["find_mentions", "may_have_markup", "parse_markup"]
+
+# Most messages match neither of these, and skip the slower patterns. They are separate
+# because a search for one class of characters is several times faster. The class
+# includes line breaks, so a list needs to be looked for only on the first line.
+_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]")
+_LIST_MARKER = re.compile(r" *(?:-|[0-9]+[.)]) ")
+
+
+def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
+    """Return whether a text may have markup. If it cannot, it needs no parsing."""
+    return bool(mentions) or _has_syntax(text)
+
+
+def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
+    """
+    Parse the text of a message into formatted spans.
+
+    Every node gets the same result, and no input raises an exception.
+
+    Args:
+        text: The text as it was typed.
+        mentions: The result of ``find_mentions`` on the sender's node.
+
+    Returns:
+        The spans, or None if the text has no formatting, links or mentions.
+    """
+    if not may_have_markup(text, mentions):
+        return None
+    plain = (Text(text),)
+    spans: Spans = plain
+    if has_irc_codes(text):
+        spans = parse_irc_codes(text)
+    elif MARKDOWN_SYNTAX.search(text):
+        spans = parse_markdown(text)
+    if LINK_START.search(text):
+        spans = add_links(spans)
+    if mentions or "@" in text:
+        spans = add_mentions(spans, mentions, text)
+    return None if spans == plain else spans
+
+
+# Cached because the decoder parses a text, and then estimates how long that took.
+@lru_cache(maxsize=1)
+def _has_syntax(text: str) -> bool:
+    if _MARKUP_CHARACTER.search(text) or _LIST_MARKER.match(text):
+        return True
+    lowercase = text.lower()
+    has_link = "://" in text or "www." in lowercase or "mailto:" in lowercase
+    return has_link or TRACEBACK_HEADING in text

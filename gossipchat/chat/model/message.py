@@ -1,0 +1,216 @@
+"""A chat message, as the node stores it and hands it to frontends."""
+
+from __future__ import annotations
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.model.attachments import Attachment
+from gossipchat.chat.model.bodies import (
+    Amendment,
+    Body,
+    Emote,
+    Invitation,
+    Kick,
+    MarkedUp,
+    MessageKind,
+    ModeChanges,
+    Void,
+    Written,
+    attachment_of,
+    text_of,
+)
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.replies import ParentState, ReplyParent, excerpt_of
+from gossipchat.chat.model.spans import Spans, Text, mentioned_people
+from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import displayed_time
+from gossipchat.types import EntryId, Reference, SortPosition
+
+_REACTION_BYTES = 100
+_PARENT_BYTES = 1000
+_ATTACHMENT_BYTES = 2000
+_ITEM_BYTES = 150
+_BYTES_PER_FORMATTED_CHARACTER = 24
+
+
+class ChatMessage(Struct, frozen=True, kw_only=True):
+    """
+    A log entry that belongs to a conversation, decoded for display.
+
+    A message contains no names. Look up ``sender`` to get the current one.
+    """
+
+    id: EntryId
+    hlc: int
+    """The order key, which references to this message also carry."""
+    wall_ms: int
+    """The displayed time: the sender's wall time, or the time of arrival if that is
+    implausible. It can differ between nodes."""
+    claimed_ms: int | None = None
+    """The sender's wall time, if it is implausible."""
+    conversation: Conversation
+    sender: PersonId
+    body: Body
+    """The body. When the store returns an edited message, this has the latest text."""
+    formatting: Spans | None = None
+    """The parsed text, or None if it is plain. Read it through ``spans``."""
+    tags: str = ""
+    """The client-only tags that an IRC client attached."""
+    n: int = 0
+    """The arrival number on this node. Like ``arrived_ms``, it is 0 until persisted."""
+    arrived_ms: int = 0
+    late: bool = False
+    """Whether the message sorts before a message that was already shown."""
+    gap: bool = False
+    """Whether the message is a reply that was shown before its parent."""
+    fork: bool = False
+    """Whether the message is in a branch of a forked feed."""
+    edited: bool = False
+    redacted: bool = False
+    """Whether the message has been deleted or hidden. Its text is then empty."""
+    hidden_by: PersonId | None = None
+    """The moderator who hid the message, unless its sender has also deleted it."""
+    reactions: tuple[tuple[str, tuple[PersonId, ...]], ...] = ()
+    """Each emoji and the people who reacted with it, in message order."""
+    parent: ReplyParent | None = None
+    """The message that a reply answers. Set only if the reply was read from disk."""
+    token: str | None = None
+    """The sender's idempotency token. Set only until the message is persisted."""
+    is_withheld: bool = False
+    """Whether to store the message without showing it, because its device has been
+    removed. Set only until it is persisted."""
+    is_elided: bool = False
+    """Whether the content was left out because the page that was read had grown too
+    large. The message can be read again by its arrival number."""
+
+    @property
+    def kind(self) -> MessageKind:
+        """The kind of the body."""
+        return self.body.kind
+
+    @property
+    def text(self) -> str:
+        """The text as it was typed, or an empty string if the body has none."""
+        return text_of(self.body)
+
+    @property
+    def spans(self) -> Spans:
+        """The text as a tree of spans."""
+        if self.formatting is not None:
+            return self.formatting
+        return (Text(self.text),) if self.text else ()
+
+    @property
+    def attachment(self) -> Attachment | None:
+        """The attached file, unless the message has none or has been deleted."""
+        return attachment_of(self.body)
+
+    @property
+    def target(self) -> Reference | None:
+        """The message that an edit, a reaction, a deletion or hiding applies to."""
+        return self.body.target if isinstance(self.body, Amendment) else None
+
+    @property
+    def reply_to(self) -> Reference | None:
+        """The message that this one answers, if it is a reply."""
+        return self.body.reply_to if isinstance(self.body, Written) else None
+
+    @property
+    def sort_key(self) -> str:
+        """A string that sorts messages into the order that all nodes share."""
+        return str(self.position)
+
+    @property
+    def position(self) -> SortPosition:
+        """The message's position in the order that all nodes share."""
+        return SortPosition(hlc=self.hlc, id=self.id)
+
+    @property
+    def people(self) -> set[PersonId]:
+        """The sender, and everyone else whose name is shown with the message."""
+        people = {self.sender}
+        if self.hidden_by is not None:
+            people.add(self.hidden_by)
+        if self.formatting is not None:
+            people.update(mentioned_people(self.formatting))
+        if isinstance(self.conversation, DirectConversation):
+            people.update(self.conversation.people)
+        if isinstance(self.body, Invitation | Kick):
+            people.add(self.body.person)
+        elif isinstance(self.body, ModeChanges):
+            people.update(each.person for each in self.body.changes if each.person)
+        return people
+
+    @property
+    def content_size(self) -> int:
+        """The approximate memory in bytes that the body, tags and reactions take."""
+        size = _size_of(self.text) + _size_of(self.tags) + _size_of_items(self.body)
+        if self.formatting is not None:
+            size += _BYTES_PER_FORMATTED_CHARACTER * len(self.text)
+        if self.parent is not None:
+            size += _PARENT_BYTES
+        if self.attachment is not None:
+            size += _ATTACHMENT_BYTES
+        return size + _REACTION_BYTES * sum(len(people) for _, people in self.reactions)
+
+    def as_parent(self) -> ReplyParent:
+        """Return the message as it is quoted in the replies to it."""
+        if self.hidden_by is not None:
+            return ReplyParent(state=ParentState.HIDDEN, sender=self.sender)
+        if self.redacted or isinstance(self.body, Void):
+            return ReplyParent(state=ParentState.DELETED, sender=self.sender)
+        if not isinstance(self.body, Written):
+            return ReplyParent(state=ParentState.UNAVAILABLE)
+        spans = self.spans
+        if not spans and self.attachment is not None:
+            spans = (Text(self.attachment.name),)
+        return ReplyParent(
+            state=ParentState.EDITED if self.edited else ParentState.PRESENT,
+            sender=self.sender,
+            excerpt=excerpt_of(spans),
+            is_emote=isinstance(self.body, Emote),
+        )
+
+    def as_void(self) -> ChatMessage:
+        """
+        Return a copy of the message with a ``Void`` body in place of its content.
+
+        This is how a message is represented if its sender had no right to send it.
+        """
+        return replace(self, body=Void(), formatting=None, tags="", token=None)
+
+    def with_displayed_time(
+        self, arrived_ms: int, *, is_new: bool = False
+    ) -> ChatMessage:
+        """Replace the sender's time if it is implausible. See ``displayed_time``."""
+        displayed_ms = displayed_time(self.wall_ms, arrived_ms, is_new=is_new)
+        if displayed_ms == self.wall_ms:
+            return self
+        return replace(self, wall_ms=displayed_ms, claimed_ms=self.wall_ms)
+
+    def with_arrival(self, n: int, wall_ms: int) -> ChatMessage:
+        """
+        Return a copy for display, with arrival number ``n`` and the arrival time set.
+        """
+        return replace(self, n=n, arrived_ms=wall_ms, token=None)
+
+
+def _size_of(text: str) -> int:
+    # A string takes four bytes per character if it contains an emoji.
+    return len(text) * (1 if text.isascii() else 4)
+
+
+def _size_of_items(body: Body) -> int:
+    """
+    Estimate the memory that a body's mentions or mode changes take.
+
+    They have to be counted because a sender can use them to inflate a message.
+    """
+    if isinstance(body, ModeChanges):
+        texts = [change.mode + change.value for change in body.changes]
+    elif isinstance(body, MarkedUp) and body.mentions:
+        texts = list(body.mentions)
+    else:
+        return 0
+    return sum(_ITEM_BYTES + _size_of(text) for text in texts)

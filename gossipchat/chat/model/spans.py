@@ -1,0 +1,214 @@
+"""
+The parsed form of a message: a small tree of spans that every client renders.
+
+``gossipchat.chat.model.markup`` builds the tree. In JSON, each span is an object whose
+``type`` is the tag of its class. Clients never interpret the text in a span, and show
+the ``children`` or ``text`` of a type that they do not know.
+
+A message of one paragraph consists of inline spans only. Code blocks, quotes and lists
+are *blocks*: they start and end a line, so no line break is needed around them. Text
+can contain line breaks.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+
+from msgspec import Struct
+from msgspec.structs import replace
+
+from gossipchat.identity.person import PersonId
+
+
+class _Span(Struct, frozen=True, omit_defaults=True, tag_field="type"):
+    """The options that all spans share."""
+
+
+class Text(_Span, frozen=True, tag="text"):
+    """Literal text."""
+
+    text: str
+
+
+class Code(_Span, frozen=True, tag="code"):
+    """Inline code."""
+
+    text: str
+
+
+class Mention(_Span, frozen=True, tag="mention"):
+    """A mention of a person."""
+
+    person: PersonId
+    text: str
+    """The text to show, such as ``@anna``. Clients receive the current nick here."""
+
+    @property
+    def is_explicit(self) -> bool:
+        """Whether the sender typed an ``@``, rather than a nick alone."""
+        return self.text.startswith("@")
+
+
+class Here(_Span, frozen=True, tag="here"):
+    """The mention ``@here``, which notifies everyone in the conversation."""
+
+    text: str
+
+
+class Bold(_Span, frozen=True, tag="bold"):
+    """Bold text."""
+
+    children: Spans
+
+
+class Italic(_Span, frozen=True, tag="italic"):
+    """Italic text."""
+
+    children: Spans
+
+
+class Underline(_Span, frozen=True, tag="underline"):
+    """Underlined text, which only IRC's formatting codes can express."""
+
+    children: Spans
+
+
+class Strikethrough(_Span, frozen=True, tag="strikethrough"):
+    """Text that is struck through."""
+
+    children: Spans
+
+
+class Color(_Span, frozen=True, tag="color"):
+    """Text in one of IRC's 16 colors. Clients choose a shade that is legible."""
+
+    color: int
+    """The IRC color number, from 0 to 15."""
+    children: Spans
+
+
+class Hyperlink(_Span, frozen=True, tag="link"):
+    """A link. If its text is not the URL, clients must make the URL visible too."""
+
+    url: str
+    """An ``http``, ``https`` or ``mailto`` URL."""
+    children: Spans
+
+
+class Match(_Span, frozen=True, tag="match"):
+    """Text that matches a search. It occurs only in search results."""
+
+    children: Spans
+
+
+class CodeBlock(_Span, frozen=True, tag="code_block"):
+    """A block of code, without a final line break."""
+
+    text: str
+    language: str = ""
+
+
+class Quote(_Span, frozen=True, tag="quote"):
+    """A block of quoted text."""
+
+    children: Spans
+
+
+class ListItem(_Span, frozen=True, tag="item"):
+    """One item of a ``List``."""
+
+    children: Spans
+
+
+class List(_Span, frozen=True, tag="list"):
+    """A block that is a bulleted or numbered list."""
+
+    children: tuple[ListItem, ...]
+    start: int | None = None
+    """The number of the first item, or None for a bulleted list."""
+
+
+Leaf = Text | Code | Mention | Here | CodeBlock
+Style = Bold | Italic | Underline | Strikethrough | Color | Match
+Container = Style | Hyperlink | Quote | List | ListItem
+Block = CodeBlock | Quote | List | ListItem
+Span = Leaf | Container
+Spans = tuple[Span, ...]
+
+
+def walk(spans: Iterable[Span]) -> Iterator[Span]:
+    """Yield every span in the tree, with each parent before its children."""
+    for span in spans:
+        yield span
+        if isinstance(span, Container):
+            yield from walk(span.children)
+
+
+def mentioned_people(spans: Spans) -> set[PersonId]:
+    """Return the people who are mentioned by name."""
+    return {span.person for span in walk(spans) if isinstance(span, Mention)}
+
+
+def mentions_here(spans: Spans) -> bool:
+    """Return whether the spans contain ``@here``."""
+    return any(isinstance(span, Here) for span in walk(spans))
+
+
+def with_current_nicks(spans: Spans, nick_of: Callable[[PersonId], str]) -> Spans:
+    """
+    Return the spans with every ``@`` mention showing the person's current nick.
+
+    A nick without ``@`` stays as it was typed, because it may be an ordinary word.
+    Otherwise, a person called Will could reword "I will go" by renaming himself.
+    """
+
+    def rename(span: Leaf) -> Spans:
+        if not isinstance(span, Mention) or not span.is_explicit:
+            return (span,)
+        return (Mention(person=span.person, text=f"@{nick_of(span.person)}"),)
+
+    return replace_leaves(spans, rename)
+
+
+def replace_leaves(
+    spans: Iterable[Span], replacement: Callable[[Leaf], Spans]
+) -> Spans:
+    """Return a copy of a span tree with each leaf replaced by ``replacement(leaf)``."""
+    result: list[Span] = []
+    for span in spans:
+        if isinstance(span, Container):
+            children = replace_leaves(span.children, replacement)
+            result.append(replace(span, children=children))
+        else:
+            result.extend(replacement(span))
+    return tuple(result)
+
+
+def replace_text(spans: Iterable[Span], replacement: Callable[[str], Spans]) -> Spans:
+    """Return a copy of the tree in which each ``Text`` outside a link is replaced."""
+    result: list[Span] = []
+    for span in spans:
+        if isinstance(span, Text):
+            result.extend(replacement(span.text))
+        elif isinstance(span, Container) and not isinstance(span, Hyperlink):
+            children = replace_text(span.children, replacement)
+            result.append(replace(span, children=children))
+        else:
+            result.append(span)
+    return tuple(result)
+
+
+def plain_text(spans: Iterable[Span]) -> str:
+    """Return the text without formatting, for previews and the search index."""
+    parts: list[str] = []
+    follows_block = False
+    for span in spans:
+        is_block = isinstance(span, Block)
+        if parts and (is_block or follows_block):
+            parts.append("\n")
+        follows_block = is_block
+        if isinstance(span, Container):
+            parts.append(plain_text(span.children))
+        else:
+            parts.append(span.text)
+    return "".join(parts)

@@ -1,0 +1,1 @@
+"""Track who is online, and what they are called."""

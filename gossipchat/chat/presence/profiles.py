@@ -1,0 +1,136 @@
+"""Validate, combine and decode the profiles that nodes publish for their people."""
+
+import re
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+
+from msgspec.structs import replace
+
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.presence_types import (
+    MAX_JOINED_ROOMS,
+    Presence,
+    Profile,
+    SessionState,
+)
+from gossipchat.errors import UsageError
+from gossipchat.identity.person import AccountId
+from gossipchat.log.batch import Batch
+from gossipchat.types import RoomName, room_name
+
+# These limits ensure that every accepted profile fits in a register entry.
+MAX_ROOMS_BYTES = 900
+MAX_USERNAME_CHARACTERS = 20
+MAX_NOTE_BYTES = 200
+"""Maximum size of an away message or a reason for leaving."""
+
+USER_MODES = "Bio"
+
+_INVALID_IN_USERNAME = re.compile(r"[^A-Za-z0-9_.-]")
+
+
+def validate_state(
+    state: SessionState, other_rooms: Sequence[RoomName]
+) -> SessionState:
+    """
+    Return the state of a local session in normalized form.
+
+    Args:
+        state: The state to check.
+        other_rooms: The rooms that the person is already in.
+
+    Raises:
+        UsageError: A field is invalid, or the person would be in too many rooms.
+    """
+    away_size = len((state.away or "").encode(errors="replace"))
+    if away_size > MAX_NOTE_BYTES:
+        raise UsageError(
+            f"the away message is too long: {away_size} bytes"
+            f" (at most {MAX_NOTE_BYTES})"
+        )
+    state = _normalize(state)
+    rooms = {*state.rooms, *other_rooms}
+    rooms_size = sum(len(room.encode()) + 2 for room in rooms)
+    if rooms_size > MAX_ROOMS_BYTES or len(rooms) > MAX_JOINED_ROOMS:
+        raise UsageError(
+            f"you are in too many rooms (at most {MAX_JOINED_ROOMS} rooms and"
+            f" {MAX_ROOMS_BYTES} bytes of room names)"
+        )
+    return state
+
+
+def combine_sessions(sessions: Sequence[SessionState]) -> SessionState:
+    """
+    Combine the states of a person's sessions.
+
+    The person is in the rooms of every session, and is away only if all of them are.
+    """
+    is_away = all(session.away is not None for session in sessions)
+    return SessionState(
+        rooms=tuple(sorted({room for session in sessions for room in session.rooms})),
+        away=sessions[0].away if is_away else None,
+        modes=_known_modes("".join(session.modes for session in sessions)),
+        username=sessions[0].username,
+    )
+
+
+def combine_devices(devices: Collection[Presence]) -> Presence | None:
+    """
+    Combine a person's presence on their devices, or return None if there are none.
+
+    A device that has become unreachable keeps the person in its rooms until its grace
+    period ends, but is otherwise ignored while another device is reachable.
+    """
+    if len(devices) <= 1:
+        return next(iter(devices), None)
+    ordered = sorted(devices, key=lambda device: (device.since_ms, device.node))
+    active = [device for device in ordered if device.reachable] or ordered
+    state = combine_sessions(active)
+    return replace(
+        active[0],
+        rooms=combine_sessions(ordered).rooms,
+        away=state.away,
+        modes=state.modes,
+        since_ms=ordered[0].since_ms,
+        since_hlc=min(device.since_hlc for device in devices),
+    )
+
+
+def profiles_in(batch: Batch) -> dict[AccountId, Profile]:
+    """Decode the profiles in a register, skipping any that are invalid."""
+    profiles = {}
+    for entry in batch.entries():
+        if entry.kind != EntryKind.PRESENCE:
+            continue
+        profile = try_decode(entry.body, Profile)
+        if profile is None:
+            continue
+        with suppress(UsageError):
+            profiles[profile.account] = replace(
+                profile,
+                state=profile.state and _normalize(profile.state),
+                reason=truncate_note(profile.reason),
+            )
+    return profiles
+
+
+def truncate_note(text: str | None) -> str | None:
+    """Return an optional text as a single line of at most ``MAX_NOTE_BYTES``."""
+    if text is None:
+        return None
+    line = " ".join(text.replace("\0", " ").splitlines())
+    return line.encode(errors="replace")[:MAX_NOTE_BYTES].decode(errors="ignore")
+
+
+def _normalize(state: SessionState) -> SessionState:
+    username = _INVALID_IN_USERNAME.sub("", state.username)
+    return SessionState(
+        rooms=tuple(dict.fromkeys(map(room_name, state.rooms))),
+        away=truncate_note(state.away),
+        modes=_known_modes(state.modes),
+        username=username[:MAX_USERNAME_CHARACTERS],
+    )
+
+
+def _known_modes(letters: str) -> str:
+    return "".join(letter for letter in USER_MODES if letter in letters)

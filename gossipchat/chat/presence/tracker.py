@@ -1,0 +1,421 @@
+"""
+Track who is online on each node, and which public rooms they are in.
+
+Presence refers to people only by ID. Their names are in ``identity.people``.
+
+Each node publishes the profiles of its people in registers (``presence_registers``),
+and the ``PresenceTable`` is the combined view of all nodes. A local change appears in
+it immediately, and is published at most once a second.
+
+A person can have several sessions, such as a terminal and an IRC client, and in a team
+several devices. They are listed once, for as long as any of these is online.
+
+A *speaker* is a person who sent a message without a session. Speakers are listed for a
+while, but give up their slots to people who open a session.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from math import inf
+
+from msgspec import Struct, field
+from msgspec.structs import replace
+
+from gossipchat.chat.core.events import Effect
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.chat.model.presence_types import (
+    Kicked,
+    Presence,
+    Profile,
+    SessionsChanged,
+    SessionState,
+)
+from gossipchat.chat.presence.presence_registers import LocalRegisters
+from gossipchat.chat.presence.profiles import (
+    combine_devices,
+    combine_sessions,
+    profiles_in,
+    truncate_note,
+    validate_state,
+)
+from gossipchat.effects import MemberIdentified, Notify
+from gossipchat.errors import RefusedError, UnknownPersonError, UsageError
+from gossipchat.identity.person import AccountId, PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import clamp_wall_ms
+from gossipchat.types import AuthorKey, FeedId, NodeName, RoomName
+
+
+class _Node(Struct):
+    """The presence state of one node."""
+
+    name: NodeName
+    expires_at: float = inf
+    """The time at which the node's people go offline, or infinity while the node is
+    reachable."""
+    registers: dict[int, dict[AccountId, Profile]] = field(default_factory=dict)
+    """The profiles that a remote node last published, by epoch."""
+    profiles: dict[AccountId, Profile] = field(default_factory=dict)
+    """The profiles of its people who are online."""
+    people: dict[AccountId, PersonId] = field(default_factory=dict)
+    """The person under whom each of the node's accounts is listed. This can change,
+    because a team's roster can assign a device to another person."""
+
+
+class PresenceTable:
+    """The table of who is online across the cluster."""
+
+    def __init__(self, state: ChatState) -> None:
+        self._state = state
+        self._people = state.people
+        self._local = _Node(state.name)
+        self._nodes = {state.local_key: self._local}
+        self._keys_by_name: dict[NodeName, AuthorKey] = {}
+        """The key of each remote node."""
+        self._listed: dict[PersonId, Presence] = {}
+        self._by_device: dict[PersonId, dict[AuthorKey, Presence]] = {}
+        """The presence of each listed person on each of their devices."""
+        self._registers = LocalRegisters(state)
+        self._speakers: dict[AccountId, float] = {}
+        """The accounts that are listed as online only because they recently sent a
+        message, each with the time at which that listing expires."""
+        self._has_left = False
+
+    # --- Reading ----------------------------------------------------------------------
+
+    def get(self, person: PersonId) -> Presence | None:
+        """Return a person's presence, or None if they are offline."""
+        return self._listed.get(person)
+
+    def all(self) -> list[Presence]:
+        """Return the presence of everyone who is online, sorted by ID."""
+        return [self._listed[person] for person in sorted(self._listed)]
+
+    def in_room(self, room: RoomName) -> list[Presence]:
+        """Return the people who are in a public room, including unreachable ones."""
+        return [listed for listed in self._listed.values() if room in listed.rooms]
+
+    def room_sizes(self) -> dict[RoomName, int]:
+        """Count the reachable people in each public room."""
+        reachable = (listed for listed in self._listed.values() if listed.reachable)
+        return Counter(room for listed in reachable for room in listed.rooms)
+
+    def has_session(self, person: PersonId) -> bool:
+        """
+        Return whether a local person has a client open.
+
+        The result is False for a person who is listed as online only because they
+        recently sent a message.
+        """
+        account = self._people.local_account(person)
+        return account in self._local.profiles and account not in self._speakers
+
+    def node_name(self, device: AuthorKey) -> NodeName:
+        """Return a member's name, or the start of its key if it is not a member."""
+        node = self._nodes.get(device)
+        return node.name if node else NodeName(device.hex()[:8])
+
+    # --- Other nodes ------------------------------------------------------------------
+
+    def handle_member(self, member: MemberIdentified) -> list[Effect]:
+        """Update the table after a member joins, leaves or changes."""
+        state = self._state
+        effects: list[Effect] = []
+        if self._keys_by_name.get(member.name, member.key) != member.key:
+            effects += self.forget(member.name)  # The name's previous holder is gone.
+
+        is_new = member.key not in self._nodes
+        # A member that is already dead when we learn of it may have been dead for days,
+        # so it gets no grace period.
+        node = self._nodes.setdefault(member.key, _Node(member.name, expires_at=-inf))
+        if node is not self._local:
+            self._keys_by_name.pop(node.name, None)
+            self._keys_by_name[member.name] = member.key
+        node.name = member.name
+        if member.reachable:
+            node.expires_at = inf
+        else:
+            grace = 0.0 if member.left else state.config.user_grace
+            node.expires_at = min(node.expires_at, state.now + grace)
+
+        if is_new:
+            for batch in state.log.registers_of(member.key):
+                effects += self.handle_register(batch.feed, batch)
+        return effects + self._refresh_node(member.key)
+
+    def forget(self, name: NodeName) -> list[Effect]:
+        """
+        Mark a member's people as offline, because it was dropped from the member list.
+        """
+        key = self._keys_by_name.pop(name, None)
+        if key is None:
+            return []
+        offline = [Profile(account=account) for account in self._nodes[key].profiles]
+        effects = self._set_profiles(key, offline)
+        del self._nodes[key]
+        return effects
+
+    def handle_register(self, feed: FeedId, batch: Batch | None) -> list[Effect]:
+        """
+        Apply an update to a node's presence register. A ``batch`` of None removes it.
+        """
+        node = self._nodes.get(feed.author)
+        if node is None:
+            return []  # The register is read once its author becomes a member.
+        if node is self._local:
+            return self._registers.handle_own_batch(feed.epoch, batch) if batch else []
+
+        previous = node.registers.pop(feed.epoch, {})
+        updated = {account: Profile(account=account) for account in previous}
+        if batch is not None:
+            # A kick must sort after the arrival of the person whom it removes.
+            self._state.clock.adopt(batch.entries()[-1].hlc)
+            node.registers[feed.epoch] = profiles_in(batch)
+            updated |= node.registers[feed.epoch]
+        # A person who came back can be in two registers until both updates arrive.
+        for _, profiles in sorted(node.registers.items()):
+            for account in profiles.keys() & updated.keys():
+                if profiles[account].state:
+                    updated[account] = profiles[account]
+        return self._set_profiles(feed.author, updated.values())
+
+    def _online_from_now(self, profile: Profile) -> Profile:
+        state = self._state
+        since_ms = clamp_wall_ms(state.wall_ms)
+        return replace(profile, since_ms=since_ms, since_hlc=state.clock.tick())
+
+    def _refresh_node(self, key: AuthorKey) -> list[Effect]:
+        """
+        Report any change in the presence of a node's people.
+
+        If the node is unreachable, this runs again when its grace period ends.
+        """
+        node = self._nodes.get(key)
+        if node is None:
+            return []
+        effects: list[Effect] = []
+        remaining = node.expires_at - self._state.now
+        if remaining > 0:
+            effects += self._state.call_later(remaining, self._refresh_node, key)
+        for profile in node.profiles.values():
+            effects += self._report(key, profile, reason=None)
+        return effects
+
+    # --- Local people -----------------------------------------------------------------
+
+    def validate_session(self, person: PersonId, session: SessionState) -> SessionState:
+        """
+        Return the state of a local person's session in normalized form.
+
+        Raises:
+            UsageError: A field is invalid, or the person would be in too many rooms.
+            RefusedError: The person is not on this node, or the node is full.
+        """
+        account = self._people.local_account(person)
+        if account is None:
+            nick = self._people.get(person).nick
+            raise UnknownPersonError(f"{nick} has no account on this node")
+        if not self._has_slot_for(account) and not self._speakers:
+            limit = self._state.config.max_local_users
+            raise RefusedError(f"this node has reached its limit of {limit} users")
+        return validate_state(session, self._local_profile(account).rooms)
+
+    def handle_sessions_changed(self, changed: SessionsChanged) -> list[Effect]:
+        """Combine a person's sessions into one profile, or take the person offline."""
+        # A removed person no longer has a local account, but still has to go offline.
+        account = self._people.account_on(changed.person, self._state.local_key)
+        if account is None or self._has_left:
+            return []
+        if not changed.sessions:
+            return self._go_offline(account, changed.reason)
+
+        effects: list[Effect] = []
+        if not self._has_slot_for(account):
+            if not self._speakers:
+                return []
+            # Take the oldest speaker offline to free a slot.
+            oldest_speaker = next(iter(self._speakers))
+            effects += self._update(Profile(account=oldest_speaker))
+        profile = self._local_profile(account)
+        was_speaker = self._speakers.pop(account, None) is not None
+        if was_speaker or profile.state is None:
+            profile = self._online_from_now(profile)
+        profile = replace(profile, state=combine_sessions(changed.sessions))
+        effects += self._update(profile, changed.reason)
+        return effects + self._registers.publish()
+
+    def log_all_out(self) -> list[Effect]:
+        """Take every local person offline for good, because this node is leaving."""
+        self._has_left = True
+        effects: list[Effect] = []
+        for account in list(self._local.profiles):
+            effects += self._update(Profile(account=account))
+        return effects + self._registers.close()
+
+    def kick(
+        self, person: PersonId, room: RoomName, reason: str, hlc: int
+    ) -> list[Effect]:
+        """
+        Apply a kick by removing a local person from a public room.
+
+        The kick is ignored if the person is on another node, or came online after the
+        kick, whose order key is ``hlc``.
+        """
+        account = self._people.local_account(person)
+        if account is None:
+            return []
+        profile = self._local_profile(account)
+        if profile.state is None or room not in profile.rooms:
+            return []
+        if hlc < profile.since_hlc:
+            return []  # This is an old kick that was delivered again.
+        # Other nodes should see the kick, with its author, before the person leaves.
+        self._registers.postpone()
+        profile = replace(profile, state=profile.state.without_room(room))
+        effects = self._update(profile, reason)
+        return [Notify(Kicked(person, room)), *effects, *self._registers.publish()]
+
+    def record_speaker(
+        self, person: PersonId, conversation: Conversation
+    ) -> list[Effect]:
+        """
+        List a message's sender as online for a short time, if they have no client open.
+
+        Nothing happens if this node already lists as many people as it can.
+        """
+        linger = self._state.config.speaker_linger
+        account = self._people.local_account(person)
+        if account is None or linger <= 0:
+            return []
+        if self._has_left or self.has_session(person):
+            return []
+        if not self._has_slot_for(account):
+            return []
+
+        profile = self._local_profile(account)
+        rooms = {conversation.name} if isinstance(conversation, PublicRoom) else set()
+        effects: list[Effect] = []
+        if profile.state is None or not rooms.issubset(profile.rooms):
+            state = SessionState(rooms=tuple(sorted(rooms.union(profile.rooms))))
+            try:
+                validate_state(state, other_rooms=())
+            except UsageError:
+                return []
+            if profile.state is None:
+                profile = self._online_from_now(profile)
+            effects += self._update(replace(profile, state=state))
+            effects += self._registers.publish()
+        self._speakers[account] = self._state.now + linger
+        return effects + self._expire_speaker(account)
+
+    def _expire_speaker(self, account: AccountId) -> list[Effect]:
+        """
+        Mark a sender with no client open as offline once ``speaker_linger`` has passed.
+
+        If that time has not passed yet, another check is scheduled.
+        """
+        if account not in self._speakers:
+            return []
+        remaining = self._speakers[account] - self._state.now
+        if remaining > 0:
+            return self._state.call_later(remaining, self._expire_speaker, account)
+        return self._go_offline(account, reason=None)
+
+    def _local_profile(self, account: AccountId) -> Profile:
+        return self._local.profiles.get(account) or Profile(account=account)
+
+    def _has_slot_for(self, account: AccountId) -> bool:
+        profiles = self._local.profiles
+        return account in profiles or len(profiles) < self._state.config.max_local_users
+
+    def _go_offline(self, account: AccountId, reason: str | None) -> list[Effect]:
+        effects = self._update(Profile(account=account), reason)
+        return effects + self._registers.publish()
+
+    def _update(self, profile: Profile, reason: str | None = None) -> list[Effect]:
+        """Store a local profile. ``reason`` says why the person left a room or quit."""
+        previous = self._local_profile(profile.account)
+        if profile == previous:
+            return []
+        if profile.state is None:
+            self._speakers.pop(profile.account, None)
+        has_left_a_room = not set(previous.rooms).issubset(profile.rooms)
+        if profile.state is None or has_left_a_room:
+            profile = replace(profile, reason=truncate_note(reason))
+        self._registers.update(profile)
+        return self._set_profiles(self._state.local_key, [profile])
+
+    # --- The combined view ------------------------------------------------------------
+
+    def _set_profiles(
+        self, key: AuthorKey, profiles: Iterable[Profile]
+    ) -> list[Effect]:
+        known = self._nodes[key].profiles
+        effects: list[Effect] = []
+        for profile in profiles:
+            if profile.state is None:
+                known.pop(profile.account, None)
+            else:
+                known[profile.account] = profile
+            effects += self._report(key, profile, profile.reason)
+        return effects
+
+    def _report(
+        self, key: AuthorKey, profile: Profile, reason: str | None
+    ) -> list[Effect]:
+        """Update a person's presence on one device, and report any visible change."""
+        node = self._nodes[key]
+        person = self._people.person_on(key, profile.account)
+        effects: list[Effect] = []
+        listed_as = node.people.pop(profile.account, person)
+        if listed_as != person:
+            effects += self._set_presence(listed_as, key, None, reason=None)
+        on_device = self._describe(person, node, profile)
+        if on_device is not None:
+            node.people[profile.account] = person
+        return effects + self._set_presence(person, key, on_device, reason)
+
+    def _set_presence(
+        self,
+        person: PersonId,
+        key: AuthorKey,
+        on_device: Presence | None,
+        reason: str | None,
+    ) -> list[Effect]:
+        devices = self._by_device.pop(person, {})
+        devices.pop(key, None)
+        if on_device is not None:
+            devices[key] = on_device
+        if devices:
+            self._by_device[person] = devices
+        previous = self._listed.get(person)
+        current = combine_devices(devices.values())
+        if current == previous:
+            return []
+        self._people.set_online(person, is_online=current is not None)
+        if current is None:
+            last = self._listed.pop(person)
+            return [Notify(replace(last, online=False, reason=reason))]
+        self._listed[person] = current
+        if previous and not set(previous.rooms).issubset(current.rooms):
+            return [Notify(replace(current, reason=reason))]
+        return [Notify(current)]
+
+    def _describe(
+        self, person: PersonId, node: _Node, profile: Profile
+    ) -> Presence | None:
+        state = profile.state
+        if state is None or self._state.now >= node.expires_at:
+            return None
+        return Presence(
+            person=person,
+            node=node.name,
+            rooms=state.rooms,
+            away=state.away,
+            modes=state.modes,
+            username=state.username,
+            since_ms=profile.since_ms,
+            since_hlc=profile.since_hlc,
+            reachable=node.expires_at == inf,
+        )

@@ -1,0 +1,1 @@
+"""Manage the members and keys of private rooms."""

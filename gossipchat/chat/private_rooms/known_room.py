@@ -1,0 +1,347 @@
+"""One private room's statements, members and senders, as loaded from disk."""
+
+from collections.abc import Iterable
+from itertools import chain, islice
+from typing import Annotated
+
+from msgspec import Meta, Struct
+from msgspec.structs import replace
+
+from gossipchat.chat.core.encryption import MAX_SEEN_CHANGES, RoomKey
+from gossipchat.chat.core.events import KeyOwner, KeyRecipient, RoomRecord, RoomSender
+from gossipchat.chat.core.room_roster import (
+    MAX_MEMBERS,
+    MembershipId,
+    RoomRoster,
+    RoomStatement,
+    Standing,
+)
+from gossipchat.chat.model.bodies import ModeChange
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.room_view import (
+    Continuation,
+    InvitedRules,
+    PrivateRoomSummary,
+    RoomMember,
+    RoomReader,
+    RoomState,
+)
+from gossipchat.identity.people import People
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.evaluation import evaluate
+from gossipchat.identity.roster.statements import Team, TeamRank
+from gossipchat.memory import MIB, MemoryCap
+from gossipchat.types import AuthorKey, EntryId, RoomName
+
+MAX_STATEMENT_BYTES = 32 * MIB
+"""Memory limit for a room's statements. One person can use half of it, which is about
+3,000 changes, or three times what a room of 200 people needs in ten years."""
+
+ROOM_BYTES = 8000
+"""Approximate memory for a room without any records."""
+
+SENDER_BYTES = 600
+"""Approximate memory for each device that has published keys."""
+
+MAX_SENDERS = 20_000
+"""Maximum number of a room's senders. A room of 200 people has about 4,000 after ten
+years."""
+
+MAX_VOUCHED = 2400
+VOUCHED_BYTES = 16
+"""Maximum number of statements that a ``RoomSnapshot`` vouches for, and the length to
+which their IDs are shortened so that the snapshot fits in a log entry."""
+
+MAX_SNAPSHOT_RULES = 4 * MAX_MEMBERS
+"""Maximum number of rules that are sent with an invitation, or accepted from one."""
+
+MAX_LISTED_VOID_CHANGES = 10
+"""Maximum number of invalidated invitations, and of invalidated removals, that are
+listed when a room is described to a client."""
+
+_NO_STANDING = Standing(person=PersonId(""), is_operator=False, cutoffs={})
+
+_ShortId = Annotated[bytes, Meta(max_length=VOUCHED_BYTES)]
+
+
+class RoomSnapshot(Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """
+    The name, topic and rules that an inviter sends to a new member.
+
+    They are encrypted for the invitee's devices, and split over as many log entries as
+    needed.
+    """
+
+    name: Annotated[str, Meta(max_length=256)] = ""
+    topic: str = ""
+    rules: tuple[ModeChange, ...] = ()
+    vouched: Annotated[tuple[_ShortId, ...], Meta(max_length=MAX_VOUCHED)] = ()
+    """The IDs of membership statements whose original log entries have expired. The
+    inviter republishes these statements and vouches that they are valid."""
+
+
+class KnownRoom:
+    """
+    Everything that this node knows about one private room.
+
+    ``RoomLoader`` fills in the statements, the roster and the snapshots, which do not
+    change afterward. If any of them is out of date, the room is loaded again.
+
+    Args:
+        id: The room's ID.
+        people: Supplies the devices of the room's members.
+        local_key: The key of this node.
+    """
+
+    def __init__(self, id: bytes, people: People, local_key: AuthorKey) -> None:
+        self.id = id
+        self._people = people
+        self._local_key = local_key
+        self.name: RoomName | None = None
+        """The room's permanent name on this node, if a local person can read it."""
+        self.is_stale = False
+        """Whether the room's records, or the team, have changed since it was loaded."""
+        self.is_reported = False
+        """Whether the store has been told the standings of the loaded senders."""
+        self.is_joined = False
+        """Whether the owner's devices have published a record in the room."""
+
+        self.statements: dict[bytes, RoomStatement] = {}
+        """The valid and the lapsed membership statements, in order of arrival."""
+        self.sources: dict[bytes, RoomRecord] = {}
+        """For each membership statement, the log record from which it was accepted."""
+        self.local_copies: dict[bytes, EntryId] = {}
+        """The latest local entry that carries each statement, if there is one."""
+        self.memory = MemoryCap[str]("room_statements", MAX_STATEMENT_BYTES)
+        """The size of the statements that each person has signed."""
+        self.overflowing: set[PersonId] = set()
+        """The people who have signed more statements than could be loaded."""
+        empty = evaluate(Team(id=id, root_keys=frozenset()), ())
+        self.roster = RoomRoster(empty, {}, people, local_key)
+
+        self.snapshots: dict[RoomRecord, RoomKey] = {}
+        """The snapshots that this node can decrypt and trusts."""
+        self.opened_snapshots: dict[RoomRecord, RoomSnapshot] = {}
+        self.snapshot_bytes = 0
+
+        self.senders: dict[RoomSender, Standing] = {}
+        """The devices that have published keys. The store's thread reads this too."""
+        self.new_senders: list[RoomSender] = []
+        """The senders that the store has yet to be told about."""
+        self.own_keys: dict[bytes, tuple[EntryId, RoomKey]] = {}
+        """The latest key that this node has published under each grant."""
+        self.accepted: set[MembershipId] = set()
+        """The memberships whose invitation has been accepted. A member accepts by
+        publishing a key."""
+        self.served: set[KeyRecipient] = set()
+        """The recipients whose transfer of keys is finished or in progress."""
+
+    @property
+    def size(self) -> int:
+        """An estimate of the room's bytes in memory."""
+        record_bytes = self.memory.used + self.snapshot_bytes
+        return ROOM_BYTES + record_bytes + SENDER_BYTES * len(self.senders)
+
+    @property
+    def overflowing_operators(self) -> list[PersonId]:
+        """The current operators who have signed more statements than were loaded."""
+        members = self.roster.members
+        return [
+            person
+            for person in sorted(self.overflowing & members.keys())
+            if members[person].grant.role is not TeamRank.MEMBER
+        ]
+
+    def has_joined(self, grant: RoomStatement) -> bool:
+        """
+        Return whether the member whom a statement is about has accepted the invitation.
+
+        A member accepts by publishing a key. The room's creator has always joined.
+        """
+        return grant.grant.role is TeamRank.OWNER or grant.membership in self.accepted
+
+    def note_publisher(self, record: RoomRecord) -> None:
+        """Mark the room as joined if one of the owner's devices published a record."""
+        people = self._people
+        if not self.is_joined:
+            self.is_joined = people.person_on(record.id.author) == people.owner
+
+    # --- Keys -------------------------------------------------------------------------
+
+    def latest_changes(self) -> dict[PersonId, int]:
+        """Return the value of ``RoomKey.seen`` for a new key."""
+        latest: dict[PersonId, int] = {}
+        changes = ((item.terms.hlc, item.person) for item in self.statements.values())
+        for hlc, person in sorted(changes, reverse=True):
+            latest.setdefault(person, hlc)
+        return dict(islice(latest.items(), MAX_SEEN_CHANGES))
+
+    def add_key(self, record: RoomRecord, room_key: RoomKey) -> None:
+        """Note a stored key's sender, if a membership statement authorizes the key."""
+        creator = room_key.creator(record.id.author)
+        sender = RoomSender(room=self.id, grant=room_key.by, author=creator)
+        standing = self.standing_of(sender)
+        if standing is None:
+            return
+        self.note_publisher(record)
+        if sender not in self.senders and len(self.senders) < MAX_SENDERS:
+            self.senders[sender] = standing
+            self.new_senders.append(sender)
+        if room_key.copy_of is not None:
+            return  # A copy may be invented, so it says nothing about its creator.
+        self.accepted.add(self.statements[sender.grant].membership)
+        if creator == self._local_key:
+            self.own_keys[sender.grant] = (record.id, room_key)
+
+    def standing_of(self, sender: RoomSender) -> Standing | None:
+        """Return a sender's standing, or None if no statement authorizes the sender."""
+        if sender in self.senders:
+            return self.senders[sender]
+        grant = self.statements.get(sender.grant)
+        if grant is None or sender.author not in grant.all_devices(self._people):
+            return None
+        return self.roster.standing_of(grant)
+
+    def owner_of(self, sender: RoomSender) -> KeyOwner | None:
+        """
+        Return how to decode the messages of a sender that the store has been told of.
+
+        The result is None if nobody here can read the room. If the sender's statement
+        is no longer valid, all of their messages are void. This method is thread-safe.
+        """
+        name = self.name
+        if name is None:
+            return None
+        standing = self.senders.get(sender, _NO_STANDING)
+        return KeyOwner(room=PrivateRoom(name), standing=standing)
+
+    # --- The summary ------------------------------------------------------------------
+
+    def summarize(self, name: RoomName) -> PrivateRoomSummary | None:
+        """Return the room's current state, or None if no local person may read it."""
+        roster = self.roster
+        # A discarded invitation leaves no trace, unless it had been accepted.
+        readers = [
+            person
+            for person, grant in roster.local_grants.items()
+            if roster.may_read(person)
+            and (self.is_joined or grant.id in roster.statements)
+        ]
+        if not readers:
+            return None
+        summary = PrivateRoomSummary(
+            id=self.id,
+            name=name,
+            inviter=self._invitation_of(roster.local_grants[readers[0]]).signed.signer,
+            is_joined=self.is_joined,
+            readers={person: self._describe_reader(person) for person in readers},
+            continues=self._continuation(),
+        )
+        local_members = [person for person in readers if person in roster.members]
+        if not local_members:
+            return summary
+        not_invited = filter(self._is_void_invitation, self._void_statements())
+        return replace(
+            summary,
+            members=self._describe(sorted(roster.members, key=self._seniority)),
+            not_invited=self._describe_first(not_invited),
+            invited_rules=self._invited_rules(local_members),
+        )
+
+    def _continuation(self) -> Continuation | None:
+        for grant in self.roster.decisions.values():
+            terms = grant.terms
+            if grant.grant.role is TeamRank.OWNER and terms.continues:
+                return Continuation(
+                    room=terms.continues, founder=grant.person, hlc=terms.hlc
+                )
+        return None
+
+    def _describe_reader(self, person: PersonId) -> RoomReader:
+        roster = self.roster
+        grant = roster.local_grants[person]
+        (inviter,) = self._describe([roster.inviter_of(grant)])
+        if person not in roster.members:
+            has_left = grant.membership in roster.leaves
+            state = RoomState.LEFT if has_left else RoomState.REMOVED
+            return RoomReader(state=state, invited_by=inviter)
+        not_removed = (
+            item
+            for item in self._void_statements()
+            if self._is_void_removal(item) and roster.outranks(person, item.person)
+        )
+        return RoomReader(
+            state=RoomState.JOINED if self.has_joined(grant) else RoomState.INVITED,
+            invited_by=inviter,
+            history_start=roster.history_start(person),
+            not_removed=self._describe_first(not_removed),
+        )
+
+    def _invited_rules(self, local_members: Iterable[PersonId]) -> InvitedRules:
+        """Return the topic and rules sent with the earliest local invitation."""
+        invitation = min(
+            (self._invitation_of(self.roster.members[id]) for id in local_members),
+            key=lambda grant: (grant.terms.hlc, grant.id),
+        )
+        snapshots = [
+            self.opened_snapshots[record]
+            for record in sorted(self.opened_snapshots)
+            if self.statements[self.snapshots[record].by].membership
+            == invitation.membership
+        ]
+        rules = chain.from_iterable(snapshot.rules for snapshot in snapshots)
+        return InvitedRules(
+            hlc=invitation.terms.hlc,
+            topic=max((snapshot.topic for snapshot in snapshots), default=""),
+            rules=tuple(islice(rules, MAX_SNAPSHOT_RULES)),
+        )
+
+    def _invitation_of(self, grant: RoomStatement) -> RoomStatement:
+        return self.statements.get(grant.invitation, grant)
+
+    def _void_statements(self) -> Iterable[RoomStatement]:
+        return (self.statements[item.statement.id] for item in self.roster.roster.void)
+
+    def _is_void_invitation(self, void: RoomStatement) -> bool:
+        """
+        Return whether an invalidated statement invited someone who is not a member.
+
+        The result is False if the person has been removed by a later statement.
+        """
+        if void.grant.role is None or void.person in self.roster.members:
+            return False
+        decision = self.roster.decisions.get(void.person)
+        if decision is None:
+            return True
+        return decision.grant.role is None and decision.terms.hlc < void.terms.hlc
+
+    def _is_void_removal(self, void: RoomStatement) -> bool:
+        """Return whether an invalidated statement would have removed a member."""
+        grant = self.roster.members.get(void.person)
+        if grant is None or void.grant.role is not None:
+            return False
+        return void.membership == grant.membership
+
+    def _seniority(self, person: PersonId) -> tuple[bool, int, PersonId]:
+        """Return a sort key that puts the founder first, then the earliest invited."""
+        grant = self.roster.members[person]
+        invited_at = self._invitation_of(grant).terms.hlc
+        return grant.grant.role is not TeamRank.OWNER, invited_at, person
+
+    def _describe_first(self, void: Iterable[RoomStatement]) -> tuple[RoomMember, ...]:
+        listed = islice(void, MAX_LISTED_VOID_CHANGES)
+        return self._describe(item.person for item in listed)
+
+    def _describe(self, people: Iterable[PersonId]) -> tuple[RoomMember, ...]:
+        members = []
+        for person in dict.fromkeys(people):
+            grant = self.roster.members.get(person)
+            role = self.roster.role_of(person)
+            member = RoomMember(
+                person=person,
+                is_founder=role is TeamRank.OWNER,
+                is_operator=role in (TeamRank.OWNER, TeamRank.ADMIN),
+                has_joined=grant is not None and self.has_joined(grant),
+            )
+            members.append(member)
+        return tuple(members)

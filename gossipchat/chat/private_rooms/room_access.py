@@ -1,0 +1,211 @@
+"""Decide what local people can see of private rooms, and describe the rooms to them."""
+
+from collections.abc import Iterator
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core.room_roster import RoomStatement
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.room_view import (
+    InvitedRules,
+    PrivateRoomView,
+    RoomReader,
+    RoomState,
+)
+from gossipchat.chat.model.rules import RoomRules
+from gossipchat.chat.private_rooms.known_room import KnownRoom
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
+from gossipchat.errors import NotAdmittedError, RefusedError
+from gossipchat.identity.person import AccountId, PersonId
+from gossipchat.types import AuthorKey
+
+
+class RoomAccess:
+    """
+    A read-only view of private rooms: their members, rules and access rights.
+
+    Only ``known``, ``require_member`` and ``member_nodes`` load a room. The other
+    methods use its summary, which can lag behind the disk by a few reactor turns.
+    """
+
+    def __init__(self, state: ChatState, rooms: PrivateRooms) -> None:
+        self._state = state
+        self._rooms = rooms
+        self._unknown = KnownRoom(b"", state.people, state.local_key)
+
+    # --- Access -----------------------------------------------------------------------
+
+    def require_account(self, person: PersonId) -> AccountId:
+        """Return a person's account on this node, or raise RefusedError."""
+        account = self._state.people.local_account(person)
+        if account is None:
+            nick = self._state.people.get(person).nick
+            raise RefusedError(f"{nick} has no account on this node; was it removed?")
+        return account
+
+    def require_member(
+        self, room: PrivateRoom, person: PersonId
+    ) -> tuple[KnownRoom, RoomStatement]:
+        """
+        Return an up-to-date room and the statement that makes a local person a member.
+
+        Raises:
+            NotAdmittedError: The person is not a member.
+            RefusedError: The account has been removed, or the disk cannot be read.
+        """
+        self.require_account(person)
+        known = self.known(room)
+        if person in known.roster.members:
+            return known, known.roster.members[person]
+        namesake = self.readable_namesake(room, person)
+        hint = "ask an operator to invite you"
+        if namesake is not None:
+            hint = f"did you mean {namesake.name}?"
+        raise NotAdmittedError(f"you are not a member of {room.name}; {hint}", "i")
+
+    def may_read(self, room: PrivateRoom, person: PersonId) -> bool:
+        """Return whether a local person may read a private room."""
+        is_local = self._state.people.local_account(person) is not None
+        return is_local and self._reader(room, person) is not None
+
+    def history_start(self, room: PrivateRoom, person: PersonId) -> int:
+        """
+        Return the order key from which a local member may read a room's history.
+        """
+        reader = self._reader(room, person)
+        return 0 if reader is None else reader.history_start
+
+    def readable_rooms(self, person: PersonId) -> list[PrivateRoom]:
+        """Return the private rooms that a local person may read, sorted by name."""
+        rooms = map(PrivateRoom, sorted(self._rooms.by_name))
+        return [room for room in rooms if self.may_read(room, person)]
+
+    def readable_namesake(
+        self, room: PrivateRoom, person: PersonId
+    ) -> PrivateRoom | None:
+        """
+        Return the newest other room of the same name that a person may read, if any.
+
+        Such a room has a ``~`` suffix on this node, because ``room`` had already taken
+        the name.
+        """
+        for name in reversed(self._rooms.by_name):
+            base, separator, _ = name.partition("~")
+            is_namesake = bool(separator) and base == room.name
+            if is_namesake and self.may_read(PrivateRoom(name), person):
+                return PrivateRoom(name)
+        return None
+
+    def _reader(self, room: PrivateRoom, person: PersonId) -> RoomReader | None:
+        summary = self._rooms.by_name.get(room.name)
+        return None if summary is None else summary.readers.get(person)
+
+    # --- Rooms ------------------------------------------------------------------------
+
+    def known(self, room: PrivateRoom) -> KnownRoom:
+        """
+        Return an up-to-date room, or an empty placeholder if the room is unknown.
+
+        This raises ``RefusedError`` if the disk cannot be read.
+        """
+        summary = self._rooms.by_name.get(room.name)
+        return self._unknown if summary is None else self._rooms.get(summary.id)
+
+    def member_nodes(self, room: PrivateRoom) -> frozenset[AuthorKey]:
+        """Return the nodes of a room's members."""
+        return frozenset(self.known(room).roster.readers)
+
+    def view(self, room: PrivateRoom, person: PersonId) -> PrivateRoomView | None:
+        """Describe a room as a local person sees it, or return None without access."""
+        if not self.may_read(room, person):
+            return None
+        summary = self._rooms.by_name[room.name]
+        reader = summary.readers[person]
+        continues, _ = next(self.earlier_rooms(room, person), (None, 0))
+        return PrivateRoomView(
+            room=room,
+            id=summary.id,
+            state=reader.state,
+            invited_by=reader.invited_by,
+            members=summary.members,
+            not_invited=summary.not_invited,
+            not_removed=reader.not_removed,
+            is_stranded=summary.is_stranded,
+            continued_in=self.successor(room, person),
+            continues=continues,
+        )
+
+    # --- Stranded rooms ---------------------------------------------------------------
+
+    def successor(self, room: PrivateRoom, person: PersonId) -> PrivateRoom | None:
+        """
+        Return the room in which a stranded room continues for a person, if any.
+
+        Several members may have continued it at once. The room that the person has
+        joined comes first, so that a later one cannot draw them away, and otherwise the
+        oldest, so that the undecided members choose the same one.
+        """
+        old = self._rooms.by_name.get(room.name)
+        if old is None or not old.is_stranded:
+            return None
+        candidates = [
+            (reader.state is not RoomState.JOINED, new.continues.hlc, new.id, new.name)
+            for new in self._rooms.by_name.values()
+            if new.continues and self._rooms.predecessor_of(new) is old
+            if (reader := new.readers.get(person)) and reader.is_member
+        ]
+        return PrivateRoom(min(candidates)[-1]) if candidates else None
+
+    def earlier_rooms(
+        self, room: PrivateRoom, person: PersonId
+    ) -> Iterator[tuple[PrivateRoom, int]]:
+        """
+        Yield the rooms that a room continues and that a person may read, latest first.
+
+        Each comes with the order key at which it was continued.
+        """
+        new = self._rooms.by_name.get(room.name)
+        seen = {room.name}
+        while new is not None and new.continues is not None:
+            old = self._rooms.predecessor_of(new)
+            if old is None or old.name in seen or person not in old.readers:
+                return
+            seen.add(old.name)
+            yield PrivateRoom(old.name), new.continues.hlc
+            new = old
+
+    # --- Rules and the topic ----------------------------------------------------------
+
+    def rules(self, room: PrivateRoom) -> RoomRules:
+        """Return a private room's rules. Its operators come from its member list."""
+        summary = self._rooms.by_name.get(room.name)
+        members = () if summary is None else summary.members
+        operators = [member.person for member in members if member.is_operator]
+        invited = self._invited_rules(room)
+        return self._state.rules.for_room(room.name).for_private_room(
+            operators, invited.rules, invited.hlc
+        )
+
+    def has_rules(self, room: PrivateRoom) -> bool:
+        """Return whether a private room has any rules that could restrict sending."""
+        if self._state.rules.for_room(room.name).created_ms is not None:
+            return True
+        return bool(self._invited_rules(room).rules)
+
+    def snapshot_topic(self, room: PrivateRoom) -> tuple[int, str]:
+        """Return the order key and text of the topic in our invitation."""
+        invited = self._invited_rules(room)
+        return (invited.hlc, invited.topic) if invited.topic else (0, "")
+
+    def _invited_rules(self, room: PrivateRoom) -> InvitedRules:
+        """
+        Return the topic and rules that were sent with our invitation.
+
+        A key beyond ours is replaced with 0, because the invitation's rules
+        would otherwise override every change that an operator makes.
+        """
+        summary = self._rooms.by_name.get(room.name)
+        invited = InvitedRules() if summary is None else summary.invited_rules
+        is_plausible = invited.hlc <= self._state.clock.value
+        return invited if is_plausible else replace(invited, hlc=0)

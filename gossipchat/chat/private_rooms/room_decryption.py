@@ -1,0 +1,93 @@
+"""
+Decrypt the messages of private rooms, and decide whether each of them is valid.
+
+These functions change nothing, so the store can call them from its own thread.
+"""
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core.decoding import Senders, build_message, decode_payload
+from gossipchat.chat.core.encryption import KeyId, MessageCipher, key_id_in
+from gossipchat.chat.core.events import KeyOwner
+from gossipchat.chat.core.room_roster import Standing
+from gossipchat.chat.model.bodies import Archive, Hide, Kick, ModeChanges, Unhide
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.identity.person import PersonId
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+
+OperatorBody = ModeChanges | Kick | Hide | Unhide | Archive
+"""The messages that are void unless their author wrote them as an operator."""
+
+
+def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
+    """Return the ID of an entry's key, or None if it is erased or no room message."""
+    is_encrypted = entry.kind == EntryKind.ROOM_MESSAGE and not entry.is_erased
+    return key_id_in(entry.body, batch.signed) if is_encrypted else None
+
+
+def decrypt_entry(
+    senders: Senders,
+    owner: KeyOwner,
+    cipher: MessageCipher,
+    batch: Batch,
+    seq: int,
+    is_valid: bool | None,
+) -> ChatMessage | None:
+    """
+    Decrypt a room message, or return None if the message or its sender is invalid.
+
+    Args:
+        senders: Identifies the sender.
+        owner: The member whom the key belongs to.
+        cipher: The message's key.
+        batch: The batch that contains the message.
+        seq: The message's sequence number.
+        is_valid: Whether the message is from before the end of the membership. If that
+            is not known yet (None), the result is None unless the message is void for
+            another reason.
+    """
+    if cipher.id.entry.seq >= seq:
+        return None  # A key must be published before it is used.
+    entry = batch.entries()[seq - batch.first]
+    payload = decode_payload(cipher.decrypt(entry.body))
+    if payload is None:
+        return None
+    sender = senders.sender_of(batch.feed.author, payload.account, payload.person)
+    if sender is None:
+        return None
+    is_void = is_valid is False or not _may_send(owner.standing, sender, payload)
+    if not is_void and is_valid is None:
+        return None
+    message = build_message(
+        batch.feed.entry(seq),
+        entry,
+        payload,
+        conversation=owner.room,
+        sender=sender,
+        senders=senders,
+    )
+    return message.as_void() if is_void else message
+
+
+def decrypt_stored(
+    senders: Senders,
+    now_ms: int,
+    owner: KeyOwner,
+    cipher: MessageCipher,
+    batch: Batch,
+    seq: int,
+    is_valid: bool | None,
+) -> ChatMessage | None:
+    """Call ``decrypt_entry``, then set the displayed time and the ``fork`` flag."""
+    message = decrypt_entry(senders, owner, cipher, batch, seq, is_valid)
+    if message is None:
+        return None
+    message = replace(message, fork=batch.feed != batch.signed)
+    return message.with_displayed_time(now_ms)
+
+
+def _may_send(standing: Standing, sender: PersonId, payload: MessagePayload) -> bool:
+    needs_admin = isinstance(payload.body, OperatorBody)
+    return sender == standing.person and (standing.is_operator or not needs_admin)

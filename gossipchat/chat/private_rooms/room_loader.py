@@ -1,0 +1,413 @@
+"""
+Load a private room from its stored records.
+
+Anyone can publish records for any room, so the loader never scans them all. It follows
+authority downward instead: it reads the statement that founded the room, then those
+that the founder signed, then those of the operators, and then the members' leaves and
+keys. What outsiders publish is never read, and what one person can make it read is
+limited by ``MemoryCap.admits_from``.
+
+The store has verified every signature. Whether a statement is valid also depends on the
+team's roster, which can change, so that is decided here each time.
+"""
+
+from collections.abc import Iterable, Iterator
+from hashlib import sha256
+from itertools import islice
+
+from gossipchat.chat.core.encryption import NodeCipher, RoomKey, open_with_key
+from gossipchat.chat.core.events import NO_GRANT, RoomRecord, RoomSource, StoredRecord
+from gossipchat.chat.core.room_roster import (
+    MAX_CONTINUATIONS,
+    RoomChange,
+    RoomRoster,
+    RoomStatement,
+    evaluate_room,
+)
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.private_rooms.known_room import (
+    VOUCHED_BYTES,
+    KnownRoom,
+    RoomSnapshot,
+)
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.memory import MIB, MemoryCap
+
+MAX_UNAUTHORIZED_BYTES = 16 * MIB
+"""Memory limit for the records that have to be read before their authority is known:
+the statements that claim to found the room, and the snapshots that were sent to us."""
+
+RECORD_OVERHEAD_BYTES = 2000
+RECORD_EXPANSION = 8
+"""A decoded record takes up to this overhead, plus this multiple of its stored size."""
+
+DECRYPTION_STEPS = 4
+"""Number of steps that decrypting a snapshot counts as."""
+
+Steps = Iterator[None]
+"""Work that can be paused at each item. A step takes about as long as one record."""
+
+
+class RoomLoader:
+    """
+    The work of filling in one ``KnownRoom``.
+
+    Args:
+        room: A room without any records.
+        source: The stored records.
+        state: The shared chat state.
+        cipher: This node's cipher.
+    """
+
+    def __init__(
+        self, room: KnownRoom, source: RoomSource, state: ChatState, cipher: NodeCipher
+    ) -> None:
+        self._room = room
+        self._source = source
+        self._people = state.people
+        self._is_hidden = state.hidden.hides_record
+        self._cipher = cipher
+        self._unauthorized = MemoryCap[str]("room_snapshots", MAX_UNAUTHORIZED_BYTES)
+        self._roots: list[StoredRecord] = []
+        self._snapshots: dict[RoomRecord, tuple[RoomKey, RoomSnapshot]] = {}
+
+        self._positions: dict[bytes, int] = {}
+        self._lapsed: set[bytes] = set()
+        """The statements from devices since removed from the team that can still end a
+        membership, but have no other effect."""
+        self._ratified: dict[bytes, None] = {}
+        """The IDs of the operators' statements that the founder has declared valid."""
+        self._vouched_for_founder: set[bytes] = set()
+        self._vouched_for_others: set[bytes] = set()
+
+    def run(self) -> Steps:
+        """Load the room, or raise ``StoreError`` if the disk cannot be read."""
+        for stored in self._read_unauthorized(EntryKind.ROOM_CHANGE):
+            self._roots.append(stored)
+            yield
+        yield from self._read_snapshots()
+        yield from self._read_vouched_statements()
+        yield from self._evaluate()
+        yield from self._read_keys()
+        room = self._room
+        for record, (room_key, snapshot) in self._snapshots.items():
+            if self._is_trusted_snapshot(record):
+                room.note_publisher(record)
+                room.snapshots[record] = room_key
+                room.opened_snapshots[record] = snapshot
+                room.snapshot_bytes += _size_of(record)
+
+    def _read_unauthorized(self, kind: EntryKind) -> Iterator[StoredRecord]:
+        id = self._room.id
+        for publisher in self._source.creators(id, kind, NO_GRANT, among=None):
+            payer = self._people.person_on(publisher)
+            for stored in self._source.records(id, kind, NO_GRANT, publisher):
+                if not _charge(self._unauthorized, payer, stored.record):
+                    break
+                yield stored
+
+    # --- Snapshots --------------------------------------------------------------------
+
+    def _read_snapshots(self) -> Steps:
+        opened = []
+        for stored in self._read_unauthorized(EntryKind.ROOM_SNAPSHOT):
+            room_key = try_decode(stored.record.body, RoomKey)
+            snapshot = None if room_key is None else self._decrypt(stored, room_key)
+            if room_key and snapshot:
+                opened.append((stored.position, stored.record, room_key, snapshot))
+            yield from [None] * DECRYPTION_STEPS
+        for _, record, room_key, snapshot in sorted(opened, key=lambda row: row[0]):
+            self._snapshots[record] = (room_key, snapshot)
+
+    def _decrypt(self, stored: StoredRecord, room_key: RoomKey) -> RoomSnapshot | None:
+        author = stored.record.id.author
+        secret = stored.secret or self._cipher.unwrap_room_key(author, room_key)
+        plaintext = open_with_key(room_key.room, author, room_key.envelope, secret)
+        return try_decode(plaintext, RoomSnapshot)
+
+    def _is_trusted_snapshot(self, record: RoomRecord) -> bool:
+        """Return whether a snapshot is from a local person's inviter or own device."""
+        room_key, _ = self._snapshots[record]
+        grant = self._room.statements.get(room_key.by)
+        if grant is None:
+            return False
+        devices = grant.all_devices(self._people)
+        if self._cipher.local_key not in devices:
+            return False
+        author = record.id.author
+        if author in devices:
+            return not self._is_hidden(record)
+        if grant.terms.invitation:
+            # Trust only the invitation itself. Anyone who could ever sign, even a
+            # removed admin, can make a statement that refers to someone else's
+            # invitation.
+            return False
+        is_listed = sha256(room_key.envelope.box).digest() in grant.terms.snapshots
+        return is_listed and author == grant.signed.signer
+
+    def _read_vouched_statements(self) -> Steps:
+        """
+        Read the statements, and decide whose word to take about expired ones.
+
+        Once retention has deleted a removed device's entries, a new member can get only
+        copies of its statements, and relies on a snapshot to vouch for them. Only the
+        first inviter and the owner's other devices are believed, so a later inviter
+        cannot change what this node accepts. But the founder's statements determine who
+        can invite, so until an inviter is known, any snapshot may vouch for those.
+        """
+        people = self._people
+        first_by_author = {
+            record.id.author: record
+            for record, (_, snapshot) in reversed(self._snapshots.items())
+            if snapshot.name
+        }
+        candidates = [
+            record
+            for record in self._snapshots
+            if first_by_author.get(record.id.author) is record
+        ]
+        trusted = [
+            record
+            for record in candidates
+            if people.account_on(people.owner, record.id.author) is not None
+        ]
+        self._vouched_for_founder = self._vouched_by(trusted or candidates)
+        self._vouched_for_others = self._vouched_by(trusted)
+        yield from self._read_statements()
+
+        trusted += islice(filter(self._is_trusted_snapshot, candidates), 1)
+        vouched = self._vouched_by(trusted)
+        is_unchanged = vouched == self._vouched_for_founder == self._vouched_for_others
+        if trusted and not is_unchanged:
+            self._vouched_for_founder = vouched
+            self._vouched_for_others = vouched
+            yield from self._read_statements()
+
+    def _vouched_by(self, records: Iterable[RoomRecord]) -> set[bytes]:
+        if self._people.roster is None:
+            return set()
+        valid = (record for record in records if not self._is_hidden(record))
+        return {id for record in valid for id in self._snapshots[record][1].vouched}
+
+    # --- Statements -------------------------------------------------------------------
+
+    def _read_statements(self) -> Steps:
+        """Read the statements from the top rank down, replacing any earlier result."""
+        room = self._room
+        room.statements.clear()
+        room.overflowing.clear()
+        room.memory = MemoryCap(room.memory.name, room.memory.limit)
+        self._lapsed.clear()
+        self._ratified.clear()
+
+        for stored in self._roots:
+            self._add(stored)
+            yield
+        yield from self._read_signed_as(TeamRank.OWNER)
+        # These come first, so that the same operator's flood cannot displace them.
+        for id in list(self._ratified):
+            for stored in self._source.statement_records(room.id, id):
+                self._add(stored)
+            yield
+        yield from self._read_signed_as(TeamRank.ADMIN)
+        yield from self._read_signed_as(TeamRank.MEMBER)
+        by_arrival = sorted(room.statements, key=self._positions.__getitem__)
+        room.statements = {id: room.statements[id] for id in by_arrival}
+
+    def _read_signed_as(self, role: TeamRank) -> Steps:
+        statements = self._room.statements
+        holders = [
+            statement
+            for statement in statements.values()
+            if statement.gives_role and statement.grant.role is role
+        ]
+        for holder in holders:
+            # A member signs nothing but a leave and its continuations.
+            limit = len(statements) + 1 + MAX_CONTINUATIONS
+            for records in self._records_under(holder, EntryKind.ROOM_CHANGE):
+                for stored in records:
+                    is_excess = role is TeamRank.MEMBER and len(statements) >= limit
+                    if is_excess or not self._add(stored):
+                        break
+                    yield
+            yield
+
+    def _records_under(
+        self, grant: RoomStatement, kind: EntryKind
+    ) -> Iterator[Iterable[StoredRecord]]:
+        """Yield the records that each of a member's devices made under a grant."""
+        id = self._room.id
+        devices = grant.all_devices(self._people)
+        for device in self._source.creators(id, kind, grant.id, among=devices):
+            yield self._source.records(id, kind, grant.id, device)
+
+    def _add(self, stored: StoredRecord) -> bool:
+        """Add a record's statement if it is valid. Return False if it does not fit."""
+        room = self._room
+        record = stored.record
+        change = try_decode(record.body, RoomChange)
+        statement = None if change is None else RoomStatement.load(change)
+        if statement is None:
+            return True
+        holder = room.statements.get(statement.grant.authority or b"", statement)
+        is_authorized = self._is_authorized(statement, holder)
+        is_valid = is_authorized and self._is_valid(statement, holder, record)
+        is_original = record.id.author == statement.signed.signer
+        is_new = statement.id not in room.statements
+
+        # Anyone can publish a copy, so copies are charged only if they add a statement.
+        # What a thief has signed must not use up the space of the device's owner.
+        payer = holder.person if is_valid else f"invalid {holder.person}"
+        is_charged = is_original or (is_new and is_valid)
+        if is_charged and not _charge(room.memory, payer, record):
+            if is_valid:
+                room.overflowing.add(holder.person)
+            return False
+
+        if is_valid:
+            self._accept(statement, stored)
+        elif is_new and is_authorized and self._has_lapsed(statement, holder, record):
+            self._store(statement, stored)
+            self._lapsed.add(statement.id)
+        return True
+
+    def _accept(self, statement: RoomStatement, stored: StoredRecord) -> None:
+        room = self._room
+        record = stored.record
+        signer = statement.signed.signer
+        is_known = statement.id in room.statements and statement.id not in self._lapsed
+        if not is_known:
+            self._store(statement, stored)
+            self._lapsed.discard(statement.id)
+        elif record.id.author == signer != room.sources[statement.id].id.author:
+            room.sources[statement.id] = record
+        if statement.grant.rank >= TeamRank.OWNER:
+            self._ratified.update(dict.fromkeys(statement.grant.ratified))
+        if record.id.author == self._cipher.local_key:
+            room.local_copies[statement.id] = record.id
+        room.note_publisher(record)
+
+    def _store(self, statement: RoomStatement, stored: StoredRecord) -> None:
+        self._room.statements[statement.id] = statement
+        self._room.sources[statement.id] = stored.record
+        self._positions[statement.id] = stored.position
+
+    def _is_authorized(self, statement: RoomStatement, holder: RoomStatement) -> bool:
+        """
+        Return whether ``holder`` gave a statement's signer the right to sign it.
+
+        This does not check that the signer still has that role, which is up to
+        ``evaluate_room``.
+        """
+        grant = statement.grant
+        if grant.rank is TeamRank.ROOT:
+            # Only the creator can be the owner.
+            is_allowed = statement.terms.is_grant and statement.creates(
+                self._room.id, self._people
+            )
+        elif holder is statement:
+            is_allowed = False
+        elif statement.terms.is_leave:
+            is_own = holder.membership == statement.membership
+            is_allowed = is_own and grant.role is None
+        else:
+            is_allowed = holder.grant.role is grant.rank
+        signer = statement.signed.signer
+        return is_allowed and signer in holder.all_devices(self._people)
+
+    def _is_valid(
+        self, statement: RoomStatement, holder: RoomStatement, record: RoomRecord
+    ) -> bool:
+        """
+        Return whether an authorized statement has survived any removal of its device.
+
+        If the signing device has left the team, ``record`` must be an entry of that
+        device's own log that the device's removal lists as still valid. Otherwise, an
+        accomplice could publish new statements for the device.
+        """
+        signer = statement.signed.signer
+        if signer in holder.devices(self._people):
+            return True
+        is_by_founder = statement.grant.rank >= TeamRank.OWNER
+        if statement.id in self._ratified and not is_by_founder:
+            # The founder has approved the statement. A removed operator must not be
+            # able to undo it by unlinking the device that signed it.
+            return True
+        if record.id.author == signer:
+            return not self._is_hidden(record)
+        short_id = statement.id[:VOUCHED_BYTES]
+        if is_by_founder:
+            return short_id in self._vouched_for_founder
+        return short_id in self._vouched_for_others
+
+    def _has_lapsed(
+        self, statement: RoomStatement, holder: RoomStatement, record: RoomRecord
+    ) -> bool:
+        """
+        Return whether an invalidated statement can still end a membership.
+
+        Such a statement has *lapsed*: the device's removal from the team invalidated
+        it, so it gives nobody any rights, but a member whom it removed stays removed.
+        The statement must be in an entry of the signer's own log, which a node accepts
+        only until it learns of the device's removal.
+
+        By unlinking a device, a person cancels the changes that it made. Leaving a room
+        is the exception, because the person could otherwise return whenever they liked.
+        """
+        if record.id.author != statement.signed.signer:
+            return False
+        if statement.terms.is_leave:
+            return holder.grant.role is not TeamRank.OWNER
+        return not self._people.has_disowned(holder.person, record.id)
+
+    # --- Members and keys -------------------------------------------------------------
+
+    def _evaluate(self) -> Steps:
+        statements = self._room.statements
+        with_lapsed = None
+        if self._lapsed:
+            yield from self._compute_roster(statements, with_lapsed=None)
+            with_lapsed = self._room.roster
+        valid = {id: item for id, item in statements.items() if id not in self._lapsed}
+        yield from self._compute_roster(valid, with_lapsed)
+
+    def _compute_roster(
+        self, statements: dict[bytes, RoomStatement], with_lapsed: RoomRoster | None
+    ) -> Steps:
+        for roster in evaluate_room(self._room.id, statements, self._people):
+            # Each part of the evaluation takes a few microseconds per statement.
+            yield from [None] * (len(statements) // 8)
+            if roster is not None:
+                self._room.roster = RoomRoster(
+                    roster,
+                    statements,
+                    self._people,
+                    self._cipher.local_key,
+                    with_lapsed,
+                )
+
+    def _read_keys(self) -> Steps:
+        for grant in self._room.statements.values():
+            if not grant.gives_role:
+                continue
+            for records in self._records_under(grant, EntryKind.ROOM_KEY):
+                for stored in records:
+                    room_key = try_decode(stored.record.body, RoomKey)
+                    if room_key is not None:
+                        self._room.add_key(stored.record, room_key)
+                yield
+            yield
+
+
+def _size_of(record: RoomRecord) -> int:
+    return RECORD_OVERHEAD_BYTES + RECORD_EXPANSION * len(record.body)
+
+
+def _charge(memory: MemoryCap[str], payer: str, record: RoomRecord) -> bool:
+    """Count a record toward a limit, or return False if it does not fit."""
+    size = _size_of(record)
+    if not memory.admits_from(payer, size):
+        return False
+    memory.grow(payer, size)
+    return True

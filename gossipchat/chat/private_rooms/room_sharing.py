@@ -1,0 +1,238 @@
+"""
+Send a private room's earlier keys to the devices that they were not encrypted for.
+
+There are two kinds of recipient: a person whom this device has invited with history,
+and the other devices of this node's owner. For each of them, the store goes through the
+room's keys in order of arrival (``FindRoomKeys``), and each portion is sent in one log
+entry. The store remembers how far it got, so a transfer of any length resumes after a
+restart, and keys that arrive late are sent too.
+
+A key can outlive the entry that published it. If retention has deleted that entry but
+not all of the key's messages, a copy of the entry is published as well.
+"""
+
+from collections.abc import Callable, Iterable, Iterator
+from hashlib import sha256
+
+from msgspec import msgpack
+
+from gossipchat.chat.core.encryption import RoomKey
+from gossipchat.chat.core.events import (
+    Effect,
+    FindRoomKeys,
+    KeyRecipient,
+    Persist,
+    RoomKeysFound,
+)
+from gossipchat.chat.core.shared_items import write_room_keys
+from gossipchat.chat.core.state import ChatState
+from gossipchat.chat.devices.handovers import RETRY_DELAY, SEND_DELAY, Handovers
+from gossipchat.chat.model.entries import EntryDraft, EntryKind
+from gossipchat.chat.private_rooms.known_room import KnownRoom
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
+from gossipchat.errors import RefusedError
+from gossipchat.identity.encryption_keys import Readers
+
+
+class RoomSharing:
+    """
+    The transfers of room keys that this device is responsible for, one at a time.
+
+    Args:
+        state: The shared chat state.
+        rooms: The private rooms.
+        handovers: Knows the owner's other devices.
+        append: Queues entries for signing.
+    """
+
+    def __init__(
+        self,
+        state: ChatState,
+        rooms: PrivateRooms,
+        handovers: Handovers,
+        append: Callable[[Iterable[EntryDraft]], list[Effect]],
+    ) -> None:
+        self._state = state
+        self._rooms = rooms
+        self._handovers = handovers
+        self._append = append
+        self._unchecked: dict[bytes, None] = {}
+        """The IDs of the rooms that may have keys to send."""
+        self._request: FindRoomKeys | None = None
+        """The step that is in progress, until its keys are on disk."""
+        self._resume_after = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether every key on disk has been sent to all who need it."""
+        is_busy = self._request is not None or self._unchecked
+        return not is_busy and not self._rooms.is_checking
+
+    def check(self, room: KnownRoom) -> list[Effect]:
+        """Look for keys to send in a room. Call this whenever the room changes."""
+        if next(self._unserved(room), None) is None:
+            return []
+        self._unchecked[room.id] = None
+        return self._state.call_later(SEND_DELAY, self._advance)
+
+    def handle_persisted(self, write: Persist) -> list[Effect]:
+        """Note who may need the keys in a write, and continue after our own write."""
+        result: list[Effect] = []
+        for stored in write.batches:
+            for record in stored.records:
+                if record.kind == EntryKind.ROOM_KEY:
+                    room_key = msgpack.decode(record.body, type=RoomKey)
+                    self._notice_key(room_key.room, room_key)
+            if not write.is_local:
+                for shared in stored.room_keys:
+                    self._notice_key(shared.room, room_key=None)
+            elif any(e.kind == EntryKind.ROOM_HISTORY for e in stored.batch.entries()):
+                result += self._continue(after=self._resume_after)
+        return result
+
+    def handle_write_failed(self) -> list[Effect]:
+        """Repeat the current step later, because its entry has been discarded."""
+        return self._retry_later() if self._resume_after else []
+
+    def handle_keys_found(self, found: RoomKeysFound) -> list[Effect]:
+        """Send the keys that one step has found, or go on to the next step."""
+        request = self._request
+        if request is None or found.failed:
+            return self._retry_later()
+        if found.is_finished or not self._is_still_wanted(request):
+            self._request = None
+            return self._advance()
+        if not found.keys:
+            return self._continue(after=None)
+        self._resume_after = found.resume_after
+        readers = self._encryption_keys(request)
+        entry = write_room_keys(self._rooms.cipher, request.room, found.keys, readers)
+        copies = [
+            EntryDraft(EntryKind.ROOM_KEY, msgpack.encode(copy))
+            for copy in found.copies
+        ]
+        return self._append([*copies, entry])
+
+    def _notice_key(self, room_id: bytes, room_key: RoomKey | None) -> None:
+        """Serve again whoever needs a key. If it is None, any recipient may need it."""
+        room = self._rooms.cache.get(room_id)
+        if room is None:
+            return
+        room.served = {
+            each
+            for each in room.served
+            if room_key is not None and not each.needs_late_key(room_key)
+        }
+
+    def _load(self, room_id: bytes) -> KnownRoom | None:
+        try:
+            return self._rooms.get(room_id)
+        except RefusedError:
+            self._rooms.repeat_checks()
+            return None
+
+    def _advance(self) -> list[Effect]:
+        """Start the next transfer, unless one is in progress."""
+        while self._request is None and self._unchecked:
+            room_id = next(iter(self._unchecked))
+            room = self._load(room_id)
+            recipient = None if room is None else next(self._unserved(room), None)
+            del self._unchecked[room_id]
+            if room is not None and recipient is not None:
+                self._unchecked[room_id] = None  # The rooms take turns.
+                room.served.intersection_update(self._recipients(room))
+                room.served.add(recipient)
+                return self._find_keys(room_id, recipient, after=None)
+        return self._handovers.announce_completion()
+
+    def _continue(self, after: int | None) -> list[Effect]:
+        self._resume_after = 0
+        if self._request is None:
+            return []
+        return self._find_keys(self._request.room, self._request.recipient, after)
+
+    def _find_keys(
+        self, room_id: bytes, recipient: KeyRecipient, after: int | None
+    ) -> list[Effect]:
+        self._request = FindRoomKeys(
+            room=room_id,
+            recipient=recipient,
+            after=after,
+            unwrap=self._rooms.cipher.unwrap_room_key,
+        )
+        return [self._request]
+
+    def _retry_later(self) -> list[Effect]:
+        self._resume_after = 0
+        return self._state.call_later(RETRY_DELAY, self._continue, None)
+
+    # --- Recipients -------------------------------------------------------------------
+
+    def _is_still_wanted(self, request: FindRoomKeys) -> bool:
+        """Return whether the recipient is unchanged since the store began its step."""
+        room = self._load(request.room)
+        if room is None:
+            return False
+        if request.recipient in self._recipients(room):
+            return True
+        room.served.discard(request.recipient)
+        return False
+
+    def _encryption_keys(self, request: FindRoomKeys) -> Readers:
+        people = self._state.people
+        room = self._rooms.get(request.room)
+        # The owner may still read a room after leaving it.
+        known = people.encryption_keys_of(people.owner)
+        if room is not None:
+            known.update(room.roster.encryption_keys())
+        return {
+            device: known[device] for device in request.recipient.readers & known.keys()
+        }
+
+    def _unserved(self, room: KnownRoom) -> Iterator[KeyRecipient]:
+        return (each for each in self._recipients(room) if each not in room.served)
+
+    def _recipients(self, room: KnownRoom) -> Iterator[KeyRecipient]:
+        if room.overflowing_operators:
+            return  # A removal may be among the statements that were not loaded.
+        yield from self._own_devices(room)
+        yield from self._invitees(room)
+
+    def _own_devices(self, room: KnownRoom) -> Iterator[KeyRecipient]:
+        owner = self._state.people.owner
+        devices = self._handovers.other_devices
+        if not devices or not room.roster.may_read(owner):
+            return
+        # Do not share keys from before the owner's membership, or snapshots for other
+        # people. This node has those only for its other accounts.
+        since = room.roster.history_start(owner)
+        snapshots = frozenset(
+            snapshot.envelope.sum
+            for snapshot in room.snapshots.values()
+            if room.statements[snapshot.by].person == owner
+        )
+        # If any of these changes, the search starts over. It repeats no key, because
+        # the store knows which of the owner's devices have been sent each one.
+        description = msgpack.encode([sorted(devices), since, sorted(snapshots)])
+        yield KeyRecipient(
+            id=sha256(description).digest(),
+            devices=devices,
+            readers=devices | {self._state.local_key},
+            since=since,
+            snapshots=snapshots,
+        )
+
+    def _invitees(self, room: KnownRoom) -> Iterator[KeyRecipient]:
+        roster = room.roster
+        local_key = self._state.local_key
+        for invitation in roster.local_invitations_with_history:
+            # Otherwise, the node's keys include some that the inviter may not read.
+            may_share = not roster.history_start(roster.inviter_of(invitation))
+            devices = frozenset(invitation.devices(self._state.people)) - {local_key}
+            if may_share and devices:
+                yield KeyRecipient(
+                    id=invitation.id,
+                    devices=devices,
+                    readers=devices,
+                    invitation=(invitation.person, invitation.terms.hlc),
+                )

@@ -1,0 +1,1 @@
+"""Store, process and serve the files that are attached to messages."""

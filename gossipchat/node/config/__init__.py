@@ -1,0 +1,1 @@
+"""Turn a command line and a configuration file into a node's settings."""

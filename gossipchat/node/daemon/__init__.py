@@ -1,0 +1,1 @@
+"""Run a node as a process of its own."""

@@ -1,0 +1,335 @@
+"""
+Run shell commands on member changes, user events and queries.
+
+Handlers get the same environment variables and standard input as under a Serf agent.
+Scripts written for Serf rely on running one at a time, so events share a single queue.
+Queries are the exception: each handler has its own queue for them, so that a slow
+deployment script does not leave queries unanswered.
+"""
+
+import os
+import re
+from collections import deque
+from typing import Any
+
+from msgspec import Struct
+from twisted.internet.defer import Deferred
+from twisted.internet.protocol import ProcessProtocol
+from twisted.logger import Logger
+
+from gossipchat.errors import UsageError
+from gossipchat.membership.events import Member, QueryReceived
+from gossipchat.memory import MIB, MemoryCap, text_size
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.config.settings import EventHandler
+from gossipchat.node.monitoring.log_events import escape_unprintable
+from gossipchat.node.runtime.member import (
+    Change,
+    ChangeKind,
+    MemberReaped,
+    RunningMember,
+    UserEvent,
+)
+
+log = Logger()
+
+MEMBER_EVENTS = {
+    ChangeKind.JOINED: "member-join",
+    ChangeKind.LEFT: "member-leave",
+    ChangeKind.FAILED: "member-failed",
+    ChangeKind.UPDATED: "member-update",
+}
+
+MAX_QUEUED_EVENTS = 1024
+"""Queue length at which further user events or queries are dropped."""
+
+MAX_QUEUED_MEMBER_EVENTS = 16_384
+"""Queue length at which further member events are dropped. This limit is higher because
+joining a cluster produces an event for every member at the same time."""
+
+MAX_QUEUED_BYTES = 12 * MIB
+"""Maximum bytes in all handler queues together."""
+
+QUEUED_EVENT_BYTES = 400
+"""Approximate memory for a queued event, without its name and input."""
+
+MAX_OUTPUT_BYTES = 8192
+"""Number of bytes retained from the end of a handler's output."""
+
+SLOW_HANDLER_THRESHOLD = 60.0
+"""Seconds after which a running handler is reported in the log. Handlers are never
+killed, because the node cannot know whether that would be safe."""
+
+OUTPUT_GRACE = 0.5
+"""Seconds to wait for more output after a handler exits. A background process started
+by the handler may keep the pipe open forever."""
+
+WARNING_INTERVAL = 10.0
+"""Minimum seconds between repeats of a warning. Other members control how often
+handlers run, and must not be able to flood the log."""
+
+NOT_INHERITED = ("NOTIFY_SOCKET", "WATCHDOG_", "SERF_TAG_", "GOSSIPCHAT_")
+"""Prefixes of the node's environment variables that are not passed on to handlers."""
+
+
+class HandlerEvent(Struct, frozen=True):
+    """An event in the form in which it is passed to handlers."""
+
+    kind: str
+    """Serf's name for the event type, such as ``member-join`` or ``user``."""
+    stdin: bytes
+    name: str = ""
+    """The name of a user event or query."""
+    variables: tuple[tuple[str, str], ...] = ()
+    """Additional environment variables, without their ``SERF_`` prefix."""
+    query: QueryReceived | None = None
+    """The query that the handler's output is a response to."""
+
+    @property
+    def is_member_event(self) -> bool:
+        """Whether the event reports a change to the member list."""
+        return self.kind.startswith("member-")
+
+
+class EventHandlers:
+    """
+    Queue a node's events and run the matching handlers.
+
+    Handlers are looked up in the node's settings when an event reaches the front of its
+    queue, so reloading the configuration also affects events that are already queued.
+    """
+
+    def __init__(self, reactor: Any, node: RunningMember) -> None:
+        self._reactor = reactor
+        self._node = node
+        # Query queues are keyed by handler, and the shared queue by None. A queue
+        # exists only while it is being processed.
+        self._queues: dict[EventHandler | None, deque[HandlerEvent]] = {}
+        self._memory = MemoryCap[tuple[int, int]]("event_handlers", MAX_QUEUED_BYTES)
+        node.memory_sources.append(self._memory.usage)
+        self._muted_until: dict[tuple[str, str], float] = {}
+
+    def handle_event(self, event: object) -> None:
+        """Queue an event from the node if any handler is interested in it."""
+        match event:
+            case Change(ChangeKind.LEFT, member) if member.name == self._node.name:
+                pass  # A Serf agent exits without running handlers for its own leave.
+            case Change(kind, member):
+                self._enqueue(_member_event(MEMBER_EVENTS[kind], member))
+            case MemberReaped(member):
+                self._enqueue(_member_event("member-reap", member))
+            case UserEvent():
+                self._enqueue(_user_event(event))
+            case QueryReceived():
+                query = _query_event(event)
+                for handler in self._matching_handlers(query):
+                    self._enqueue(query, queue_owner=handler)
+
+    def _enqueue(
+        self, event: HandlerEvent, queue_owner: EventHandler | None = None
+    ) -> None:
+        if not self._matching_handlers(event):
+            return
+        if queue_owner not in self._queues:
+            self._queues[queue_owner] = deque()
+            self._reactor.callLater(0, self._process_queue, queue_owner)
+        queue = self._queues[queue_owner]
+        limit = MAX_QUEUED_MEMBER_EVENTS if event.is_member_event else MAX_QUEUED_EVENTS
+        size = QUEUED_EVENT_BYTES + 2 * text_size(event.name) + len(event.stdin)
+        if len(queue) < limit and self._memory.admits(size):
+            queue.append(event)
+            self._memory.charge((id(queue), id(event)), size)
+        else:
+            self._warn(
+                f"{event.kind} events", "are being dropped", "handlers are too slow"
+            )
+
+    def _matching_handlers(self, event: HandlerEvent) -> list[EventHandler]:
+        handlers = self._node.settings.event_handlers
+        return [
+            handler for handler in handlers if handler.matches(event.kind, event.name)
+        ]
+
+    @deferred
+    async def _process_queue(self, queue_owner: EventHandler | None) -> None:
+        queue = self._queues[queue_owner]
+        try:
+            while queue:
+                event = self._take_next(queue)
+                inputs = [event.stdin]
+                # As in Serf, one invocation gets several members, one per line.
+                while event.is_member_event and queue and queue[0].kind == event.kind:
+                    inputs.append(self._take_next(queue).stdin)
+                for handler in self._matching_handlers(event):
+                    if queue_owner in (None, handler):
+                        await self._run(handler.command, event, b"".join(inputs))
+        finally:
+            del self._queues[queue_owner]
+
+    def _take_next(self, queue: deque[HandlerEvent]) -> HandlerEvent:
+        event = queue.popleft()
+        self._memory.release((id(queue), id(event)))
+        return event
+
+    async def _run(self, command: str, event: HandlerEvent, stdin: bytes) -> None:
+        label = f"handler {command!r}"
+        process = HandlerProcess(self._reactor, stdin)
+        # Send stdout and stderr through one pipe to preserve their order.
+        argv = ["/bin/sh", "-c", f"exec 2>&1; {command}"]
+        try:
+            self._reactor.spawnProcess(process, argv[0], argv, self._environment(event))
+        except OSError as exc:
+            self._warn(label, "could not be started", str(exc))
+            return
+
+        slow_warning = self._reactor.callLater(
+            SLOW_HANDLER_THRESHOLD,
+            self._warn,
+            label,
+            "is slow",
+            f"still running after {SLOW_HANDLER_THRESHOLD:.0f} s, delaying the queue",
+        )
+        failure = await process.ended
+        if slow_warning.active():
+            slow_warning.cancel()
+
+        output = process.output.decode(errors="replace").strip()
+        log.debug(
+            "{label} ran for a {kind} event: {output!r}",
+            label=label,
+            kind=event.kind,
+            output=output,
+        )
+        if failure:
+            last_line = output.rpartition("\n")[2][-200:] or "no output"
+            detail = f"{failure} on {event.kind} event: {last_line}"
+            self._warn(label, "failed", detail)
+        elif event.query is not None and process.output:
+            self._respond(label, event.query, process.output)
+
+    def _respond(self, label: str, query: QueryReceived, response: bytes) -> None:
+        try:
+            self._node.respond(query, response)
+        except UsageError as exc:
+            self._warn(label, "produced too much output", str(exc))
+        if self._reactor.seconds() > query.deadline:
+            detail = f"query {query.name!r} had already timed out"
+            self._warn(label, "responded too late", detail)
+
+    def _environment(self, event: HandlerEvent) -> dict[bytes, bytes]:
+        tags = self._node.tags
+        variables = {
+            "EVENT": event.kind,
+            "SELF_NAME": self._node.name,
+            "SELF_ROLE": tags.get("role", ""),
+        }
+        for tag, value in tags.items():
+            variables["TAG_" + re.sub("[^A-Z0-9]", "_", tag.upper())] = value
+        variables.update(event.variables)
+
+        environment = {
+            name: value
+            for name, value in os.environ.items()
+            if not name.startswith(NOT_INHERITED)
+        }
+        for prefix in ("SERF", "GOSSIPCHAT"):
+            for name, value in variables.items():
+                environment[f"{prefix}_{name}"] = value
+        # A handler that runs `gossipchat` should talk to this node.
+        environment["GOSSIPCHAT_DATA"] = str(self._node.settings.data)
+
+        # A variable cannot contain NUL. It is escaped rather than removed, so that an
+        # event named "de\0ploy" is not mistaken for "deploy".
+        return {
+            _encode(name): _encode(value.replace("\0", "\\0"))
+            for name, value in environment.items()
+        }
+
+    def _warn(self, subject: str, problem: str, detail: str) -> None:
+        """Log a warning, unless the same warning was logged recently."""
+        now = self._reactor.seconds()
+        if now >= self._muted_until.get((subject, problem), now):
+            self._muted_until[subject, problem] = now + WARNING_INTERVAL
+            text = escape_unprintable(f"{subject} {problem}: {detail}")
+            log.warn("{text}", text=text)
+
+
+class HandlerProcess(ProcessProtocol):
+    """
+    One invocation of an event handler.
+
+    Attributes:
+        output: The last ``MAX_OUTPUT_BYTES`` that the handler has printed.
+        ended: Fires with an empty string on success, or with a description of the
+            failure, such as ``exit status 3``.
+    """
+
+    transport: Any
+
+    def __init__(self, reactor: Any, stdin: bytes) -> None:
+        self._reactor = reactor
+        self._stdin = stdin
+        self.output = b""
+        self.ended: Deferred[str] = Deferred()
+
+    def connectionMade(self) -> None:
+        """Write the event to the handler's standard input."""
+        self.transport.write(self._stdin)
+        self.transport.closeStdin()
+
+    def childDataReceived(self, childFD: int, data: bytes) -> None:  # noqa: N802, N803
+        """Collect the handler's output."""
+        self.output = (self.output + data)[-MAX_OUTPUT_BYTES:]
+
+    def processExited(self, reason: Any) -> None:  # noqa: N802
+        """Finish after ``OUTPUT_GRACE`` even if the output pipe is still open."""
+        self._reactor.callLater(OUTPUT_GRACE, self.processEnded, reason)
+
+    def processEnded(self, reason: Any) -> None:  # noqa: N802
+        """Report the handler's exit status."""
+        if self.ended.called:
+            return
+        termination = reason.value
+        if termination.exitCode == 0:
+            self.ended.callback("")
+        elif termination.signal:
+            self.ended.callback(f"signal {termination.signal}")
+        else:
+            self.ended.callback(f"exit status {termination.exitCode}")
+
+
+def _member_event(kind: str, member: Member) -> HandlerEvent:
+    """Describe a member as Serf does: name, address, role and tags, tab-separated."""
+    tags = ",".join(f"{key}={value}" for key, value in sorted(member.tags.items()))
+    fields = (member.name, member.address.host, member.tags.get("role", ""), tags)
+    escaped = [field.replace("\t", "\\t").replace("\n", "\\n") for field in fields]
+    return HandlerEvent(kind=kind, stdin=_encode("\t".join(escaped) + "\n"))
+
+
+def _user_event(event: UserEvent) -> HandlerEvent:
+    return HandlerEvent(
+        kind="user",
+        stdin=_with_final_newline(event.payload),
+        name=event.name,
+        variables=(("USER_EVENT", event.name), ("USER_LTIME", str(event.ltime))),
+    )
+
+
+def _query_event(query: QueryReceived) -> HandlerEvent:
+    ltime, _ = query.query
+    return HandlerEvent(
+        kind="query",
+        stdin=_with_final_newline(query.payload),
+        name=query.name,
+        variables=(("QUERY_NAME", query.name), ("QUERY_LTIME", str(ltime))),
+        query=query,
+    )
+
+
+def _with_final_newline(payload: bytes) -> bytes:
+    """End a non-empty payload with a newline, which the shell's ``read`` requires."""
+    return payload.removesuffix(b"\n") + b"\n" if payload else b""
+
+
+def _encode(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")

@@ -1,0 +1,459 @@
+"""
+The Twisted service that runs a node and its frontends.
+
+twistd may fork between creating the service and starting it, so the node opens its
+database and sockets only in ``startService``.
+"""
+
+import time
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import fields, replace
+from typing import Any
+
+from twisted.application.service import IService, Service
+from twisted.internet.defer import maybeDeferred
+from twisted.internet.task import deferLater
+from twisted.logger import ILogObserver, Logger
+
+from gossipchat.effects import InviteFrameReceived
+from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
+from gossipchat.net.addresses import resolve_local_addresses
+from gossipchat.node.async_utils import CoalescedCall, deferred
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
+from gossipchat.node.daemon.event_handlers import EventHandlers
+from gossipchat.node.daemon.process import ProcessControl, notify_systemd
+from gossipchat.node.datadir.auto_listen import (
+    ListenPlan,
+    plan_listen_address,
+    save_listen_address,
+    track_advertise_option,
+)
+from gossipchat.node.datadir.data_dir import create_keyring, read_keyring
+from gossipchat.node.datadir.data_switch import finish_switch
+from gossipchat.node.datadir.team_files import is_in_team
+from gossipchat.node.monitoring.log_events import LogOutput, log_details
+from gossipchat.node.runtime.member import Change, ChangeKind
+from gossipchat.node.team.enrollment import Enrollment, OwnerServices
+from gossipchat.node.team.invites import InviteManager
+from gossipchat.node.team.join_relay import JoinRelay
+from gossipchat.types import Address
+
+log = Logger()
+
+NETWORK_TIMEOUT = 60.0
+"""Maximum seconds that startup waits for this host to get its network address."""
+
+NETWORK_POLL_INTERVAL = 0.5
+"""Seconds between checks for the network address during startup."""
+
+FIRST_JOIN_TIMEOUT = 5.0
+"""Maximum seconds that ``twistd gossipchat`` waits for a seed to respond before it
+returns to the shell. The daemon keeps trying afterward."""
+
+EXIT_DELAY = 0.05
+"""Seconds from leaving the cluster until shutdown, so that the client that requested
+the leave still gets its response."""
+
+
+class NodeService(Service):
+    """
+    Run a node and its frontends.
+
+    Args:
+        settings: The node's settings.
+        reactor: The reactor to run on.
+        process: Handles signals, startup reports and exiting.
+        make_frontends: Creates the frontends once the node is open. They are stopped
+            before the node is closed.
+        reload_settings: Reads the settings again. It may raise ``UsageError``.
+        twistd_options: twistd's own options, which select the log's destination. With
+            None, the log goes to standard output.
+    """
+
+    def __init__(
+        self,
+        settings: NodeSettings,
+        reactor: Any,
+        process: ProcessControl,
+        make_frontends: Callable[[ChatNode], Iterable[IService]],
+        reload_settings: Callable[[], NodeSettings],
+        twistd_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        self.node = ChatNode(
+            settings, reactor, on_event=self._handle_event, on_crash=self._handle_crash
+        )
+        self.node.log = LogOutput(reactor, settings.log_level, settings.log_format)
+        self._reactor = reactor
+        self._process = process
+        self._make_frontends = make_frontends
+        self._reload_settings = reload_settings
+        self._twistd_options = twistd_options or {}
+        self._event_handlers = EventHandlers(reactor, self.node)
+        self._frontends: list[IService] = []
+        self._startup_warnings: list[str] = []
+        self._should_save_address = False
+        self._join_relay: JoinRelay | None = None
+        self._delayed_exit = CoalescedCall(reactor, self._exit)
+        self._has_started = False
+        self._is_stopping = False
+
+    # --- Starting ---------------------------------------------------------------------
+
+    def setServiceParent(self, parent: Any) -> None:  # noqa: N802
+        """Attach to twistd's application, and make the node's log its log observer."""
+        super().setServiceParent(parent)  # type: ignore[no-untyped-call]
+        try:
+            self.node.log.open(self._twistd_options)
+        except OSError as exc:
+            raise self._process.startup_failed(
+                f"cannot write the log to {exc.filename}: {exc.strerror}; choose"
+                " another file with twistd's --logfile option"
+            ) from None
+        parent.setComponent(ILogObserver, self.node.log)
+
+    def privilegedStartService(self) -> None:
+        """Install signal handlers and lock the PID file, right after twistd forks."""
+        self._process.take_over()
+
+    def startService(self) -> None:
+        """Open the node and its frontends, or report the error and exit."""
+        super().startService()  # type: ignore[no-untyped-call]
+        try:
+            self._open_node()
+            self._start_frontends()
+        except GossipChatError as exc:
+            raise self._process.startup_failed(str(exc)) from None
+        self._reactor.callWhenRunning(self._start_node)
+
+    def _open_node(self) -> None:
+        node = self.node
+        configured = node.settings
+        # The lock tells clients that the node is starting, so take it before waiting.
+        node.lock_data_dir()
+        finish_switch(configured.data)
+        is_team = is_in_team(configured.data)
+        if not is_team:
+            self._save_initial_key()
+        self._warn_of_unsupported_keys(configured)
+        has_cluster = is_team or configured.open or configured.keyring_file is not None
+        is_waiting = self._process.awaits_team and not has_cluster
+        if is_waiting:
+            node.settings = _without_network(configured)
+        settings = node.settings
+        settings.require_key()
+
+        host, port = settings.listen
+        plan = plan_listen_address(settings)
+        if plan is None and is_waiting and settings.auto_listen:
+            plan = ListenPlan(address=Address(host, port), allow_other_port=True)
+        if plan is not None:
+            self._open_with_plan(plan)
+        elif is_team and host == ALL_INTERFACES and settings.advertise is None:
+            # This is often a laptop, whose user expects to read and write offline.
+            node.open(Address(host, port), advertise=None, allow_offline=True)
+        else:
+            listen, advertise = self._wait_for_addresses()
+            node.open(listen, advertise)
+        self._warn_if_open_to_local_users()
+        self._warn_if_advertise_is_missing(configured)
+        self._open_invites(configured)
+        node.left.wait().addCallback(self._exit_soon)
+
+    def _save_initial_key(self) -> None:
+        """
+        Create the keyring file from a Serf configuration's ``encrypt_key``.
+
+        An existing keyring takes precedence, with a warning if it lacks that key.
+        """
+        settings = self.node.settings
+        if settings.initial_key is None:
+            return
+        path = settings.keyring_file
+        if path is None:
+            create_keyring(settings.data / "keyring.json", settings.initial_key)
+        elif settings.initial_key not in read_keyring(path, is_ours=False).keys:
+            self._warn_at_startup(
+                f"encrypt_key is ignored, because {path} has other keys; delete that"
+                " file to use encrypt_key instead"
+            )
+
+    def _warn_of_unsupported_keys(self, settings: NodeSettings) -> None:
+        if settings.unsupported_keys:
+            self._warn_at_startup(
+                "these keys of the Serf configuration are not supported, and have no"
+                f" effect: {', '.join(settings.unsupported_keys)}"
+            )
+
+    def _open_invites(self, configured: NodeSettings) -> None:
+        node = self.node
+        node.invites = InviteManager(
+            node, node.revocations, node.people.all if node.has_chat else list
+        )
+        chat = None
+        if node.has_chat:
+            chat = OwnerServices(
+                people=node.people, accounts=node.accounts, team_admin=node.team_admin
+            )
+        node.enrollment = Enrollment(node, chat, configured, self._restart)
+        if node.peer.team is not None:
+            self._join_relay = JoinRelay(node, node.invites.respond)
+            node.transport.on_invite_query = self._join_relay.handle_query
+
+    def _open_with_plan(self, plan: ListenPlan) -> None:
+        """
+        Open the node at the address that was chosen in the absence of ``--listen``.
+        """
+        node = self.node
+        node.settings = replace(node.settings, listen=plan.address)
+        advertise = None
+        if node.settings.advertise is not None:
+            _, advertise = self._wait_for_addresses()
+        node.open(
+            plan.address,
+            advertise,
+            # The seeds are retried until the network is available.
+            allow_offline=True,
+            allow_other_port=plan.allow_other_port,
+            seed_ips=plan.seed_ips,
+        )
+        node.settings = replace(node.settings, listen=node.bound)
+        self._should_save_address = True
+        if node.peer.team is not None:
+            # Invite codes contain the port, even before there is another member.
+            save_listen_address(node.settings.data, node.bound)
+
+        if node.bound.port != plan.address.port:
+            self._warn_at_startup(
+                f"port {plan.address.port} is in use, so this node listens on port"
+                f" {node.bound.port} instead"
+            )
+        if node.settings.lacks_key:
+            text = (
+                f"listening on {node.bound} without an encryption key, so anyone who"
+                " can reach that port can join the cluster and read its public rooms;"
+                " if the cluster has no key yet, give every member the same keyring"
+                " (`gossipchat keygen --write`), or pass --open to hide this warning"
+            )
+            self._warn_at_startup(text)
+            node.add_warning("unencrypted", text)
+
+    def _warn_if_open_to_local_users(self) -> None:
+        settings = self.node.settings
+        # A node that is open to the whole network has already given a stronger warning.
+        if self.node.keyring is None and not settings.open and not settings.lacks_key:
+            self._warn_at_startup(
+                "this node has no key, so other users of this computer can join it and"
+                " read its public rooms; creating or joining a team gives it a key."
+                " For a cluster without a team, run `gossipchat keygen --write`, or"
+                " pass --open to hide this warning"
+            )
+
+    def _warn_if_advertise_is_missing(self, configured: NodeSettings) -> None:
+        text = track_advertise_option(configured)
+        if text is not None:
+            self._warn_at_startup(text)
+            # The text names a path on this host, which guests have no need to see.
+            # The terminal UI shows one warning at a time, and the reminder about the
+            # recovery key must not hide this one.
+            self.node.warning_sources.insert(0, lambda: [text])
+
+    def _warn_at_startup(self, text: str) -> None:
+        log.warn("{text}", text=text)
+        self._startup_warnings.append(text)
+
+    def _wait_for_addresses(self) -> tuple[Address, Address | None]:
+        """
+        Resolve the listen and advertise addresses, blocking until the host has them.
+
+        At boot, the node may start before the network does. If a user or a client is
+        waiting for the node to start, a missing address is an immediate error instead.
+        """
+        settings = self.node.settings
+        deadline = time.monotonic() + NETWORK_TIMEOUT
+        has_logged = False
+        while True:
+            try:
+                return resolve_local_addresses(settings.listen, settings.advertise)
+            except AddressUnavailableError as exc:
+                if self._process.is_attended or time.monotonic() > deadline:
+                    raise
+                if not has_logged:
+                    has_logged = True
+                    log.warn("waiting for the network: {error}", error=str(exc))
+                    notify_systemd(f"STATUS=waiting for the network: {exc}")
+            time.sleep(NETWORK_POLL_INTERVAL)
+            if self._process.is_stop_requested:
+                raise self._process.startup_canceled()
+
+    def _start_frontends(self) -> None:
+        for frontend in self._make_frontends(self.node):
+            frontend.startService()
+            self._frontends.append(frontend)
+
+    def _start_node(self) -> None:
+        node = self.node
+        self._process.handle_signals(stop=self._exit, reload=self.reload)
+        if self._process.is_stop_requested:
+            # Do not join the cluster, or run any handler, only to leave again.
+            return
+        self._has_started = True
+        idle_timeout = self._process.idle_timeout
+        if idle_timeout is not None:
+            idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
+            idle.addCallback(lambda _: self._exit())
+        node.start()
+        node.enrollment.restore_owner_name()
+        endpoints = (
+            f"api={node.settings.socket} irc={node.frontends['irc']}"
+            f" web={node.frontends['web']}"
+        )
+        self._process.ready(f"{node.name} {node.address}", endpoints)
+        self._show_sign_in_link()
+        if self._process.is_daemon:
+            self._report_to_parent()
+
+    def _show_sign_in_link(self) -> None:
+        node = self.node
+        if node.web_url is not None and self._process.prints_to_terminal:
+            secret = node.accounts.create_sign_in_link(node.people.owner)
+            link = f"{node.frontends['web']}#{secret}"
+            self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
+
+    @deferred
+    async def _report_to_parent(self) -> None:
+        """Wait for the first join attempt, then report to twistd's parent process."""
+        try:
+            problems = await self.node.first_join_problems(FIRST_JOIN_TIMEOUT)
+            self._startup_warnings += problems
+        finally:
+            self._process.release_parent(self._startup_warnings)
+
+    # --- Running ----------------------------------------------------------------------
+
+    @deferred
+    async def reload(self) -> None:
+        """
+        Read the configuration again, and apply its tags, event handlers and log level.
+
+        Only what has changed in the configuration is applied, so a tag that was set at
+        runtime keeps its value. If the configuration is invalid, nothing changes.
+        Changes to other settings are logged as requiring a restart.
+        """
+        node = self.node
+        if self._is_stopping or node.is_leaving:
+            return
+        try:
+            new = self._reload_settings()
+            old_tags = node.settings.tags
+            changed_tags = dict(sorted(new.tags.items() - old_tags.items()))
+            removed_tags = sorted(old_tags.keys() - new.tags.keys())
+            await node.set_tags(changed_tags, drop=removed_tags)
+        except UsageError as exc:
+            log.error("configuration not reloaded: {error}", error=str(exc))
+            return
+
+        if new.auto_listen and node.settings.auto_listen:
+            new = replace(new, listen=node.settings.listen)
+        node.log.level = new.log_level
+        node.settings = replace(
+            node.settings,
+            tags=new.tags,
+            event_handlers=new.event_handlers,
+            log_level=new.log_level,
+        )
+        log.info("configuration reloaded")
+
+        unapplied = [
+            setting.name
+            for setting in fields(new)
+            if setting.compare
+            and getattr(new, setting.name) != getattr(node.settings, setting.name)
+        ]
+        if unapplied:
+            log.warn(
+                "restart the node to apply changes to: {names}",
+                names=", ".join(unapplied),
+            )
+
+    def _handle_event(self, event: object) -> None:
+        if self._join_relay is not None and isinstance(event, InviteFrameReceived):
+            self._join_relay.handle_frame(event)
+            return
+        log_details(event, self.node.peer.name_of)
+        if self._should_save_address and self._is_other_member_joining(event):
+            self._should_save_address = False
+            save_listen_address(self.node.settings.data, self.node.bound)
+        self.node.observers.notify(event)
+        if self.node.settings.event_handlers:
+            self._event_handlers.handle_event(event)
+
+    def _is_other_member_joining(self, event: object) -> bool:
+        return (
+            isinstance(event, Change)
+            and event.kind is ChangeKind.JOINED
+            and event.member.name != self.node.name
+        )
+
+    # --- Stopping ---------------------------------------------------------------------
+
+    @deferred
+    async def stopService(self) -> None:
+        """Leave the cluster, then stop the frontends and close the node."""
+        super().stopService()  # type: ignore[no-untyped-call]
+        self._is_stopping = True
+        self._delayed_exit.cancel()
+        if self._has_started:
+            self._process.release_parent(self._startup_warnings)
+            self.node.revocations.try_to_flush()
+            await self.node.driver.settled()
+            await self.node.leave()
+        # Start no more event handlers. Do not wait for a running one either, because it
+        # may be the one that requested this shutdown.
+        self.node.settings = replace(self.node.settings, event_handlers=())
+        for frontend in reversed(self._frontends):
+            with log.failuresHandled("error while stopping a frontend"):
+                await maybeDeferred(frontend.stopService)
+        await self.node.close()
+
+    def _is_in_use(self) -> bool:
+        node = self.node
+        if node.enrollment.is_busy or node.invites.open_invites():
+            return True
+        return node.has_chat and node.people.has_sessions()
+
+    def _exit(self) -> None:
+        if not self._is_stopping:
+            self._is_stopping = True
+            self._process.exit()
+
+    def _exit_soon(self, _: None) -> None:
+        if not self._is_stopping:
+            self._delayed_exit.schedule(EXIT_DELAY)
+
+    def _restart(self, *, is_alone: bool) -> None:
+        self._process.restart_on_exit(awaits_team=is_alone)
+        self.node.leave()
+
+    def _handle_crash(self) -> None:
+        self._process.fail_on_exit()
+        self._exit()
+
+
+def _without_network(settings: NodeSettings) -> NodeSettings:
+    """
+    Return a copy of the settings that confines the node to loopback, without seeds.
+    """
+    listen = settings.listen if is_loopback(settings.listen[0]) else ("127.0.0.1", 0)
+    return replace(settings, listen=listen, advertise=None, seeds=(), discover=None)
+
+
+@deferred
+async def wait_until_idle(
+    reactor: Any, is_in_use: Callable[[], bool], seconds: int
+) -> None:
+    """Wait until the node has been unused for the given number of seconds."""
+    idle_seconds = 0
+    while idle_seconds < max(1, seconds):
+        await deferLater(reactor, 1)
+        idle_seconds = 0 if is_in_use() else idle_seconds + 1

@@ -1,0 +1,189 @@
+"""
+Choose the listen address of a node that was started without ``--listen``.
+
+Such a node normally stays on loopback, where no other host can reach it. A seed on
+another host shows that the user wants more, so the node then listens on all interfaces.
+
+Once the node has met another member, its address is saved in the data directory. The
+members expect it there after a restart, and the node rejoins them even without a seed.
+Creating or joining a team saves an address too.
+
+``--advertise`` is never reused, because a router's public address can change and a data
+directory can move to another host. It is recorded only to warn if it is left out.
+"""
+
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from threading import Thread
+from typing import Annotated, Literal
+
+from msgspec import Meta, Struct
+
+from gossipchat.errors import StoreError, UsageError
+from gossipchat.net.addresses import canonical_ip, resolve_blocking
+from gossipchat.node.config.settings import (
+    ALL_INTERFACES,
+    HostPort,
+    NodeSettings,
+    is_loopback,
+)
+from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.types import DEFAULT_PORT, Address
+
+LISTEN_FILE = "listen.json"
+"""The file in the data directory that stores an automatically chosen address."""
+
+ADVERTISE_FILE = "advertise.json"
+"""The file in the data directory that records the latest ``--advertise`` option."""
+
+LOOKUP_TIMEOUT = 2.0
+"""Maximum seconds that startup waits for the seeds' host names to resolve. Seeds that
+take longer are still retried once the node is running."""
+
+LOOPBACK_NAMES = ("localhost", "localhost.localdomain", "ip6-localhost")
+
+Resolver = Callable[[str, int], Sequence[Address]]
+
+
+class ListenPlan(Struct, frozen=True):
+    """An automatically chosen listen address."""
+
+    address: Address
+    allow_other_port: bool
+    """Whether the node may use any free port if the chosen one is taken."""
+    seed_ips: tuple[str, ...] = ()
+    """The known addresses of the remote seeds. The node advertises the local address
+    that routes to the first reachable one."""
+
+
+class _SavedAddress(Struct, frozen=True):
+    host: Literal["0.0.0.0", "::", "127.0.0.1", "::1"]  # noqa: S104
+    port: Annotated[int, Meta(ge=1, le=65535)]
+
+
+def plan_listen_address(
+    settings: NodeSettings, resolve: Resolver = resolve_blocking
+) -> ListenPlan | None:
+    """
+    Choose a listen address from the seeds and the previous run.
+
+    This blocks for up to ``LOOKUP_TIMEOUT``.
+
+    Returns:
+        The chosen address, or None if the node should use ``settings.listen``. That is
+        the case if the user gave ``--listen``, or if the node has neither a seed nor a
+        saved address.
+    """
+    if not settings.auto_listen:
+        return None
+    saved = read_json(settings.data / LISTEN_FILE, _SavedAddress)
+    if saved is None and not settings.seeds:
+        return None
+
+    remote_seeds = [seed for seed in settings.seeds if _may_be_remote(seed[0])]
+    resolved = _resolve_seeds(remote_seeds, resolve)
+    if remote_seeds:
+        host = _wildcard_host(resolved, saved)
+    elif saved is not None:
+        host = saved.host
+    elif _are_all_ipv6([seed_host for seed_host, _ in settings.seeds]):
+        host = "::1"
+    else:
+        host = "127.0.0.1"
+
+    # An advertised port is normally forwarded to the default port, so the node cannot
+    # use any other.
+    has_fixed_port = settings.advertise is not None and settings.advertise[1] != 0
+    port = DEFAULT_PORT if saved is None or has_fixed_port else saved.port
+    return ListenPlan(
+        address=Address(host, port),
+        allow_other_port=not has_fixed_port,
+        seed_ips=tuple(ip for ips in resolved for ip in ips),
+    )
+
+
+def save_listen_address(data_dir: Path, address: Address) -> None:
+    """Save the bound address, so that the node uses it again after a restart."""
+    # A failing disk is reported elsewhere, and the node works without this file.
+    with suppress(StoreError):
+        write_listen_address(data_dir, address)
+
+
+def write_listen_address(data_dir: Path, address: Address, sync: bool = False) -> None:
+    """Save the node's listen address for later starts, or raise ``StoreError``."""
+    content = {"host": address.host, "port": address.port}
+    write_json(data_dir / LISTEN_FILE, content, sync=sync)
+
+
+def track_advertise_option(settings: NodeSettings) -> str | None:
+    """
+    Save ``--advertise``, or return a warning if it used to be set and is now missing.
+
+    Without the option, a node behind a forwarded port advertises its private address,
+    and the members that depend on it as their relay may lose contact with each other.
+    """
+    path = settings.data / ADVERTISE_FILE
+    previous = read_json(path, str)
+    if settings.advertise is not None:
+        host, port = settings.advertise
+        option = str(Address(host, port)) if port else host
+        if option != previous:
+            # A failing disk is reported elsewhere.
+            with suppress(StoreError):
+                write_json(path, option)
+        return None
+    if previous is None:
+        return None
+    return (
+        f"this node used to run with --advertise {previous}, but was started without"
+        " it, so members on other networks may be unable to connect; restart it with"
+        f" that option, or delete {path} and restart it if the option is not needed"
+    )
+
+
+def _may_be_remote(host: str) -> bool:
+    """
+    Return whether a seed may be on another host.
+
+    This deliberately ignores what a name resolves to. The name may not exist yet, and
+    on Debian a host's own name resolves to 127.0.1.1 even though other hosts use it
+    too, as when a whole fleet is started with the same ``--seed``.
+    """
+    name = (canonical_ip(host) or host).lower().removesuffix(".")
+    is_loopback_name = name in LOOPBACK_NAMES or name.endswith(".localhost")
+    return not (is_loopback_name or is_loopback(name))
+
+
+def _wildcard_host(
+    seed_ips: Sequence[Sequence[str]], saved: _SavedAddress | None
+) -> str:
+    """Return the wildcard address to listen on, which is IPv6 only if necessary."""
+    # An IPv6 socket also handles IPv4, but not every host supports IPv6.
+    has_ipv6_only_seed = any(_are_all_ipv6(ips) for ips in seed_ips)
+    used_ipv6 = saved is not None and saved.host == "::"
+    return "::" if has_ipv6_only_seed or used_ipv6 else ALL_INTERFACES
+
+
+def _are_all_ipv6(hosts: Sequence[str]) -> bool:
+    return bool(hosts) and all(":" in (canonical_ip(host) or "") for host in hosts)
+
+
+def _resolve_seeds(seeds: Sequence[HostPort], resolve: Resolver) -> list[list[str]]:
+    """Resolve each seed to IP addresses. A failed or slow lookup yields none."""
+    results: dict[HostPort, list[str]] = {}
+
+    def look_up(seed: HostPort) -> None:
+        with suppress(UsageError):
+            results[seed] = [address.host for address in resolve(*seed)]
+
+    # The reactor is not running yet, and a lookup cannot be interrupted. Daemon threads
+    # can be abandoned without delaying the process's exit.
+    threads = [Thread(target=look_up, args=(seed,), daemon=True) for seed in seeds]
+    for thread in threads:
+        thread.start()
+    deadline = time.monotonic() + LOOKUP_TIMEOUT
+    for thread in threads:
+        thread.join(max(0, deadline - time.monotonic()))
+    return [results.get(seed, []) for seed in seeds]

@@ -1,0 +1,1 @@
+"""Read and send messages on behalf of local people, with access checks."""

@@ -1,0 +1,512 @@
+"""
+Each local person's list of conversations, with its unread counts and mutes.
+
+The node owns this state, so that all of a person's clients agree on it. It is derived
+from the stored messages and the person's ``Preferences``. A new message only marks its
+conversation as changed. ``RefreshScheduler`` recomputes the changed conversations a
+little later, and only for the people who have a client watching.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from operator import attrgetter
+
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import DeferredLock
+from twisted.internet.interfaces import IReactorTime
+from twisted.logger import Logger
+
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    NotifyLevel,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.model.room_view import RoomState
+from gossipchat.errors import GossipChatError
+from gossipchat.identity.person import PersonId
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.messaging.access import Access
+from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.people.preferences import Bookmark, Preferences
+from gossipchat.store.read_positions import (
+    ReadPosition,
+    arrival_of,
+    first_arrival_after,
+    positions_parameter,
+    skip_read_elsewhere,
+)
+from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
+from gossipchat.store.unread import Unread, UnreadQuery, count_unread
+from gossipchat.types import AuthorKey
+
+log = Logger()
+
+MAX_UNOPENED = 1000
+"""Number of the most recently active public rooms that a person's list has in addition
+to the conversations that the person has open. The same number applies separately to
+private rooms and direct conversations, so that public rooms cannot displace those. A
+conversation returns to the list with its next message, or when it is opened."""
+
+MAX_CHANGED = 100
+"""Number of changed conversations above which whole lists are recomputed."""
+
+REFRESH_DELAY = 0.02
+"""Seconds for which changes are collected after a quiet period."""
+
+MIN_REFRESH_INTERVAL = 0.2
+"""Seconds between two refreshes while messages keep arriving."""
+
+MAX_REFRESH_INTERVAL = 5.0
+"""Maximum seconds between refreshes. The pause grows with the duration of the last
+refresh, so without this limit, one stall of the process would cause a very long
+pause."""
+
+REST_FACTOR = 9
+"""A refresh is followed by a pause this many times as long, so that refreshing takes
+about a tenth of the time when there are many people or many unread messages."""
+
+
+class ConversationState(Struct, frozen=True, kw_only=True):
+    """A conversation as it appears in one person's list."""
+
+    conversation: Conversation
+    name: str
+    """The name that the person sees, such as ``#lobby`` or ``@bert``."""
+    topic: str = ""
+    is_joined: bool = False
+    """Whether clients show the conversation among the person's own. That is so if the
+    person has opened it, has been added to it, or has an unread mention in it. Closing
+    it hides it until the next mention or direct message. An archived room is hidden."""
+    is_open: bool = False
+    """Whether the person has opened the conversation, and has not closed it since."""
+    is_muted: bool = False
+    notify: NotifyLevel = NotifyLevel.MENTIONS
+    is_archived: bool = False
+    is_moderator: bool = False
+    """Whether the person may hide messages here, and change the room's rules."""
+    is_gone: bool = False
+    """True only in the update that removes the conversation from the list."""
+    unread: int = 0
+    """The number of unread messages, up to ``store.unread.MAX_COUNT``. Like
+    ``mentions``, it is 0 in a conversation that is muted or archived."""
+    mentions: int = 0
+    """How many unread messages mention or answer the person, or are direct."""
+    read_marker: int = 0
+    """The arrival number of the last message that the person has read."""
+    read_until_ms: int | None = None
+    """The read marker as a time, or None if the person has read nothing."""
+    newest: int = 0
+    """The arrival number of the last message, or 0 if there is none."""
+    last_ms: int | None = None
+    """The time of the last message, or None if there is none."""
+    revision: int = 0
+    """A number that changes whenever some of the conversation's messages are hidden
+    because their device was removed from the team."""
+
+    @property
+    def sort_key(self) -> str:
+        """A string that sorts rooms before direct conversations, and both by name."""
+        group = 1 if isinstance(self.conversation, DirectConversation) else 0
+        return f"{group} {self.name[1:].casefold()} {self.conversation.id}"
+
+
+class _Counted(Struct, frozen=True, kw_only=True):
+    """A conversation's summary and unread counts, as read from the database."""
+
+    summary: ConversationSummary
+    unread: Unread
+    closed_at: int | None
+    """The arrival number of the last message before the conversation was closed."""
+
+
+class _Inputs(Struct, frozen=True, kw_only=True):
+    """A copy of a person's state that the reader thread can use safely."""
+
+    readable: Readable
+    devices: tuple[AuthorKey, ...]
+    bookmarks: Mapping[Conversation, Bookmark]
+    read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
+    muted_conversations: frozenset[Conversation]
+    muted_people: frozenset[PersonId]
+    previous: Mapping[Conversation, Unread]
+
+
+class ConversationList:
+    """
+    Compute one person's ``ConversationState`` values, and report changes to watchers.
+
+    Args:
+        access: The person's access rights.
+        preferences: The person's bookmarks and mutes.
+        rooms: The source of rules and private rooms.
+        messages: The source of stored messages.
+    """
+
+    def __init__(
+        self,
+        access: Access,
+        preferences: Preferences,
+        rooms: RoomService,
+        messages: MessageService,
+    ) -> None:
+        self._access = access
+        self._preferences = preferences
+        self._rooms = rooms
+        self._messages = messages
+        self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
+        self._states: dict[Conversation, ConversationState] = {}
+        self._counts: dict[Conversation, Unread] = {}
+        self._max_states = MAX_UNOPENED
+        """The size at which the list is recomputed, to drop quiet conversations."""
+        # Refreshes take turns, so that an older result never replaces a newer one.
+        self._lock = DeferredLock()
+
+    @property
+    def is_watched(self) -> bool:
+        """Whether any client is watching the list."""
+        return len(self._watchers) > 0
+
+    def watch(self, watcher: Callable[[ConversationState], None]) -> Unsubscribe:
+        """
+        Call a watcher with a conversation's new state whenever that state changes.
+        """
+        return self._watchers.add(watcher)
+
+    def is_muted(self, conversation: Conversation) -> bool:
+        """Return whether a conversation, or the other person in it, is muted."""
+        if conversation in self._preferences.muted_conversations:
+            return True
+        if not isinstance(conversation, DirectConversation):
+            return False
+        return conversation.other(self._access.person) in self._preferences.muted_people
+
+    @deferred
+    async def refresh(
+        self, changed: Collection[Conversation] | None = None
+    ) -> list[ConversationState]:
+        """
+        Recompute some conversations, or all of them, and notify the watchers.
+
+        Returns:
+            The states that were computed, in list order.
+        """
+        async with self._lock:
+            if changed is not None:
+                changed = [each for each in changed if self._is_relevant(each)]
+                if len(self._states.keys() | changed) > self._max_states:
+                    changed = None
+            states = await self._compute(changed)
+            if changed is None:
+                self._max_states = len(states) + MAX_UNOPENED
+            examined = list(self._states) if changed is None else changed
+            self._publish(states, examined)
+            if not self.is_watched:
+                self._forget()
+        return sorted(states.values(), key=lambda state: state.sort_key)
+
+    def _is_relevant(self, conversation: Conversation) -> bool:
+        return conversation in self._states or self._access.can_read(conversation)
+
+    async def _compute(
+        self, changed: Collection[Conversation] | None
+    ) -> dict[Conversation, ConversationState]:
+        if changed is not None and not changed:
+            return {}
+        inputs = _Inputs(
+            readable=self._access.readable(),
+            devices=self._access.devices,
+            bookmarks=dict(self._preferences.bookmarks),
+            read_elsewhere=dict(self._preferences.read_elsewhere),
+            muted_conversations=self._preferences.muted_conversations,
+            muted_people=self._preferences.muted_people,
+            previous=dict(self._counts),
+        )
+        counts: list[_Counted] = await self._messages.read(
+            partial(_count, inputs, changed)
+        )
+        states = {}
+        for counted in counts:
+            conversation = counted.summary.conversation
+            topic = counted.summary.topic
+            if isinstance(conversation, PrivateRoom) and not topic:
+                # A new member may know the topic only from their invitation.
+                topic = await self._rooms.topic(conversation)
+            states[conversation] = self._state_of(counted, topic)
+            self._counts[conversation] = counted.unread
+            self._remember_skipped(conversation, counted.unread.query.read_marker)
+        # Access is checked last, because it may have ended during the reads.
+        self._access.require_active()
+        return {
+            conversation: state
+            for conversation, state in states.items()
+            if self._access.can_read(conversation)
+        }
+
+    def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
+        """
+        Record that messages up to ``marker`` were read on the person's other devices.
+
+        The next unread count can then start from there.
+        """
+        bookmark = self._preferences.bookmark(conversation)
+        # Update only an existing bookmark. The number of bookmarks is limited, so a new
+        # one could evict a bookmark that the person has chosen.
+        if conversation in self._preferences.bookmarks and marker > bookmark.last_read:
+            skipped = replace(bookmark, skipped_to=marker)
+            self._preferences.set_bookmark(conversation, skipped)
+
+    def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
+        conversation = counted.summary.conversation
+        bookmark = self._preferences.bookmark(conversation)
+        is_muted = self.is_muted(conversation)
+        is_archived = False
+        is_moderator = False
+        if not isinstance(conversation, DirectConversation):
+            is_archived = self._rooms.rules(conversation).is_archived
+            is_moderator = self._rooms.is_operator(self._access.person, conversation)
+        unread = counted.unread
+        if is_muted or is_archived:
+            unread = replace(unread, messages=(), mentions=())
+        return ConversationState(
+            conversation=conversation,
+            name=self._access.name_of(conversation),
+            topic=topic,
+            is_joined=not is_archived
+            and self._is_joined(bookmark, unread, counted.closed_at),
+            is_open=bookmark.is_open,
+            is_muted=is_muted,
+            notify=bookmark.notify or NotifyLevel.MENTIONS,
+            is_archived=is_archived,
+            is_moderator=is_moderator,
+            unread=len(unread.messages),
+            mentions=len(unread.mentions),
+            read_marker=unread.query.read_marker,
+            read_until_ms=self._preferences.read_until_ms(conversation),
+            newest=counted.summary.newest,
+            last_ms=counted.summary.last_ms,
+            revision=self._messages.revision_of(conversation),
+        )
+
+    def _is_joined(
+        self, bookmark: Bookmark, unread: Unread, closed_at: int | None
+    ) -> bool:
+        conversation = unread.query.conversation
+        if isinstance(conversation, PrivateRoom):
+            room = self._rooms.view(self._access.person, conversation)
+            if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
+                return False
+        if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
+            return True
+        if isinstance(conversation, DirectConversation):
+            has_new_messages = unread.newest > (closed_at or 0)
+            return has_new_messages and not self.is_muted(conversation)
+        return isinstance(conversation, PrivateRoom) and closed_at is None
+
+    def _publish(
+        self,
+        states: Mapping[Conversation, ConversationState],
+        examined: Collection[Conversation],
+    ) -> None:
+        updates = [
+            state
+            for conversation, state in states.items()
+            if state != self._states.get(conversation)
+        ]
+        self._states.update(states)
+        for conversation in examined:
+            if conversation in states:
+                continue
+            self._counts.pop(conversation, None)
+            last = self._states.pop(conversation, None)
+            if last is not None:
+                updates.append(
+                    ConversationState(
+                        conversation=conversation,
+                        name=last.name,
+                        is_gone=True,
+                        revision=self._messages.revision_of(conversation),
+                    )
+                )
+        for state in updates:
+            self._watchers.notify(state)
+
+    def _forget(self) -> None:
+        self._states.clear()
+        self._counts.clear()
+
+
+class RefreshScheduler:
+    """
+    Batch changes to conversations, and refresh the lists that clients are watching.
+
+    Args:
+        reactor: The reactor that times the refreshes.
+        lists: Returns the lists of all local people.
+    """
+
+    def __init__(
+        self, reactor: IReactorTime, lists: Callable[[], Collection[ConversationList]]
+    ) -> None:
+        self._reactor = reactor
+        self._lists = lists
+        self._timer = CoalescedCall(reactor, self._refresh)
+        self._changed: set[Conversation] = set()
+        self._has_everything_changed = False
+        # Whether a refresh is scheduled or running.
+        self._is_busy = False
+        self._is_stopped = False
+        self._rests_until = 0.0
+
+    def mark_changed(self, conversation: Conversation) -> None:
+        """Schedule a refresh of one conversation. This runs for every message."""
+        if len(self._changed) < MAX_CHANGED:
+            self._changed.add(conversation)
+        else:
+            self._has_everything_changed = True
+        self._schedule()
+
+    def mark_all_changed(self) -> None:
+        """Schedule a refresh of every conversation."""
+        self._has_everything_changed = True
+        self._schedule()
+
+    def stop(self) -> None:
+        """Cancel the next refresh, and schedule no more."""
+        self._is_stopped = True
+        self._timer.cancel()
+
+    def _schedule(self) -> None:
+        if not self._is_busy and not self._is_stopped:
+            self._is_busy = True
+            rest = self._rests_until - self._reactor.seconds()
+            self._timer.schedule(max(rest, REFRESH_DELAY))
+
+    @deferred
+    async def _refresh(self) -> None:
+        changed = None if self._has_everything_changed else self._changed
+        self._changed = set()
+        self._has_everything_changed = False
+        started_at = self._reactor.seconds()
+        try:
+            for conversations in list(self._lists()):
+                if conversations.is_watched and not self._is_stopped:
+                    await _refresh_or_log(conversations, changed)
+        finally:
+            now = self._reactor.seconds()
+            rest = max(REST_FACTOR * (now - started_at), MIN_REFRESH_INTERVAL)
+            self._rests_until = now + min(rest, MAX_REFRESH_INTERVAL)
+            self._is_busy = False
+        if self._changed or self._has_everything_changed:
+            self._schedule()
+
+
+async def _refresh_or_log(
+    conversations: ConversationList, changed: Collection[Conversation] | None
+) -> None:
+    try:
+        await conversations.refresh(changed)
+    except GossipChatError as exc:
+        # The person was removed, or the disk is failing, which the status reports.
+        log.debug("cannot refresh a list of conversations: {error}", error=str(exc))
+
+
+def _count(
+    inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
+) -> list[_Counted]:
+    """Read conversation summaries and count unread messages, on the reader thread."""
+    counts = []
+    parts: dict[Conversation, PartialRoom] = {
+        part.room: part for part in inputs.readable.partial_rooms
+    }
+    for summary in _summarize(inputs, changed, reader):
+        conversation = summary.conversation
+        person = inputs.readable.person
+        bookmark = inputs.bookmarks.get(conversation, Bookmark())
+        marker = bookmark.last_read
+        positions = None
+        if summary.newest > marker:
+            elsewhere = inputs.read_elsewhere.get(conversation, ())
+            positions = positions_parameter(reader, elsewhere)
+        if positions is not None:
+            marker = skip_read_elsewhere(
+                reader, person, conversation, marker, positions
+            )
+        query = UnreadQuery(
+            person=person,
+            conversation=conversation,
+            read_marker=marker,
+            read_positions=positions,
+            muted_people=inputs.muted_people,
+            devices=inputs.devices,
+            part=parts.get(conversation),
+        )
+        previous = inputs.previous.get(conversation)
+        unread = count_unread(reader, query, summary.newest, previous)
+        closed_at = _closed_at(reader, summary, bookmark, unread)
+        counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
+    return counts
+
+
+def _closed_at(
+    reader: Reader, summary: ConversationSummary, bookmark: Bookmark, unread: Unread
+) -> int | None:
+    """
+    Return the arrival number of the last message before a conversation was closed.
+
+    Returns None if the person has not closed it. Arrival numbers are local to a node,
+    so if it was closed on another device, the number is derived from an order key.
+    """
+    if bookmark.closed_at is not None or bookmark.closed_hlc is None:
+        return bookmark.closed_at
+    later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)
+    closed_at = summary.newest if later is None else later - 1
+    last_shown = arrival_of(reader, summary.conversation, bookmark.closed_hlc)
+    if last_shown is not None and max(unread.mentions, default=0) > last_shown:
+        # A late message is new too, although it sorts before the closing.
+        return min(closed_at, last_shown)
+    return closed_at
+
+
+def _summarize(
+    inputs: _Inputs, changed: Collection[Conversation] | None, reader: Reader
+) -> list[ConversationSummary]:
+    """
+    Return summaries of the conversations in a person's list, including empty ones.
+    """
+    chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations}
+    chosen.update(
+        conversation
+        for conversation, bookmark in inputs.bookmarks.items()
+        if bookmark.is_open or bookmark.read_until_ms is not None
+    )
+    if changed is None:
+        stored = reader.conversations(inputs.readable)
+        wanted = chosen
+    else:
+        stored = [summary for each in changed for summary in reader.conversations(each)]
+        wanted = chosen.intersection(changed)
+
+    summaries = {summary.conversation: summary for summary in stored}
+    for conversation in wanted - summaries.keys():
+        empty = ConversationSummary(conversation=conversation)
+        summaries[conversation] = next(iter(reader.conversations(conversation)), empty)
+
+    listed: list[ConversationSummary] = []
+    public: list[ConversationSummary] = []
+    private: list[ConversationSummary] = []
+    for summary in sorted(summaries.values(), key=attrgetter("newest"), reverse=True):
+        conversation = summary.conversation
+        is_open = inputs.bookmarks.get(conversation, Bookmark()).is_open
+        if is_open or conversation in inputs.muted_conversations:
+            listed.append(summary)
+        elif isinstance(conversation, PublicRoom):
+            public.append(summary)
+        else:
+            private.append(summary)
+    return [*listed, *private[:MAX_UNOPENED], *public[:MAX_UNOPENED]]

@@ -1,0 +1,260 @@
+"""Send and download attachments on behalf of one local person, with access checks."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+
+from msgspec import Struct
+
+from gossipchat.chat.model.attachments import Attachment, Thumbnail, clean_file_name
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.errors import DecodeError, RefusedError, UsageError
+from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
+from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.node.attachments.file_service import FileService, FileStatus
+from gossipchat.node.attachments.uploads import Upload
+from gossipchat.node.messaging.access import Access
+from gossipchat.node.messaging.messages import MessageService
+from gossipchat.types import EntryId
+
+MAX_READ_BYTES = 1 << 20
+MAX_LISTED_FILES = 1000
+
+SendSay = Callable[[Conversation, Say, EntryId | None, str | None], Awaitable[EntryId]]
+"""A function that sends a message, given its conversation, its body, the message that
+it replies to and its idempotency token."""
+
+
+class FileUpdate(Struct, frozen=True, kw_only=True):
+    """The new status of a message's attachment."""
+
+    message: EntryId
+    conversation: Conversation
+    status: FileStatus
+
+
+class FileReader:
+    """
+    Reads an attachment or its thumbnail. Get one from ``PersonFiles.open``.
+
+    Attributes:
+        attachment: The attachment, even if its thumbnail is being read.
+        size: The size of what is being read.
+    """
+
+    def __init__(
+        self,
+        service: FileService,
+        access: Access,
+        message: ChatMessage,
+        attachment: Attachment,
+        part: Attachment | Thumbnail,
+    ) -> None:
+        self.attachment = attachment
+        self.size = part.size
+        self._service = service
+        self._access = access
+        self._conversation = message.conversation
+        self._file = part.ref(message.id.author)
+        self._key = part.key
+        self._is_closed = False
+
+    @deferred
+    async def read(self, offset: int, length: int) -> bytes:
+        """
+        Return up to ``MAX_READ_BYTES`` of verified content, or ``b""`` at the end.
+        """
+        if self._is_closed or offset < 0:
+            raise UsageError(
+                f"cannot read {self.attachment.name} at offset {offset}: the reader is"
+                " closed or the offset is negative"
+            )
+        self._access.require(self._conversation)
+        length = min(length, MAX_READ_BYTES, self.size - offset)
+        if length <= 0:
+            return b""
+        try:
+            return await self._service.read(self._file, self._key, offset, length)
+        except DecodeError:
+            raise RefusedError(
+                f"cannot decrypt {self.attachment.name}: its message has the wrong key"
+            ) from None
+
+    def close(self) -> None:
+        """Close the reader, so that later reads fail."""
+        self._is_closed = True
+
+
+class PersonFiles:
+    """
+    Sends and reads attachments for one local person, checking their access rights.
+
+    A file is always named by the ID of its message.
+    """
+
+    def __init__(
+        self,
+        service: FileService,
+        messages: MessageService,
+        access: Access,
+        *,
+        find_message: Callable[[EntryId], Awaitable[ChatMessage]],
+        send_say: SendSay,
+    ) -> None:
+        self._service = service
+        self._messages = messages
+        self._access = access
+        self._find_message = find_message
+        self._send_say = send_say
+
+    @property
+    def max_bytes(self) -> int:
+        """The size above which this node refuses every file."""
+        return self._service.max_file_bytes
+
+    # --- Sending ----------------------------------------------------------------------
+
+    @deferred
+    async def start_upload(
+        self, conversation: Conversation, name: str, size: int, original: bool = False
+    ) -> Upload:
+        """
+        Check an attachment against the size limits, and reserve disk space for it.
+
+        Write the content to the result, and then call ``send`` or ``Upload.abort``.
+
+        Args:
+            conversation: The conversation to send to.
+            name: The file's name, from which any directories are removed.
+            size: The exact size in bytes.
+            original: Whether to send an image unchanged, with its metadata.
+        """
+        self._access.require(conversation)
+        name = clean_file_name(name)
+        if size < 0:
+            raise UsageError(f"the size of {name} cannot be negative")
+        if size > MAX_FILE_BYTES:
+            raise RefusedError(
+                f"{name} is too large: {size:,} bytes, and the limit is"
+                f" {MAX_FILE_BYTES >> 30} GiB"
+            )
+        return await self._service.start_upload(
+            self._access.person, conversation, name, size, is_original=original
+        )
+
+    @deferred
+    async def send(
+        self,
+        upload: Upload,
+        caption: str = "",
+        reply_to: EntryId | None = None,
+        token: str | None = None,
+    ) -> EntryId:
+        """
+        Post a finished upload as a message with an attachment, and return its ID.
+
+        This returns once the file and the message are both on disk. If only the message
+        is refused, for example by the rate limit, this can be called again.
+        """
+        if upload.person != self._access.person:
+            raise RefusedError("that upload belongs to someone else")
+        self._access.require(upload.conversation)
+
+        def send_message(attachment: Attachment) -> Awaitable[EntryId]:
+            body = Say(text=caption, attachment=attachment)
+            return self._send_say(upload.conversation, body, reply_to, token)
+
+        return await upload.finish(send_message)
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @deferred
+    async def open(self, target: EntryId, thumbnail: bool = False) -> FileReader:
+        """Open a file or its thumbnail, after downloading it if necessary."""
+        message, attachment = await self._find(target)
+        part = attachment.thumbnail if thumbnail else attachment
+        if part is None:
+            raise RefusedError(f"{attachment.name} has no thumbnail")
+        await self._service.download(part.ref(message.id.author))
+        # Check access again, because the download may have taken minutes.
+        await self._find(target)
+        return FileReader(self._service, self._access, message, attachment, part)
+
+    @deferred
+    async def fetch(self, target: EntryId) -> FileStatus:
+        """Start or retry a download without waiting for it."""
+        file = await self._find_file(target)
+        await self._service.fetch(file)
+        return self._service.status(file)
+
+    @deferred
+    async def cancel(self, target: EntryId) -> FileStatus:
+        """Stop a download. A later download of the file resumes from that point."""
+        file = await self._find_file(target)
+        self._service.cancel(file)
+        return self._service.status(file)
+
+    def status(self, message: ChatMessage) -> FileStatus:
+        """
+        Return an attachment's status, and report its future changes to watchers.
+
+        The caller must already have checked that the person may read the message.
+        """
+        if message.attachment is None:
+            raise _no_attachment(message)
+        self._service.follow(message)
+        return self._service.status(message.attachment.ref(message.id.author))
+
+    def watch(self, watcher: Callable[[FileUpdate], None]) -> Unsubscribe:
+        """
+        Call a watcher when the status of a recently received or displayed file changes.
+        """
+
+        def notify_if_readable(change: tuple[ChatMessage, FileStatus]) -> None:
+            message, status = change
+            if self._access.can_see(message):
+                update = FileUpdate(
+                    message=message.id, conversation=message.conversation, status=status
+                )
+                watcher(update)
+
+        self._access.require_active()
+        return self._service.changes.add(notify_if_readable)
+
+    @deferred
+    async def recent(
+        self, conversation: Conversation | None, limit: int, before: int | None = None
+    ) -> list[ChatMessage]:
+        """
+        Return the most recently received messages that have attachments, oldest first.
+
+        Args:
+            conversation: The conversation, or None for all that the person may read.
+            limit: The maximum number of messages.
+            before: Return only messages with lower arrival numbers.
+        """
+        scope = self._access.scope(conversation)
+        limit = min(limit, MAX_LISTED_FILES)
+        page = await self._messages.read(
+            lambda reader: reader.attachments(scope, before, limit)
+        )
+        readable = filter(self._access.can_see, page)
+        return [self._access.limit_quote(message) for message in readable]
+
+    async def _find(self, target: EntryId) -> tuple[ChatMessage, Attachment]:
+        message = await self._find_message(target)
+        if message.attachment is None:
+            raise _no_attachment(message)
+        self._service.follow(message)
+        return message, message.attachment
+
+    async def _find_file(self, target: EntryId) -> FileRef:
+        message, attachment = await self._find(target)
+        return attachment.ref(message.id.author)
+
+
+def _no_attachment(message: ChatMessage) -> RefusedError:
+    problem = "has been deleted" if message.redacted else "has no attachment"
+    return RefusedError(f"message {message.id} {problem}")

@@ -1,0 +1,1020 @@
+"""The chat as one local person sees it. Frontends read and send only through this."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from math import inf
+from typing import Protocol, TypeVar
+
+from msgspec import Struct
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.chat.core.events import (
+    PersonTyping,
+    PrivateRoomChanged,
+    Receipt,
+    ReceiptChanged,
+    SendRequest,
+)
+from gossipchat.chat.model.bodies import (
+    HISTORY_KINDS,
+    Amendment,
+    Edit,
+    Hide,
+    MessageKind,
+    ModeChanges,
+    Reaction,
+    Redaction,
+    Say,
+    SendableBody,
+    TagsOnly,
+    Unhide,
+    Written,
+    attachment_of,
+)
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    DirectConversation,
+    NotifyLevel,
+    PrivateRoom,
+    PublicRoom,
+    Room,
+    parse_conversation,
+)
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.room_view import PrivateRoomView
+from gossipchat.chat.model.rules import RoomRules
+from gossipchat.chat.model.search_query import parse_query
+from gossipchat.errors import RefusedError, UsageError
+from gossipchat.identity.person import Person, PersonId
+from gossipchat.node.async_utils import Unsubscribe, deferred
+from gossipchat.node.attachments.file_service import FileService
+from gossipchat.node.messaging.access import Access
+from gossipchat.node.messaging.conversations import ConversationList, ConversationState
+from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.person_files import PersonFiles
+from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.preferences import (
+    Bookmark,
+    MuteTarget,
+    Preferences,
+    is_usable_time,
+)
+from gossipchat.store.read_positions import newest_hlc
+from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Deletable, Reader
+from gossipchat.store.search import search
+from gossipchat.store.unread import is_mention, recent_mentions
+from gossipchat.types import EntryId, PageBound, Reference
+
+T = TypeVar("T")
+
+MAX_PAGE_SIZE = 10_000
+"""Maximum number of messages that one request returns."""
+
+
+class RoomSummary(Struct, frozen=True, kw_only=True):
+    """A room's topic, number of people and latest activity, for the list of rooms."""
+
+    room: Room
+    people: int = 0
+    """The number of reachable people in the room, or of members in a private room."""
+    topic: str = ""
+    last_ms: int | None = None
+    """The time of the last message in Unix milliseconds, or None if there is none."""
+    is_archived: bool = False
+
+
+class ChatServices(Protocol):
+    """The parts of ``ChatNode`` that a view is built on."""
+
+    people: PeopleService
+    room_service: RoomService
+    message_service: MessageService
+    file_service: FileService
+
+    def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
+        """Call a watcher with every chat event of one type."""
+
+
+class PersonView:
+    """
+    Everything that one local person can read and do. Get one from ``ChatNode.view``.
+
+    A method fails with ``RefusedError`` if the person may not read the conversation or
+    has been removed. Methods that return a Deferred report all errors through it. Where
+    a conversation is optional, None means all that the person may read.
+
+    Attributes:
+        id: The person's ID.
+        conversation_list: The list that the node refreshes when messages arrive.
+        files: Sends and reads attachments.
+    """
+
+    def __init__(
+        self, node: ChatServices, access: Access, preferences: Preferences
+    ) -> None:
+        self.id = access.person
+        self._node = node
+        self._access = access
+        self._preferences = preferences
+        self._rooms = node.room_service
+        self._messages = node.message_service
+        self.conversation_list = ConversationList(
+            access, preferences, self._rooms, self._messages
+        )
+        self.files = PersonFiles(
+            node.file_service,
+            self._messages,
+            access,
+            find_message=self._require_message,
+            send_say=self._send_with_attachment,
+        )
+
+    # --- Names and access -------------------------------------------------------------
+
+    @property
+    def person(self) -> Person:
+        """
+        The ``Person`` that this view belongs to, with their current nick and name.
+        """
+        return self._node.people.get(self.id)
+
+    def conversation(self, text: str) -> Conversation:
+        """
+        Resolve a conversation's ID, a room's name or ``@NICK``, and check access to it.
+
+        Raises:
+            UsageError: The name is invalid or ambiguous, or access is refused.
+        """
+        self._access.require_active()
+        parsed = parse_conversation(text)
+        if isinstance(parsed, str):
+            return self.direct(self._node.people.resolve(parsed).id)
+        self._access.require(parsed)
+        return parsed
+
+    def direct(self, other: PersonId) -> DirectConversation:
+        """Return the direct conversation with another person."""
+        self._access.require_active()
+        return DirectConversation.between(self.id, other)
+
+    def name_of(self, conversation: Conversation) -> str:
+        """
+        Return a conversation's name for this person, such as ``#lobby`` or ``@bert``.
+        """
+        return self._access.name_of(conversation)
+
+    def can_read(self, conversation: Conversation) -> bool:
+        """Return whether the person may read a conversation. This never raises."""
+        return self._access.can_read(conversation)
+
+    def can_see(self, message: ChatMessage) -> bool:
+        """Return whether the person may read a message. This never raises."""
+        return self._access.can_see(message)
+
+    def limit_quote(self, message: ChatMessage) -> ChatMessage:
+        """
+        Hide the message that a reply quotes, if the person may not read that message.
+        """
+        return self._access.limit_quote(message)
+
+    # --- Sending ----------------------------------------------------------------------
+
+    @deferred
+    async def send(
+        self,
+        conversation: Conversation,
+        body: SendableBody,
+        token: str | None = None,
+        tags: str = "",
+    ) -> EntryId:
+        """
+        Send a message, a topic or a change to a room's rules.
+
+        Args:
+            conversation: The conversation to send to.
+            body: What to send. Mentions are found in the text by the node.
+            token: An idempotency token. If the person has used it before, nothing is
+                sent and the result is the ID of the earlier message.
+            tags: The client-only tags that an IRC client attached.
+
+        Returns:
+            A Deferred that fires with the message's ID once it is on the local disk, or
+            fails with ``RateLimitError`` if the person is sending too fast.
+        """
+        if isinstance(body, Amendment):
+            # The methods for these check that the person may amend the target.
+            raise UsageError(
+                f"a '{body.kind}' message cannot be sent directly;"
+                " use edit(), react(), delete() or hide()"
+            )
+        if isinstance(body, Written) and body.reply_to is not None:
+            raise UsageError("send() does not accept a reply; use reply() instead")
+        _reject_attachment(body)
+        return await self._send(conversation, body, token, tags)
+
+    @deferred
+    async def reply(
+        self,
+        target: EntryId,
+        body: Written,
+        token: str | None = None,
+        tags: str = "",
+        *,
+        conversation: Conversation | None = None,
+    ) -> EntryId:
+        """
+        Reply to a message, even a deleted one, in that message's conversation.
+
+        Args:
+            target: The message to answer. If it is an edit, the reply answers the
+                original message.
+            body: What to send.
+            token: See ``send``.
+            tags: See ``send``.
+            conversation: The conversation that the text was written for, if known. The
+                reply is refused if the target is in another one.
+        """
+        _reject_attachment(body)
+        return await self._reply(target, body, token, tags, conversation)
+
+    async def _send_with_attachment(
+        self,
+        conversation: Conversation,
+        body: Say,
+        reply_to: EntryId | None,
+        token: str | None,
+    ) -> EntryId:
+        if reply_to is None:
+            return await self._send(conversation, body, token, tags="")
+        return await self._reply(reply_to, body, token, "", conversation)
+
+    async def _reply(
+        self,
+        target: EntryId,
+        body: Written,
+        token: str | None,
+        tags: str,
+        conversation: Conversation | None,
+    ) -> EntryId:
+        parent = await self._require_message(target)
+        if conversation not in (None, parent.conversation):
+            raise RefusedError(f"message {target} is in another conversation")
+        if isinstance(parent.body, Edit):
+            edit = parent
+            parent = await self._require_message(parent.body.target.id)
+            if parent.conversation != edit.conversation:
+                raise _wrong_kind("reply to", edit)
+        if not isinstance(parent.body, Written):
+            raise _wrong_kind("reply to", parent)
+        reply = replace(body, reply_to=_reference_to(parent))
+        return await self._send(parent.conversation, reply, token, tags)
+
+    @deferred
+    async def edit(
+        self, target: EntryId, text: str, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """Replace the text of one of the person's messages. See ``send``."""
+
+        def build(message: ChatMessage) -> Edit:
+            if not isinstance(message.body, Written):
+                raise _wrong_kind("edit", message)
+            if message.sender != self.id:
+                raise self._not_own("edit", message)
+            return Edit(target=_reference_to(message), text=text)
+
+        return await self._amend(target, build, token, tags)
+
+    @deferred
+    async def react(
+        self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """React to a message. See ``send``."""
+
+        def build(message: ChatMessage) -> Reaction:
+            if message.kind not in HISTORY_KINDS:
+                raise _wrong_kind("react to", message)
+            _check_room_for_reaction(message, emoji)
+            return Reaction(target=_reference_to(message), emoji=emoji)
+
+        return await self._amend(target, build, token, tags)
+
+    @deferred
+    async def unreact(
+        self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """Withdraw the person's reaction to a message, including any duplicates."""
+        message = await self._require_message(target)
+        reactions = await self._read(
+            lambda reader: reader.reactions_by(self.id, message, emoji)
+        )
+        if not reactions:
+            if token and (sent := await self._messages.find_by_token(self.id, token)):
+                return sent
+            raise RefusedError(f"you have not reacted to {target} with {emoji}")
+        for repeated in reactions[1:]:
+            await self.delete(repeated)
+        return await self.delete(reactions[0], token, tags)
+
+    @deferred
+    async def delete(
+        self, target: EntryId, token: str | None = None, tags: str = ""
+    ) -> EntryId:
+        """Delete one of the person's messages, which erases it on every node."""
+
+        def build(message: ChatMessage) -> Redaction:
+            if not isinstance(message.body, Deletable):
+                raise _wrong_kind("delete", message)
+            if message.sender == self.id:
+                return Redaction(
+                    target=_reference_to(message), target_kind=message.kind
+                )
+            refusal = self._not_own("delete", message)
+            if isinstance(message.conversation, Room):
+                raise RefusedError(f"{refusal}, but a moderator can use `hide` on it")
+            raise refusal
+
+        # Hiding erases nothing, so the sender must still be able to delete the message.
+        return await self._amend(target, build, token, tags, allow_hidden=True)
+
+    @deferred
+    async def hide(
+        self, target: EntryId, token: str | None = None, reason: str = ""
+    ) -> EntryId:
+        """Hide a message in a room, as a moderator. Nothing is erased."""
+
+        def build(message: ChatMessage) -> Hide:
+            if not isinstance(message.body, Written | TagsOnly):
+                raise _wrong_kind("hide", message)
+            return Hide(target=_reference_to(message), reason=reason)
+
+        return await self._amend(target, build, token, tags="")
+
+    @deferred
+    async def unhide(self, target: EntryId, token: str | None = None) -> EntryId:
+        """Show a hidden message again, as a moderator."""
+        if token and (earlier := await self._messages.find_by_token(self.id, token)):
+            return earlier
+
+        def build(message: ChatMessage) -> Unhide:
+            if message.hidden_by is None:
+                raise RefusedError(f"message {target} is not hidden")
+            return Unhide(target=_reference_to(message))
+
+        return await self._amend(target, build, token, tags="", allow_hidden=True)
+
+    async def _amend(
+        self,
+        target: EntryId,
+        build: Callable[[ChatMessage], Amendment],
+        token: str | None,
+        tags: str,
+        *,
+        allow_hidden: bool = False,
+    ) -> EntryId:
+        # Every node enforces the same rules again when it reads the message.
+        message = await self._require_message(target)
+        is_hidden = message.hidden_by is not None
+        if not message.redacted or (is_hidden and allow_hidden):
+            return await self._send_amendment(message, build(message), token, tags)
+        # This may be a retry of the request that deleted or hid the message.
+        if token and (earlier := await self._messages.find_by_token(self.id, token)):
+            return earlier
+        state = "hidden by a moderator" if is_hidden else "deleted"
+        raise RefusedError(f"message {target} has been {state}")
+
+    async def _send_amendment(
+        self, target: ChatMessage, body: Amendment, token: str | None, tags: str
+    ) -> EntryId:
+        lock = None
+        if isinstance(body, Edit | Redaction):
+            lock = await self._read(lambda reader: reader.lock_of(target.id))
+        return await self._send(target.conversation, body, token, tags, lock)
+
+    def _send(
+        self,
+        conversation: Conversation,
+        body: SendableBody,
+        token: str | None,
+        tags: str,
+        target_lock: bytes | None = None,
+    ) -> Deferred[EntryId]:
+        self._access.require(conversation)
+        if self._node.people.is_local_device_removed:
+            raise RefusedError(
+                "this device has been removed from the team, so nobody would receive"
+                " the message"
+            )
+        request = SendRequest(
+            request_id=object(),
+            sender=self.id,
+            conversation=conversation,
+            body=body,
+            token=token,
+            tags=tags,
+            target_lock=target_lock,
+        )
+        return self._rooms.send(request, self._messages.send_once)
+
+    def _not_own(self, action: str, message: ChatMessage) -> RefusedError:
+        nick = self._node.people.get(message.sender).nick
+        return RefusedError(
+            f"message {message.id} was sent by {nick}; only they can {action} it"
+        )
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @deferred
+    async def message(self, target: EntryId) -> ChatMessage | None:
+        """Return a message, or None if it is missing or the person may not read it."""
+        scope = self._access.readable()
+        return await self._read_one(lambda reader: reader.message(target, scope))
+
+    @deferred
+    async def target_of(self, amendment: ChatMessage) -> ChatMessage | None:
+        """
+        Look up the message that an edit, a reaction or a deletion applies to.
+
+        The result is None if that message is missing or the person may not read it.
+        """
+        return await self._read_one(lambda reader: reader.target_of(amendment))
+
+    async def _read_one(
+        self, query: Callable[[Reader], ChatMessage | None]
+    ) -> ChatMessage | None:
+        message = await self._read(query)
+        if message is None or not self.can_see(message):
+            return None
+        return self.limit_quote(message)
+
+    @deferred
+    async def messages(
+        self, conversation: Conversation | None, since: int | None, limit: int
+    ) -> list[ChatMessage]:
+        """
+        Return messages of every kind in the order in which they arrived at this node.
+
+        Args:
+            conversation: The conversation, or None for all of them.
+            since: Return the first messages after this arrival number. With None,
+                return the most recent messages.
+            limit: The maximum number of messages.
+        """
+        scope = self._access.scope(conversation)
+        limit = min(limit, MAX_PAGE_SIZE)
+        page = await self._read(lambda reader: reader.messages(scope, since, limit))
+        return self._still_readable(page)
+
+    @deferred
+    async def history(
+        self,
+        conversation: Conversation,
+        before: PageBound | None = None,
+        limit: int = 50,
+        all_kinds: bool = False,
+        after: PageBound | None = None,
+    ) -> list[ChatMessage]:
+        """
+        Return a page of history, waiting briefly for missing messages to be fetched.
+
+        Messages are returned in the order of their ``sort_key``. If neither bound is
+        given, the newest page is returned.
+
+        Args:
+            conversation: The conversation.
+            before: Return the messages just before this one.
+            limit: The maximum number of messages.
+            all_kinds: Whether to include every kind, not just those with text.
+            after: Return the messages just after this one. This overrides ``before``.
+        """
+        if self._access.earlier_parts(conversation):
+            kinds = None if all_kinds else HISTORY_KINDS
+            before = None if after else before
+            return await self.span(
+                conversation, after, before, limit, oldest=bool(after), kinds=kinds
+            )
+        page = await self._messages.history(
+            self._access.part_of(conversation),
+            after=after,
+            before=None if after else before,
+            limit=min(limit, MAX_PAGE_SIZE),
+            kinds=None if all_kinds else HISTORY_KINDS,
+        )
+        self._access.require(conversation)
+        return self._still_readable(page)
+
+    @deferred
+    async def span(
+        self,
+        conversation: Conversation,
+        after: PageBound | int | None,
+        before: PageBound | int | None,
+        limit: int,
+        oldest: bool,
+        kinds: Sequence[MessageKind] | None,
+    ) -> list[ChatMessage]:
+        """
+        Return the stored messages between two exclusive bounds, oldest first.
+
+        A bound is a message, a displayed time in Unix milliseconds, or None for no
+        bound. Unlike ``history``, this never waits for backfill. The messages of a room
+        that continues a stranded room begin with those of that room.
+
+        Args:
+            conversation: The conversation.
+            after: The lower bound.
+            before: The upper bound.
+            limit: The maximum number of messages.
+            oldest: Whether to return the oldest messages in the range or the newest.
+            kinds: The kinds of message to include, or None for all.
+        """
+        earlier = self._access.earlier_parts(conversation)
+        scopes = [self._access.part_of(conversation), *earlier]
+        limit = min(limit, MAX_PAGE_SIZE)
+        if earlier:
+            after = await self._position_of(after)
+            before = await self._position_of(before)
+
+        def read_page(reader: Reader) -> list[ChatMessage]:
+            page = []
+            for scope in scopes:
+                page += reader.history(
+                    scope, after, before, limit, from_oldest=oldest, kinds=kinds
+                )
+            page.sort(key=lambda message: message.position)
+            return page[:limit] if oldest else page[-limit:]
+
+        page = self._still_readable(await self._read(read_page))
+        if not earlier:
+            return page
+        self._access.require(conversation)
+        return [replace(message, conversation=conversation) for message in page]
+
+    async def _position_of(
+        self, bound: PageBound | int | None
+    ) -> PageBound | int | None:
+        """Make a bound independent of the room that its message is in."""
+        if not isinstance(bound, EntryId):
+            return bound
+        return (await self._require_message(bound)).position
+
+    @deferred
+    async def search(
+        self, query: str, conversation: Conversation | None, limit: int
+    ) -> list[ChatMessage]:
+        """
+        Return the newest messages that match a query, oldest first.
+
+        Args:
+            query: The search, as described for ``parse_query``.
+            conversation: The conversation to search if the query has no ``in:``, or
+                None for all that the person can read.
+            limit: The maximum number of results.
+        """
+        parsed = parse_query(query)
+        if parsed.conversation is not None:
+            conversation = self.conversation(parsed.conversation)
+        scope = self._access.scope(conversation)
+        sender = self._node.people.resolve(parsed.sender).id if parsed.sender else None
+        limit = min(limit, MAX_PAGE_SIZE)
+        page = await self._read(
+            lambda reader: search(reader, parsed.terms, scope, limit, sender)
+        )
+        return self._still_readable(page)
+
+    @deferred
+    async def mentions(self, limit: int) -> list[ChatMessage]:
+        """
+        Return recent room messages that mention or reply to the person, oldest first.
+        """
+        readable = self._access.readable()
+        devices = self._access.devices
+        muted_people = self._preferences.muted_people
+        page = await self._read(
+            lambda reader: recent_mentions(
+                reader, readable, devices=devices, muted=muted_people, limit=limit
+            )
+        )
+        return self._still_readable(page)
+
+    @deferred
+    async def receipt(self, target: EntryId) -> Receipt:
+        """Find out which members have stored a message. This takes up to 2 seconds."""
+        return await self._messages.receipt(await self._require_message(target))
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
+        """Call a watcher with each new message of any kind, in order of arrival."""
+        return self._watch(ChatMessage, watcher, self.can_see)
+
+    def watch_receipts(self, watcher: Callable[[ReceiptChanged], None]) -> Unsubscribe:
+        """Call a watcher when more members have stored this node's latest messages."""
+        return self._watch(ReceiptChanged, watcher, self._can_see_receipt)
+
+    def report_typing(self, conversation: Conversation) -> None:
+        """Tell the others in a conversation that the person is typing there."""
+        self._access.require(conversation)
+        self._messages.report_typing(self.id, conversation)
+
+    def watch_typing(self, watcher: Callable[[PersonTyping], None]) -> Unsubscribe:
+        """Call a watcher every few seconds for each other person who is typing."""
+        return self._watch(PersonTyping, watcher, self._can_see_typing)
+
+    def _can_see_typing(self, typing: PersonTyping) -> bool:
+        conversation = typing.conversation
+        if typing.person == self.id or self.is_person_muted(typing.person):
+            return False
+        if not self.can_read(conversation):
+            return False
+        if not isinstance(conversation, PrivateRoom):
+            return True
+        # Former members can still read a room's history, but see no members.
+        room = self._rooms.view(self.id, conversation)
+        members = room.members if room else ()
+        return any(member.person == typing.person for member in members)
+
+    def _can_see_receipt(self, change: ReceiptChanged) -> bool:
+        name = change.receipt.room
+        if name is None:
+            return self._access.is_active
+        return self.can_read(PrivateRoom(name))
+
+    def _watch(
+        self,
+        kind: type[T],
+        watcher: Callable[[T], None],
+        is_readable: Callable[[T], bool],
+    ) -> Unsubscribe:
+        def notify_if_readable(event: T) -> None:
+            if is_readable(event):
+                watcher(event)
+
+        self._access.require_active()
+        return self._node.watch(kind, notify_if_readable)
+
+    async def _read(self, query: Callable[[Reader], T]) -> T:
+        result: T = await self._messages.read(query)
+        self._access.require_active()
+        return result
+
+    def _still_readable(self, page: list[ChatMessage]) -> list[ChatMessage]:
+        """
+        Drop the messages that the person lost access to while the page was being read.
+        """
+        conversations = {message.conversation for message in page}
+        starts = {
+            each: self._access.start_of(each) if self.can_read(each) else inf
+            for each in conversations
+        }
+        if not any(starts.values()):
+            return page
+        visible = (each for each in page if each.hlc >= starts[each.conversation])
+        return list(map(self.limit_quote, visible))
+
+    async def _require_message(self, target: EntryId) -> ChatMessage:
+        message = await self.message(target)
+        if message is None:
+            # A more specific error would reveal that an unreadable message exists.
+            raise RefusedError(
+                f"message {target} was not found on this node; it may not have arrived"
+                " yet"
+            )
+        return message
+
+    # --- Rooms ------------------------------------------------------------------------
+
+    @deferred
+    async def rooms(self) -> list[RoomSummary]:
+        """Return the rooms that have messages or people, sorted by name."""
+        scope = self._access.readable()
+        stored = await self._read(lambda reader: reader.conversations(scope))
+        rooms = {
+            summary.conversation: RoomSummary(
+                room=summary.conversation, topic=summary.topic, last_ms=summary.last_ms
+            )
+            for summary in stored
+            if isinstance(summary.conversation, Room)
+        }
+        for room, count in self._rooms.member_counts().items():
+            known = rooms.get(room) or RoomSummary(room=room)
+            rooms[room] = replace(known, people=count)
+        for room in scope.private_rooms:
+            known = rooms.get(room) or RoomSummary(room=room)
+            rooms[room] = replace(known, topic=await self._rooms.topic(room))
+        return [
+            replace(rooms[room], is_archived=self._rooms.rules(room).is_archived)
+            for room in sorted(rooms, key=lambda room: room.name)
+            if self.can_read(room)
+        ]
+
+    @deferred
+    async def topic(self, room: Room) -> str:
+        """Return a room's topic, or an empty string if it has none."""
+        self._access.require(room)
+        topic = await self._rooms.topic(room)
+        self._access.require(room)
+        return topic
+
+    def rules(self, room: Room) -> RoomRules:
+        """Return a room's modes, operators and ban lists."""
+        self._access.require(room)
+        return self._rooms.rules(room)
+
+    def is_operator(self, room: Room) -> bool:
+        """Return whether the person may moderate a room."""
+        self._access.require(room)
+        return self._rooms.is_operator(self.id, room)
+
+    def may_appoint(self, room: Room) -> bool:
+        """Return whether the person may make someone the operator of a public room."""
+        self._access.require(room)
+        return self._rooms.may_appoint(self.id, room)
+
+    def parse_modes(self, room: Room, text: str) -> ModeChanges:
+        """Parse an IRC mode change such as ``+mo bert`` into a body for ``send``."""
+        self._access.require(room)
+        return self._rooms.parse_modes(room, text)
+
+    def invitations(self) -> list[PublicRoom]:
+        """Return the public rooms to which the person has been invited."""
+        self._access.require_active()
+        return self._rooms.invitations(self.id)
+
+    # --- Private rooms ----------------------------------------------------------------
+
+    @deferred
+    async def create_private_room(
+        self, name: str, *, allow_suffix: bool = True
+    ) -> PrivateRoom:
+        """Create a private room, adding a suffix to its name if the name is taken."""
+        self._access.require_active()
+        return await self._rooms.create(self.id, name, allow_suffix=allow_suffix)
+
+    @deferred
+    async def recreate_private_room(
+        self, room: PrivateRoom, members: Sequence[PersonId]
+    ) -> PrivateRoom:
+        """Create a successor to a private room, and invite the given people to it."""
+        self._access.require(room)
+        return await self._rooms.recreate(self.id, room, members)
+
+    @deferred
+    async def continue_private_room(self, room: PrivateRoom) -> PrivateRoom:
+        """Continue a private room whose founder has left, and return the new room."""
+        self._access.require(room)
+        return await self._rooms.continue_room(self.id, room)
+
+    @deferred
+    async def join_private_room(self, room: PrivateRoom) -> None:
+        """Accept an invitation to a private room."""
+        self._access.require(room)
+        await self._rooms.join(self.id, room)
+
+    @deferred
+    async def leave_private_room(self, room: PrivateRoom) -> None:
+        """Leave a private room, or decline an invitation to it."""
+        self._access.require(room)
+        await self._rooms.leave(self.id, room)
+
+    def private_rooms(self) -> list[PrivateRoom]:
+        """Return the private rooms that the person may read."""
+        self._access.require_active()
+        return self._rooms.private_rooms(self.id)
+
+    def private_room(self, room: PrivateRoom) -> PrivateRoomView | None:
+        """Describe a private room, or return None if the person may not read it."""
+        self._access.require_active()
+        return self._rooms.view(self.id, room)
+
+    def watch_private_rooms(
+        self, watcher: Callable[[PrivateRoom], None]
+    ) -> Unsubscribe:
+        """
+        Call a watcher when the members of one of the person's private rooms change.
+
+        The watcher is also called once for a room that the person can no longer read.
+        """
+        known = set(self.private_rooms())
+
+        def notify_if_known(change: PrivateRoomChanged) -> None:
+            room = PrivateRoom(change.room)
+            if self.can_read(room):
+                known.add(room)
+                watcher(room)
+            elif room in known and self._access.is_active:
+                known.remove(room)
+                watcher(room)
+
+        return self._node.watch(PrivateRoomChanged, notify_if_known)
+
+    # --- The list of conversations ----------------------------------------------------
+
+    def conversations(self) -> Deferred[list[ConversationState]]:
+        """
+        Return the conversations that the person may read, sorted by ``sort_key``.
+
+        The list includes the rooms that the person has not joined.
+        """
+        return self.conversation_list.refresh()
+
+    def watch_conversations(
+        self, watcher: Callable[[ConversationState], None]
+    ) -> Unsubscribe:
+        """
+        Call a watcher with the new state of each conversation that changes.
+
+        To follow the list, call this and then ``conversations``. The watcher may also
+        receive states that the caller already has.
+        """
+        self._access.require_active()
+        return self.conversation_list.watch(watcher)
+
+    @deferred
+    async def open(self, conversation: Conversation) -> None:
+        """Mark a conversation as joined in the person's conversation list."""
+        self._access.require(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        opened = replace(bookmark, is_open=True, closed_at=None, closed_hlc=None)
+        await self._set_bookmark(conversation, opened)
+
+    @deferred
+    async def close(self, conversation: Conversation) -> None:
+        """
+        Hide a conversation until the person gets a new mention or direct message in it.
+        """
+        newest, _ = await self._last_message(conversation)
+        hlc = await self._read(lambda reader: newest_hlc(reader, conversation))
+        bookmark = self._preferences.bookmark(conversation)
+        closed = replace(bookmark, is_open=False, closed_at=newest, closed_hlc=hlc)
+        await self._set_bookmark(conversation, closed)
+
+    @deferred
+    async def set_notifications(
+        self, conversation: Conversation, level: NotifyLevel
+    ) -> None:
+        """
+        Set which messages in a conversation trigger a notification for this person.
+        """
+        self._access.require(conversation)
+        bookmark = self._preferences.bookmark(conversation)
+        await self._set_bookmark(conversation, replace(bookmark, notify=level))
+
+    @deferred
+    async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:
+        """
+        Mark a conversation as read up to arrival number ``n``, or to its end.
+
+        Returns:
+            The arrival number of the last message that is now marked as read. It never
+            decreases.
+        """
+        newest, wall_ms = await self._last_message(conversation, max_n=n)
+        return await self._advance_marker(conversation, newest, wall_ms)
+
+    @deferred
+    async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> int:
+        """Mark the messages that were sent at or before ``wall_ms`` as read."""
+        newest, _ = await self._last_message(conversation, max_wall_ms=wall_ms)
+        return await self._advance_marker(conversation, newest, wall_ms)
+
+    def read_until_ms(self, conversation: Conversation) -> int | None:
+        """
+        Return the time up to which the person has read a conversation.
+
+        The result is None if they have read nothing in it.
+        """
+        self._access.require(conversation)
+        return self._preferences.read_until_ms(conversation)
+
+    async def _last_message(
+        self,
+        conversation: Conversation,
+        max_n: int | None = None,
+        max_wall_ms: int | None = None,
+    ) -> tuple[int, int | None]:
+        self._access.require(conversation)
+        return await self._read(
+            lambda reader: reader.last_arrival(conversation, max_n, max_wall_ms)
+        )
+
+    async def _advance_marker(
+        self, conversation: Conversation, n: int, wall_ms: int | None
+    ) -> int:
+        bookmark = self._preferences.bookmark(conversation)
+        times = [ms for ms in (wall_ms, bookmark.read_until_ms) if ms is not None]
+        # A marker without any time would not be shared with linked devices.
+        latest_ms = max(filter(is_usable_time, times), default=max(times, default=None))
+        advanced = replace(
+            bookmark,
+            read_marker=max(n, bookmark.read_marker),
+            read_until_ms=latest_ms,
+        )
+        await self._set_bookmark(conversation, advanced)
+        return advanced.last_read
+
+    async def _set_bookmark(
+        self, conversation: Conversation, bookmark: Bookmark
+    ) -> None:
+        if bookmark != self._preferences.bookmark(conversation):
+            self._preferences.set_bookmark(conversation, bookmark)
+            await self._notify_watchers([conversation])
+
+    async def _notify_watchers(self, changed: Collection[Conversation] | None) -> None:
+        if self.conversation_list.is_watched:
+            await self.conversation_list.refresh(changed)
+
+    # --- Mutes and mentions -----------------------------------------------------------
+
+    @deferred
+    async def mute(self, target: MuteTarget) -> None:
+        """
+        Mute a conversation or a person.
+
+        A person is muted in every conversation, and stays muted if they change their
+        nick.
+        """
+        self._access.require_active()
+        if isinstance(target, Conversation):
+            self._access.require(target)
+        elif target == self.id:
+            raise RefusedError("you cannot mute yourself")
+        await self._set_muted(target, is_muted=True)
+
+    @deferred
+    async def unmute(self, target: MuteTarget) -> None:
+        """Undo ``mute``, or fail with ``RefusedError`` if the target is not muted."""
+        if target not in self.muted():
+            if isinstance(target, Conversation):
+                name = self.name_of(target)
+            else:
+                name = self._node.people.get(target).nick
+            raise RefusedError(f"{name} is not muted")
+        await self._set_muted(target, is_muted=False)
+
+    async def _set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
+        self._preferences.set_muted(target, is_muted=is_muted)
+        await self._notify_watchers(None)
+
+    def watch_muted_people(self, watcher: Callable[[PersonId], None]) -> Unsubscribe:
+        """
+        Call a watcher with a person's ID whenever that person is muted or unmuted.
+        """
+        self._access.require_active()
+        return self._preferences.mute_watchers.add(watcher)
+
+    def muted(self) -> list[MuteTarget]:
+        """Return the muted conversations, followed by the muted people."""
+        self._access.require_active()
+        conversations = self._preferences.muted_conversations
+        return [
+            *sorted(conversations, key=lambda conversation: conversation.id),
+            *sorted(self._preferences.muted_people),
+        ]
+
+    def is_person_muted(self, person: PersonId) -> bool:
+        """Return whether a person is muted."""
+        return person in self._preferences.muted_people
+
+    def is_muted(self, message: ChatMessage) -> bool:
+        """Return whether a message's sender or conversation is muted."""
+        return (
+            message.sender in self._preferences.muted_people
+            or message.conversation in self._preferences.muted_conversations
+        )
+
+    def is_mention(self, message: ChatMessage) -> bool:
+        """
+        Return whether a message should alert the person.
+
+        Mentions, replies to the person and direct messages do so, unless they are
+        muted.
+        """
+        return is_mention(message, self.id) and not self.is_muted(message)
+
+
+def _reject_attachment(body: SendableBody) -> None:
+    # A copied attachment would share the file of the message that it came from.
+    if attachment_of(body) is not None:
+        raise UsageError("an attachment can be sent only with files.send()")
+
+
+def _reference_to(message: ChatMessage) -> Reference:
+    return Reference(id=message.id, hlc=message.hlc)
+
+
+def _check_room_for_reaction(message: ChatMessage, emoji: str) -> None:
+    people_by_emoji = dict(message.reactions)
+    if emoji not in people_by_emoji and len(people_by_emoji) >= MAX_EMOJI:
+        raise RefusedError(
+            f"a message can have at most {MAX_EMOJI} different reactions; choose one"
+            " that it already has"
+        )
+    if sum(map(len, people_by_emoji.values())) >= MAX_REACTIONS:
+        raise RefusedError(f"a message can have at most {MAX_REACTIONS} reactions")
+
+
+def _wrong_kind(action: str, message: ChatMessage) -> RefusedError:
+    return RefusedError(
+        f"cannot {action} {message.id}: '{message.kind}' messages do not support that"
+    )

@@ -1,0 +1,529 @@
+"""
+Manage rooms' modes, operators and bans, and the private rooms of local people.
+
+Frontends use these operations through ``PersonView``, which supplies the person.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, suppress
+from typing import Any, Protocol, TypeVar
+
+from twisted.internet.defer import Deferred, fail
+from twisted.internet.task import deferLater
+
+from gossipchat.chat.core import events
+from gossipchat.chat.core.events import SendRequest
+from gossipchat.chat.model.bodies import (
+    MAX_MODE_CHANGES,
+    Archive,
+    Hide,
+    Invitation,
+    Kick,
+    MessageKind,
+    ModeChange,
+    ModeChanges,
+    Redaction,
+    SendableBody,
+    Topic,
+    Unhide,
+)
+from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
+from gossipchat.chat.model.modes import parse_mode_changes
+from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
+from gossipchat.chat.model.rules import (
+    LIST_MODES,
+    MAX_MASKS,
+    PRIVATE_ROOM_MODES,
+    RoomRules,
+    RuleKey,
+)
+from gossipchat.chat.private_rooms.room_access import RoomAccess
+from gossipchat.chat.private_rooms.room_actions import changes_members
+from gossipchat.errors import GossipChatError, RefusedError
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.async_utils import Signal, deferred
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.store.reader import Reader
+from gossipchat.types import AuthorKey, EntryId, batched, new_private_room_name
+
+T = TypeVar("T")
+
+CATCH_UP_TIMEOUT = 30.0
+"""Maximum seconds that a removal from a private room waits for the members' entries.
+Without a limit, a member could postpone its removal by announcing entries and then
+withholding them."""
+
+CATCH_UP_STALL_TIMEOUT = 6.0
+"""Seconds without progress after which a removal stops waiting for entries."""
+
+POLL_INTERVAL = 0.05
+"""Seconds between progress checks while waiting for missing entries."""
+
+INVENTORY_DELAY = 2.0
+"""Seconds that a new neighbor is given to send its inventory."""
+
+_CLEANUP = Redaction | Hide | Unhide | Kick | Archive
+"""What a person can still send to a stranded room after joining its successor."""
+
+Deliver = Callable[[SendRequest | events.InviteRequest], Deferred[EntryId]]
+"""Passes a request to chat, unless its idempotency token has already been used."""
+
+
+class Read(Protocol):
+    """Runs a database query in the store's reader thread."""
+
+    def __call__(self, query: Callable[[Reader], T], /) -> Deferred[T]:
+        """Return a Deferred that fires with the query's result."""
+
+
+class RoomService:
+    """
+    Manages rooms' modes, operators and bans, and the membership of private rooms.
+
+    Args:
+        member: The running member, whose chat state machine must exist.
+        read: Runs database queries.
+        reactor: The reactor.
+    """
+
+    def __init__(self, member: RunningMember, read: Read, reactor: Any) -> None:
+        self._member = member
+        self._read = read
+        self._reactor = reactor
+        self._started_at: float = reactor.seconds()
+        self._changes_in_progress: dict[PrivateRoom, Signal[None]] = {}
+
+    @property
+    def _access(self) -> RoomAccess:
+        return self._member.peer.chat.room_actions.access
+
+    # --- Rules ------------------------------------------------------------------------
+
+    def rules(self, room: Room) -> RoomRules:
+        """Return a room's modes, operators and ban lists."""
+        return self._member.peer.chat.moderation.rules(room)
+
+    def is_operator(self, person: PersonId, room: Room) -> bool:
+        """Return whether a person has the powers of an operator in a room."""
+        return self._member.peer.chat.moderation.is_operator(person, room)
+
+    def may_appoint(self, person: PersonId, room: Room) -> bool:
+        """Return whether a person may make someone the operator of a public room."""
+        return self._member.peer.chat.moderation.may_appoint(person, room)
+
+    def invitations(self, person: PersonId) -> list[PublicRoom]:
+        """Return the public rooms to which a person has been invited."""
+        return self._member.peer.chat.rules.invitations(person)
+
+    def parse_modes(self, room: Room, text: str) -> ModeChanges:
+        """Parse an IRC mode change such as ``+mo bert``, or raise ``UsageError``."""
+        return parse_mode_changes(text, self._member.peer.chat.people, self.rules(room))
+
+    @deferred
+    async def topic(self, room: Room) -> str:
+        """
+        Return a room's topic, or an empty string if it has none.
+
+        A new member of a private room may be unable to read the message that set the
+        topic, so the topic that came with the invitation is also considered.
+        """
+        latest = await self._read(
+            lambda reader: reader.history(
+                room,
+                after=None,
+                before=None,
+                limit=1,
+                from_oldest=False,
+                kinds=[MessageKind.TOPIC],
+            )
+        )
+        candidates = [(message.hlc, message.text) for message in latest]
+        if isinstance(room, PrivateRoom):
+            candidates.append(self._access.snapshot_topic(room))
+        _, topic = max(candidates, default=(0, ""))
+        return topic
+
+    # --- Reading private rooms --------------------------------------------------------
+
+    def private_rooms(self, person: PersonId) -> list[PrivateRoom]:
+        """Return the private rooms that a local person may read, sorted by name."""
+        return self._access.readable_rooms(person)
+
+    def view(self, person: PersonId, room: PrivateRoom) -> PrivateRoomView | None:
+        """Return a person's view of a private room, or None if they have no access."""
+        return self._access.view(room, person)
+
+    def may_read(self, person: PersonId, room: PrivateRoom) -> bool:
+        """Return whether a local person may read a private room."""
+        return self._access.may_read(room, person)
+
+    def history_start(self, person: PersonId, room: PrivateRoom) -> int:
+        """Return the order key from which a person may read a private room."""
+        return self._access.history_start(room, person)
+
+    def earlier_rooms(
+        self, person: PersonId, room: PrivateRoom
+    ) -> list[tuple[PrivateRoom, int]]:
+        """Return the rooms that a room continues. See ``RoomAccess.earlier_rooms``."""
+        return list(self._access.earlier_rooms(room, person))
+
+    def member_counts(self) -> dict[Room, int]:
+        """
+        Return the number of people in each room.
+
+        For a public room, these are the reachable people in it. For a private room,
+        they are all of its members.
+        """
+        chat = self._member.peer.chat
+        counts: dict[Room, int] = {
+            PublicRoom(name): size for name, size in chat.presence.room_sizes().items()
+        }
+        for name, summary in chat.private_rooms.by_name.items():
+            counts[PrivateRoom(name)] = len(summary.members)
+        return counts
+
+    # --- Changing private rooms -------------------------------------------------------
+
+    @deferred
+    async def create(
+        self, person: PersonId, name: str, *, allow_suffix: bool = True
+    ) -> PrivateRoom:
+        """
+        Create a private room with a person as its founder.
+
+        Returns:
+            The room. Its name has a suffix, as in ``&name~abcd``, if another room on
+            this node already has the name.
+
+        Raises:
+            UsageError: The name is invalid.
+            RefusedError: The person is already in a room with this name, or the name
+                would need a suffix and ``allow_suffix`` is false.
+        """
+        namesake = self.view(person, PrivateRoom(new_private_room_name(name)))
+        if namesake is not None and namesake.state is RoomState.JOINED:
+            raise RefusedError(
+                f"you already have a room named {namesake.room.name}; choose a"
+                " different name"
+            )
+        rooms = self._member.peer.chat.private_rooms
+        if not allow_suffix and rooms.is_name_taken(new_private_room_name(name)):
+            raise RefusedError(
+                f"the name {name} is taken; ask for an invite, or choose another name"
+            )
+        return await self._create(person, name)
+
+    @deferred
+    async def join(self, person: PersonId, room: PrivateRoom) -> None:
+        """Accept an invitation to a private room."""
+        await self._wait_for_changes(room)
+        request = events.JoinRoomRequest(request_id=object(), sender=person, room=room)
+        await self._member.driver.request(request)
+
+    @deferred
+    async def leave(self, person: PersonId, room: PrivateRoom) -> None:
+        """Leave a private room, or decline an invitation to it."""
+        request = events.LeaveRoomRequest(request_id=object(), sender=person, room=room)
+        async with self._changing(room, person):
+            await self._catch_up(room)
+            await self._member.driver.request(request)
+
+    @deferred
+    async def recreate(
+        self, person: PersonId, room: PrivateRoom, members: Iterable[PersonId]
+    ) -> PrivateRoom:
+        """
+        Move some members of a private room to a new room with the same topic.
+
+        This is the way out when a room's founder is no longer trusted.
+        """
+        invitees = [id for id in dict.fromkeys(members) if id != person]
+        self._check_movable(person, room, invitees)
+        new_room = await self._create(person, room.name.partition("~")[0])
+        await self._move(person, room, new_room, invitees)
+        # Leave the old room, so that the person does not keep posting there by habit.
+        await self.leave(person, room)
+        return new_room
+
+    @deferred
+    async def continue_room(self, person: PersonId, room: PrivateRoom) -> PrivateRoom:
+        """
+        Continue a stranded private room in a new one, and return that.
+
+        The new room has the same members, operators, rules and topic. No keys change
+        hands: everyone stays in the old room, and their own node shows what they can
+        read there as the start of the new room's history.
+
+        If a member has already continued the room, the person joins that room instead.
+
+        Raises:
+            RefusedError: The person is not a member, or the founder still is.
+        """
+        async with self._changing(room, person):
+            view = self.view(person, room)
+            if view is None or not view.is_stranded:
+                raise RefusedError(
+                    f"{room.name} still has its founder, so it cannot be continued"
+                )
+            new_room = view.continued_in
+            if new_room is None or self._is_founder(person, new_room):
+                return await self._found_successor(person, view)
+        if not self._has_joined(person, new_room):
+            await self.join(person, new_room)
+        return new_room
+
+    async def _found_successor(
+        self, person: PersonId, old: PrivateRoomView
+    ) -> PrivateRoom:
+        """Create the room that continues another, or finish an interrupted attempt."""
+        people = self._member.peer.chat.people
+        new_room = old.continued_in
+        invited = [person] if new_room is None else self._ever_invited(new_room)
+        members = [
+            member
+            for member in old.members
+            if member.person not in invited and not people.get(member.person).is_removed
+        ]
+        invitees = [member.person for member in members]
+        self._check_movable(person, old.room, invitees)
+        if new_room is not None and not invitees:
+            return new_room
+        if new_room is None:
+            name = old.room.name.partition("~")[0]
+            new_room = await self._create(person, name, continues=old.id)
+        operators = [member.person for member in members if member.is_operator]
+        rules = list(_missing_rules(self.rules(old.room), self.rules(new_room)))
+        await self._move(person, old.room, new_room, invitees, operators, rules)
+        return new_room
+
+    async def _move(
+        self,
+        person: PersonId,
+        old_room: PrivateRoom,
+        new_room: PrivateRoom,
+        invitees: Iterable[PersonId],
+        operators: Iterable[PersonId] = (),
+        rules: Iterable[ModeChange] = (),
+    ) -> None:
+        topic = await self.topic(old_room)
+        bodies: list[SendableBody] = [Topic(text=topic)] if topic else []
+        # The rules come first, so that the invitations carry them.
+        bodies += [
+            ModeChanges(changes=part) for part in batched(rules, MAX_MODE_CHANGES)
+        ]
+        bodies += [Invitation(person=invitee) for invitee in invitees]
+        promotions = [ModeChange(mode="o", is_set=True, person=id) for id in operators]
+        bodies += [
+            ModeChanges(changes=part) for part in batched(promotions, MAX_MODE_CHANGES)
+        ]
+        for body in bodies:
+            request = SendRequest(
+                request_id=object(), sender=person, conversation=new_room, body=body
+            )
+            await self.send(request, self._member.driver.request)
+
+    def _ever_invited(self, room: PrivateRoom) -> list[PersonId]:
+        return list(self._access.known(room).roster.decisions)
+
+    def _is_founder(self, person: PersonId, room: PrivateRoom) -> bool:
+        return self._access.known(room).roster.role_of(person) is TeamRank.OWNER
+
+    def _has_joined(self, person: PersonId, room: PrivateRoom) -> bool:
+        view = self.view(person, room)
+        return view is not None and view.state is RoomState.JOINED
+
+    def send(self, request: SendRequest, deliver: Deliver) -> Deferred[EntryId]:
+        """
+        Send a message, after any pending change to the members of its private room.
+
+        A message that follows a removal from a private room must wait for it. Otherwise
+        the removed member could still decrypt the message.
+        """
+        room = request.conversation
+        if isinstance(room, PublicRoom) and self._restricts_topic(room, request.body):
+            return self._restrict_topic(room, request, deliver)
+        if not isinstance(room, PrivateRoom):
+            return deliver(request)
+        successor = self._access.successor(room, request.sender)
+        has_moved = successor and self._has_joined(request.sender, successor)
+        if successor and has_moved and not isinstance(request.body, _CLEANUP):
+            # A reply to an earlier message could otherwise reach someone who has been
+            # removed from the new room.
+            reason = f"{room.name} continues in {successor.name}; send a message there"
+            return fail(RefusedError(reason))
+        if changes_members(request):
+            return self._change_members(room, request, deliver)
+        change = self._changes_in_progress.get(room)
+        if change is None:
+            return deliver(request)
+        return change.wait().addCallback(lambda _: self.send(request, deliver))
+
+    def _restricts_topic(self, room: PublicRoom, body: SendableBody) -> bool:
+        """Return whether a message turns on mode ``+t`` in one of a team's rooms."""
+        if not isinstance(body, ModeChanges) or self.rules(room).has("t"):
+            return False
+        is_in_team = self._member.peer.chat.people.roster is not None
+        return is_in_team and ModeChange(mode="t", is_set=True) in body.changes
+
+    @deferred
+    async def _restrict_topic(
+        self, room: PublicRoom, request: SendRequest, deliver: Deliver
+    ) -> EntryId:
+        """
+        Set mode ``+t``, and repeat the topic as a moderator.
+
+        A modified member could otherwise replace it with one that is dated just before
+        the mode change.
+        """
+        id = await deliver(request)
+        # The mode has been set, even if the room is archived or the disk is now full.
+        with suppress(GossipChatError):
+            if topic := await self.topic(room):
+                confirmation = SendRequest(
+                    request_id=object(),
+                    sender=request.sender,
+                    conversation=room,
+                    body=Topic(text=topic),
+                )
+                await self._member.driver.request(confirmation)
+        return id
+
+    async def _create(
+        self, person: PersonId, name: str, continues: bytes = b""
+    ) -> PrivateRoom:
+        request = events.CreateRoomRequest(
+            request_id=object(), sender=person, name=name, continues=continues
+        )
+        first_entry = await self._member.driver.request(request)
+        return self._member.peer.chat.private_rooms.room_created_by(first_entry)
+
+    def _check_movable(
+        self, person: PersonId, room: PrivateRoom, invitees: Iterable[PersonId]
+    ) -> None:
+        """
+        Check that every invitee can be moved from a private room to its replacement.
+
+        This runs before the new room is created, so that an error leaves no partial
+        result.
+        """
+        known, _ = self._access.require_member(room, person)
+        people = self._member.peer.chat.people
+        for id in invitees:
+            invitee = people.get(id)
+            if id not in known.roster.members or invitee.is_removed:
+                raise RefusedError(f"{invitee.nick} is not a member of {room.name}")
+            people.require_trusted(id, person)
+
+    @deferred
+    async def _change_members(
+        self, room: PrivateRoom, request: SendRequest, deliver: Deliver
+    ) -> EntryId:
+        body = request.body
+        async with self._changing(room, request.sender):
+            if isinstance(body, Invitation):
+                invitation = events.InviteRequest(
+                    request_id=request.request_id,
+                    sender=request.sender,
+                    room=room,
+                    invitation=body,
+                    topic=await self.topic(room),
+                    token=request.token,
+                )
+                return await deliver(invitation)
+            if _removes_or_demotes(body):
+                await self._catch_up(room)
+            return await deliver(request)
+
+    @asynccontextmanager
+    async def _changing(
+        self, room: PrivateRoom, person: PersonId
+    ) -> AsyncIterator[None]:
+        """
+        Delay a room's new messages and member changes until the ``with`` block ends.
+        """
+        await self._wait_for_changes(room)
+        # Someone outside the room must not be able to delay its messages.
+        self._access.require_member(room, person)
+        self._changes_in_progress[room] = Signal()
+        try:
+            yield
+        finally:
+            self._changes_in_progress.pop(room).fire(None)
+
+    async def _wait_for_changes(self, room: PrivateRoom) -> None:
+        while room in self._changes_in_progress:
+            await self._changes_in_progress[room].wait()
+
+    # --- Catching up before a removal -------------------------------------------------
+
+    async def _catch_up(self, room: PrivateRoom) -> None:
+        """
+        Wait for known gaps in the logs of a private room's members to be filled.
+
+        Removing a member requires this, because the removal lists which of that
+        member's entries remain valid. Entries that had not arrived yet would be left
+        out, and so become invalid.
+        """
+        authors = self._access.member_nodes(room)
+        if authors - {self._member.key}:
+            await self._wait_for_inventories()
+        await self._wait_for_entries(authors)
+
+    async def _wait_for_inventories(self) -> None:
+        """Give neighbors time to announce entries after startup or a partition."""
+        replication = self._member.peer.replication
+        deadline = self._reactor.seconds() + CATCH_UP_STALL_TIMEOUT
+        while True:
+            if replication.last_linked is None:
+                expected_at = self._started_at + CATCH_UP_STALL_TIMEOUT
+            else:
+                expected_at = replication.last_linked + INVENTORY_DELAY
+            if self._reactor.seconds() >= min(expected_at, deadline):
+                return
+            await deferLater(self._reactor, POLL_INTERVAL)
+
+    async def _wait_for_entries(self, authors: frozenset[AuthorKey]) -> None:
+        """
+        Wait for missing log entries by ``authors`` that neighbors are known to have.
+        """
+        replication = self._member.peer.replication
+        # In a busy cluster some newer entry is always in transit, so only the gaps that
+        # exist now are waited for.
+        ends = {
+            gap.feed: gap.last
+            for gap in replication.gaps()
+            if gap.feed.author in authors
+        }
+        now = self._reactor.seconds()
+        deadline = now + CATCH_UP_TIMEOUT
+        stall_deadline = now + CATCH_UP_STALL_TIMEOUT
+        while now < min(deadline, stall_deadline):
+            if not any(
+                gap.first <= ends.get(gap.feed, 0) for gap in replication.gaps()
+            ):
+                return
+            entry_count = replication.entries
+            await deferLater(self._reactor, POLL_INTERVAL)
+            now = self._reactor.seconds()
+            if replication.entries != entry_count:
+                stall_deadline = now + CATCH_UP_STALL_TIMEOUT
+
+
+def _missing_rules(old: RoomRules, new: RoomRules) -> Iterator[ModeChange]:
+    """Yield the rules of a private room that have yet to be copied to its successor."""
+    in_effect = [change for change in old.as_changes() if change.is_set]
+    for mode in PRIVATE_ROOM_MODES:
+        changes = [change for change in in_effect if change.mode == mode]
+        if mode in LIST_MODES:
+            # A partition can leave a longer list than one node is allowed to write.
+            del changes[MAX_MASKS:]
+        yield from (each for each in changes if RuleKey.of(each) not in new.registers)
+
+
+def _removes_or_demotes(body: SendableBody) -> bool:
+    if isinstance(body, ModeChanges):
+        return any(change.mode == "o" and not change.is_set for change in body.changes)
+    return isinstance(body, Kick)

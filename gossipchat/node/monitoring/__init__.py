@@ -1,0 +1,1 @@
+"""Report on a running node: its status, its metrics and its log."""

@@ -1,0 +1,312 @@
+"""
+Format a node's metrics for Prometheus. docs/reference/metrics.md describes them.
+
+Members, rooms and nicks are never used as labels, because their number is unbounded.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping
+from itertools import accumulate
+
+from msgspec import Struct
+from prometheus_client import generate_latest
+from prometheus_client.core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+)
+
+from gossipchat import __version__
+from gossipchat.membership.events import Status
+from gossipchat.node.monitoring.status import NodeStatus, TeamStatus
+from gossipchat.types import DURATION_BOUNDS, DurationHistogram
+
+PREFIX = "gossipchat_"
+
+
+class NodeMetrics(Struct, frozen=True, kw_only=True):
+    """A snapshot of a node's measurements, usable as a Prometheus collector."""
+
+    status: NodeStatus
+    has_chat: bool
+    started_ms: int
+    """The wall-clock time at which the node started."""
+    health_score: int
+    traffic: Counter[str]
+    """The transport's counters."""
+    probe_durations: DurationHistogram
+    commit_durations: DurationHistogram
+
+    def to_text(self) -> str:
+        """Return the metrics in Prometheus's text exposition format."""
+        return generate_latest(self).decode()
+
+    def collect(self) -> Iterable[Metric]:
+        """Yield all metrics. Storage metrics are omitted if chat is disabled."""
+        yield _labeled(
+            "build_info",
+            "Always 1. The label gives the gossipchat version.",
+            "version",
+            {__version__: 1},
+        )
+        yield _single(
+            "start_time_seconds",
+            "Unix time at which the node started.",
+            self.started_ms / 1000,
+        )
+        yield from self._membership_metrics()
+        yield from self._network_metrics()
+        yield from self._memory_metrics()
+        yield _single(
+            "warnings",
+            "Number of warnings shown by `gossipchat status`.",
+            len(self.status.warnings),
+        )
+        yield _single(
+            "reactor_stall_seconds_total",
+            "Total duration of process stalls longer than 0.2 s.",
+            self._count("stalls.ms") / 1000,
+        )
+        if self.status.team is not None:
+            yield from self._team_metrics(self.status.team)
+        if self.has_chat:
+            yield from self._storage_metrics()
+
+    def _count(self, name: str) -> int:
+        return self.status.counts.get(name, 0)
+
+    def _membership_metrics(self) -> Iterator[Metric]:
+        members = self.status.members
+        yield _labeled(
+            "cluster_members",
+            "Number of known members, including this node.",
+            "status",
+            {status.value: count for status, count in members.items()},
+        )
+        yield _single(
+            "cluster_health_score",
+            "Lifeguard's local health score. 0 is healthy; higher is worse.",
+            self.health_score,
+        )
+        yield _single(
+            "alone",
+            "1 if no other member is alive or suspect, otherwise 0.",
+            members[Status.ALIVE] + members[Status.SUSPECT] <= 1,
+        )
+        yield _labeled(
+            "member_status_changes_total",
+            "Number of times that a member changed to each status.",
+            "status",
+            {
+                status.value: self._count(f"members.{status.value}")
+                for status in members
+            },
+        )
+        yield _single("probes_total", "Probes started.", self._count("probes"))
+        yield _single(
+            "probe_failures_total",
+            "Probes that got no direct or indirect ack.",
+            self._count("probes.failed"),
+        )
+        yield _histogram(
+            "probe_duration_seconds", "Time from ping to ack.", self.probe_durations
+        )
+
+    def _network_metrics(self) -> Iterator[Metric]:
+        yield _labeled(
+            "packets_total",
+            "UDP packets sent and received.",
+            "direction",
+            self._traffic_by_direction("packets"),
+        )
+        yield _labeled(
+            "packet_bytes_total",
+            "Bytes sent and received over UDP.",
+            "direction",
+            self._traffic_by_direction("packet_bytes"),
+        )
+        yield _labeled(
+            "dropped_total",
+            "Incoming packets, streams and frames that were dropped.",
+            "reason",
+            self._drops_by_reason(),
+        )
+        yield _single(
+            "links",
+            "Number of members to which this node has a link.",
+            len(self.status.linked),
+        )
+        yield _single(
+            "relayed",
+            "1 if this node cannot accept connections and uses relays, otherwise 0.",
+            self.status.is_relayed,
+        )
+        yield _single(
+            "relays",
+            "Number of relays to which this node has a link.",
+            len(self.status.relays),
+        )
+        yield _single(
+            "relay_clients",
+            "Number of relayed members that have a link to this node.",
+            self.status.relay_clients,
+        )
+        yield _single(
+            "relay_forwarded_total",
+            "Packets that this node forwarded as a relay.",
+            self._count("routing.forwarded"),
+        )
+        yield _single(
+            "heals_total",
+            "Members asked to refute their death after a partition.",
+            self._count("heals"),
+        )
+
+    def _team_metrics(self, team: TeamStatus) -> Iterator[Metric]:
+        yield _single("team_devices", "Devices on the roster.", team.device_count)
+        yield _single(
+            "team_removed",
+            "1 if this device has been removed from the team, otherwise 0.",
+            team.is_removed,
+        )
+        yield _single(
+            "team_roster_changes_total",
+            "Times that this node's roster statements changed.",
+            self._count("roster.changes"),
+        )
+        yield _single(
+            "team_key_changes_total",
+            "Times that this node switched to another cluster key.",
+            self._count("keys.rotated"),
+        )
+
+    def _memory_metrics(self) -> Iterator[Metric]:
+        tables = self.status.memory
+        yield _labeled(
+            "memory_used_bytes",
+            "Estimated size of each table that remote input can grow.",
+            "table",
+            {usage.name: usage.used for usage in tables},
+        )
+        yield _labeled(
+            "memory_limit_bytes",
+            "Limit on the size of each of those tables.",
+            "table",
+            {usage.name: usage.limit for usage in tables},
+        )
+        yield _labeled(
+            "memory_overflows_total",
+            "Items that were evicted or refused because of the limit.",
+            "table",
+            {usage.name: usage.overflows for usage in tables},
+        )
+
+    def _storage_metrics(self) -> Iterator[Metric]:
+        status = self.status
+        yield _single("entries", "Log entries that this node has.", status.entries)
+        yield _single(
+            "entries_missing",
+            "Log entries that neighbors have and this node lacks.",
+            sum(status.behind.values()),
+        )
+        yield _labeled(
+            "batches_total",
+            "Signed batches of entries sent, accepted, or dropped as duplicates.",
+            "outcome",
+            {
+                outcome: self._count(f"batches.{outcome}")
+                for outcome in ("sent", "accepted", "duplicate")
+            },
+        )
+        yield _single(
+            "store_up",
+            "1 if the database is accepting writes, otherwise 0.",
+            status.store_ok,
+        )
+        yield _single(
+            "refusing_messages",
+            "1 if the node is refusing any messages, otherwise 0.",
+            bool(status.refusals),
+        )
+        yield _single(
+            "store_size_bytes", "Size of the database on disk.", status.store_bytes
+        )
+        yield _labeled(
+            "store_deleted_entries_total",
+            "Entries deleted by retention, by the limit that they exceeded.",
+            "reason",
+            {
+                reason: self._count(f"store.deleted.{reason}")
+                for reason in ("age", "size")
+            },
+        )
+        yield _single(
+            "store_refused_total",
+            "Writes that were refused in order to stay within max_bytes.",
+            self._count("store.refused.writes"),
+        )
+        files = status.files
+        yield _single("files", "Attachments and thumbnails on disk.", files.files)
+        yield _single(
+            "files_size_bytes", "Part of the files' quota in use.", files.used_bytes
+        )
+        yield _single("files_quota_bytes", "Quota for files.", files.max_bytes)
+        yield _single(
+            "files_evicted_total", "Files deleted to make room.", files.evictions
+        )
+        yield _histogram(
+            "store_commit_duration_seconds",
+            "Time from submitting a write until it is on disk.",
+            self.commit_durations,
+        )
+
+    def _traffic_by_direction(self, counter: str) -> dict[str, int]:
+        return {
+            direction: self.traffic[f"{counter}.{direction}"]
+            for direction in ("sent", "received")
+        }
+
+    def _drops_by_reason(self) -> dict[str, int]:
+        drops = {
+            name.removeprefix("dropped.").replace("-", "_"): count
+            for name, count in self.status.counts.items()
+            if name.startswith("dropped.")
+        }
+        # During a flood the transport reports only a sample of undecodable input to
+        # the peer, so use the transport's own complete count.
+        drops["undecodable"] = sum(
+            self.traffic[f"{kind}.dropped"] for kind in ("packets", "streams", "frames")
+        )
+        if self.traffic["routed_frames.dropped"]:
+            drops["routed_link_full"] = self.traffic["routed_frames.dropped"]
+        for outcome in ("dropped", "denied", "rate_limited", "failed"):
+            if self.traffic[f"joins.{outcome}"]:
+                drops[f"join_{outcome}"] = self.traffic[f"joins.{outcome}"]
+        return drops
+
+
+def _family_type(name: str) -> type[CounterMetricFamily | GaugeMetricFamily]:
+    """Return a metric's type. By convention, only counter names end in ``_total``."""
+    return CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+
+
+def _single(name: str, description: str, value: float) -> Metric:
+    return _family_type(name)(PREFIX + name, description, value=value)
+
+
+def _labeled(
+    name: str, description: str, label: str, values: Mapping[str, int]
+) -> Metric:
+    family = _family_type(name)(PREFIX + name, description, labels=[label])
+    for label_value, value in values.items():
+        family.add_metric([label_value], value)
+    return family
+
+
+def _histogram(name: str, description: str, histogram: DurationHistogram) -> Metric:
+    bounds = [*map(str, DURATION_BOUNDS), "+Inf"]
+    buckets = list(zip(bounds, accumulate(histogram.counts), strict=True))
+    return HistogramMetricFamily(
+        PREFIX + name, description, buckets=buckets, sum_value=histogram.seconds
+    )

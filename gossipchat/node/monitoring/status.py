@@ -1,0 +1,693 @@
+"""A node's status, the warnings that it contains, and subscriptions to it."""
+
+import sys
+from collections.abc import Callable, Iterable
+from math import ceil
+
+from msgspec import Struct, field
+from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
+
+from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
+from gossipchat.files.config import FileUsage
+from gossipchat.membership.events import (
+    MemberChanged,
+    PacketReceived,
+    PacketRejected,
+    Status,
+    StreamReceived,
+)
+from gossipchat.memory import MIB, MemoryUsage
+from gossipchat.net.connections import ClockOffsetMeasured
+from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, deferred
+from gossipchat.node.monitoring.log_events import (
+    COPIED_KEY_WARNING,
+    UDP_BLOCKED_WARNING,
+)
+from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
+from gossipchat.replication.events import (
+    ForkSeen,
+    FrameReceived,
+    FramesReceived,
+    LinkOpened,
+)
+from gossipchat.replication.progress import BackfillProgress
+from gossipchat.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import AuthorKey, NodeName, escape_invisible
+from gossipchat.wire.frames import Routed
+from gossipchat.wire.memberlist import Ping
+
+MAX_WARNINGS = 100
+"""Maximum number of warnings about members. The same limit applies separately to
+warnings about hosts that send undecodable packets."""
+
+LASTING_TABLES = ("people", "room_rules", "private_rooms")
+"""The tables whose refused data is not fetched again, so that a node is not healthy
+while they are full."""
+
+MAX_CONTRIBUTOR_CHARACTERS = 64
+"""Length at which a name is truncated in a warning about memory."""
+
+LIMIT_WARNING_FRACTION = 0.8
+"""The part of ``max_feeds``, or of its own allowance, at which a node warns."""
+
+MAX_NAMED_AUTHORS = 5
+"""Maximum number of people who are named in one warning about refused messages."""
+
+OLDER_VERSION_KIND = "version"
+"""The kind of the warning about a member whose messages this version cannot read."""
+
+REMOVED_WARNING = (
+    "this device has been removed from the team, so it no longer exchanges messages"
+    " with the others; its history is still available. To rejoin, ask for a new invite"
+)
+
+LOCAL_NETWORK_WARNING = (
+    'sending to the local network fails with "no route to host"; on macOS 15 and later,'
+    " the likely cause is a missing permission: allow your terminal or Python in System"
+    " Settings > Privacy & Security > Local Network, then restart the node"
+)
+
+REFUSAL_WARNINGS = {
+    RefusalReason.ALLOWANCE: (
+        "messages from {names} are paused, because they have sent more than the"
+        " allowance for one person. If this is abuse, remove the sender; if not, raise"
+        " replication.allowance_bytes and restart"
+    ),
+    RefusalReason.MAX_BYTES: (
+        "messages from {names} are paused, because their room keys and other data that"
+        " is never deleted take up too much of store.max_bytes; raise it and restart,"
+        " or remove the sender if this is abuse"
+    ),
+    RefusalReason.MAX_FEEDS: (
+        "messages from {names} are refused, because this node has no room for more"
+        " feeds; raise replication.max_feeds and restart"
+    ),
+    RefusalReason.BRANCHES: (
+        "some messages from {names} are refused, because too many copies of their"
+        " device have run at the same time; give that device a new identity"
+    ),
+    RefusalReason.GAPS: (
+        "some messages from {names} are refused, because too many earlier ones are"
+        " missing; connect a node that has those, or give the device a new identity"
+    ),
+}
+
+UNDECODABLE_WARNING_TTL = 60.0
+"""Seconds after a host's last undecodable packet until its warning is cleared. A node
+with the wrong key retries its seeds four times in this period."""
+
+STATUS_POLL_INTERVAL = 1.0
+"""Seconds between status checks while the status is being watched."""
+
+STATUS_REFRESH_DELAY = 0.1
+"""Seconds from an event until a watched status is checked."""
+
+MAX_CLOCK_ERROR = 10.0
+"""Seconds by which two clocks may differ without a warning. Hosts that use NTP are
+within one second of each other."""
+
+CLOCK_KIND = "clock"
+"""The kind of the warning about clocks that disagree."""
+
+CLOCK_ADVICE = "correct whichever clock is wrong"
+
+MAX_SILENT_PERIODS = 2.5
+"""Probe periods without any incoming packet after which a node is unreachable. A node
+normally gets an ack and a ping in each period, and takes about this long to be declared
+dead."""
+
+MAX_UNPROBED_PERIODS = 20
+"""Probe periods without an incoming ping after which a node is unreachable. Serf agents
+choose their probe targets at random, so shorter gaps occur by chance."""
+
+FIRST_CONTACT_TIMEOUT = 2.0
+"""Seconds after joining for which the status waits for the first incoming packet."""
+
+WRONG_KEY_REASON = (
+    "they are encrypted with a key that is not in this node's keyring, so one of the"
+    " two hosts has an outdated or wrong keyring.json"
+)
+
+
+class StatusWarning(Struct, frozen=True):
+    """A problem that the node's operator should know about."""
+
+    member: NodeName | None
+    """The member concerned, or None if the warning is not about a specific member."""
+    text: str
+    is_for_owner: bool = False
+    """Whether the node's accounts and guests must not see the warning."""
+    is_refusal: bool = False
+    """Whether the problem makes the node refuse messages, so that it is not healthy."""
+    is_about_clock: bool = False
+
+
+class TeamStatus(Struct, frozen=True, kw_only=True):
+    """The state of a node's roster and cluster key."""
+
+    is_removed: bool
+    """Whether this device is off the roster."""
+    key_fingerprint: str
+    roster_digest: str
+    """A prefix of the hash of the roster's statements. Nodes with the same statements
+    have the same digest."""
+    device_count: int
+
+    @classmethod
+    def of(cls, team: TeamMachine) -> "TeamStatus":
+        """Build the status summary from the current state of a ``TeamMachine``."""
+        return cls(
+            is_removed=team.is_removed,
+            key_fingerprint=team.key_fingerprint,
+            roster_digest=team.digest.hex()[:16],
+            device_count=len(team.roster.devices),
+        )
+
+
+class NodeStatus(Struct, frozen=True):
+    """A snapshot of a node's health and its view of the cluster."""
+
+    members: dict[Status, int]
+    """The number of members with each status, including this node."""
+    unreachable: tuple[NodeName, ...]
+    """The members that this node considers dead."""
+    linked: tuple[NodeName, ...]
+    """The members to which this node has a link."""
+    warnings: tuple[StatusWarning, ...]
+    uptime_s: float
+    counts: dict[str, int] = field(default_factory=dict)
+    """Event counters since startup, by name."""
+    entries: int = 0
+    """The number of log entries that this node has."""
+    behind: dict[AuthorKey, int] = field(default_factory=dict)
+    """The number of entries that are known to exist but have not arrived, by author."""
+    backfill: BackfillProgress | None = None
+    """The progress of backfill, or None if no neighbor is delivering history."""
+    store_ok: bool = True
+    store_bytes: int = 0
+    files: FileUsage = FileUsage()
+    """The attachments on this node."""
+    memory: tuple[MemoryUsage, ...] = ()
+    """The usage of each memory limit, with the name of the node that uses the most."""
+    refused_name: NodeName | None = None
+    """The configured name, if it is taken and the node is using a fallback name."""
+    is_leaving: bool = False
+    silent_seeds: tuple[str, ...] = ()
+    """The seeds that have not responded, until the node finds any other member."""
+    is_reachable: bool = True
+    """False if there are live members, but they do not seem able to reach this node.
+    They are then likely to consider it dead."""
+    is_relayed: bool = False
+    """Whether this node cannot accept connections, and therefore uses relays."""
+    relays: tuple[NodeName, ...] = ()
+    """The relays to which this node has a link."""
+    proxy: str | None = None
+    """The proxy's HOST:PORT, if the latest connection to a public address used it."""
+    relay_clients: int = 0
+    """The number of relayed members that have a link to this reachable node."""
+    team: TeamStatus | None = None
+
+    def warnings_for(self, *, is_owner: bool) -> list[StatusWarning]:
+        """
+        Return the status warnings, omitting the owner-only ones unless ``is_owner``.
+        """
+        return [item for item in self.warnings if is_owner or not item.is_for_owner]
+
+    @property
+    def refusals(self) -> tuple[str, ...]:
+        """The texts of the warnings that say why the node is refusing messages."""
+        return tuple(
+            f"{warning.member} {warning.text}" if warning.member else warning.text
+            for warning in self.warnings
+            if warning.is_refusal
+        )
+
+    @property
+    def healthy(self) -> bool:
+        """
+        Whether the node reaches all members, and neither lacks nor refuses log entries.
+        """
+        if self.refusals:
+            return False
+        has_problem = self.unreachable or self.behind or self.silent_seeds
+        if self.team is not None and self.team.is_removed:
+            return False
+        if self.is_relayed and not self.relays:
+            return False
+        return self.store_ok and self.is_reachable and not has_problem
+
+
+def team_warnings(team: TeamMachine | None) -> list[str]:
+    """Return warnings if this device was removed, or cannot read or save the roster."""
+    warnings = []
+    if team is not None and team.is_removed:
+        warnings.append(REMOVED_WARNING)
+    if team is not None and team.unreadable_signers:
+        signer = min(team.unreadable_signers).hex()[:8]
+        warnings.append(
+            f"the key {signer} has signed a change to the team that this version of"
+            " gossipchat cannot read, so this device may still admit people who were"
+            " removed; upgrade gossipchat"
+        )
+    if team is not None and team.write_error:
+        warnings.append(
+            f"{team.write_error}; until this is fixed, this device cannot change the"
+            " team, and forgets others' changes when it restarts"
+        )
+    return warnings
+
+
+def local_network_warnings(*, is_lan_unroutable: bool) -> list[str]:
+    """
+    Return a warning if macOS may be denying this node access to the local network.
+
+    macOS has no API for querying that permission. A denial shows only as "no route to
+    host" (Apple's TN3179), which can also mean that the other host is down.
+    """
+    is_macos = sys.platform == "darwin"
+    return [LOCAL_NETWORK_WARNING] if is_macos and is_lan_unroutable else []
+
+
+def name_contributor(
+    usage: MemoryUsage, name_of: Callable[[AuthorKey], NodeName | None]
+) -> MemoryUsage:
+    """Replace the key of a table's largest consumer with that node's name."""
+    if not isinstance(usage.largest, bytes):
+        return usage
+    key = AuthorKey(usage.largest)
+    return usage._replace(largest=name_of(key) or f"node {key.hex()[:8]}")
+
+
+def memory_warnings(tables: Iterable[MemoryUsage]) -> list[StatusWarning]:
+    """Return a warning for each memory limit that is dropping data."""
+    warnings = []
+    for usage in tables:
+        if not usage.is_exhausted:
+            continue
+        warning = (
+            f"the memory limit for {usage.name.replace('_', ' ')}"
+            f" ({usage.limit / MIB:.0f} MiB) has been reached, so some data is dropped"
+        )
+        if usage.largest is not None:
+            name = escape_invisible(str(usage.largest)[:MAX_CONTRIBUTOR_CHARACTERS])
+            warning += f"; the largest contributor is {name}"
+        is_refusal = usage.name in LASTING_TABLES
+        warnings.append(StatusWarning(member=None, text=warning, is_refusal=is_refusal))
+    return warnings
+
+
+def refusal_warnings(
+    refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
+) -> list[str]:
+    """Return one warning for each reason for which authors' entries are refused."""
+    names_by_reason: dict[RefusalReason, set[str]] = {}
+    for author, reason in refusals:
+        names_by_reason.setdefault(reason, set()).add(name_of(author))
+    return [
+        REFUSAL_WARNINGS[reason].format(names=_list_names(names))
+        for reason, names in names_by_reason.items()
+    ]
+
+
+def removed_author_warnings(
+    refusals: Iterable[RefusedAuthor], name_of: Callable[[AuthorKey], str]
+) -> list[str]:
+    """
+    Return a warning if the history of removed devices exceeds this node's limits.
+
+    The node stays healthy, or a flood would make it unhealthy for good.
+    """
+    names = {name_of(author) for author, _ in refusals}
+    if not names:
+        return []
+    return [
+        f"some old messages from removed devices of {_list_names(names)} are not"
+        " fetched, because they exceed this node's limits; if you need them, raise"
+        " store.max_bytes or replication.allowance_bytes and restart"
+    ]
+
+
+def _list_names(names: set[str]) -> str:
+    listed = ", ".join(map(escape_invisible, sorted(names)[:MAX_NAMED_AUTHORS]))
+    return f"{listed} and others" if len(names) > MAX_NAMED_AUTHORS else listed
+
+
+def limit_warnings(*, feed_limit_used: float, own_allowance_used: float) -> list[str]:
+    """Return a warning for each of replication's limits that is close."""
+    warnings = []
+    if feed_limit_used >= LIMIT_WARNING_FRACTION:
+        warnings.append(
+            "the number of feeds is close to replication.max_feeds; raise it and"
+            " restart, or this node will refuse the messages of new devices"
+        )
+    if own_allowance_used >= LIMIT_WARNING_FRACTION:
+        warnings.append(
+            "you have used most of your allowance, beyond which other nodes pause your"
+            " messages; send less, or raise replication.allowance_bytes on every node"
+        )
+    return warnings
+
+
+def file_warnings(usage: FileUsage) -> list[str]:
+    """Return a warning if attachments are expiring on this node, or soon will."""
+    if not usage.is_nearly_full:
+        return []
+    return [
+        f"attachments take up most of files.max_bytes ({usage.max_bytes / MIB:,.0f}"
+        " MiB); at the limit, this node deletes old ones, and a file is lost once its"
+        " last copy is deleted. Save the files that you need, or raise the limit"
+    ]
+
+
+def retention_warnings(*, is_nearly_full: bool, excess_bytes: int) -> list[str]:
+    """
+    Return the warnings about ``max_bytes``.
+
+    The arguments are the attributes of the same names in ``Store``.
+    """
+    warnings = []
+    if is_nearly_full:
+        warnings.append(
+            "the data directory is close to max_bytes; to stay below it, this node"
+            " deletes the oldest messages of the people who store the most"
+        )
+    if excess_bytes:
+        warnings.append(
+            f"the data directory can exceed max_bytes by {ceil(excess_bytes / MIB)} MiB"
+            " of data that the node does not delete, such as backups, replaced"
+            " databases and room keys; move any such files elsewhere, or raise"
+            " max_bytes"
+        )
+    return warnings
+
+
+class _UndecodableSender(Struct, frozen=True):
+    last_seen: float
+    warning: str
+
+
+class ActiveWarnings:
+    """
+    The warnings in a node's status. Each is listed once, for as long as it applies.
+
+    Args:
+        now: Returns the current time in seconds.
+
+    Attributes:
+        local: Warnings about this node, by kind. Other components add and remove their
+            own entries.
+    """
+
+    def __init__(self, now: Callable[[], float]) -> None:
+        self.local: dict[str, str] = {}
+        self._now = now
+        self._by_member: dict[tuple[NodeName, str], str] = {}
+        self._undecodable: dict[str, _UndecodableSender] = {}
+
+    def handle_event(self, event: object) -> None:
+        """Add or remove the warnings that an event affects."""
+        match event:
+            case WarningRaised(name, message, kind):
+                key = (name, kind or message)
+                if key in self._by_member or len(self._by_member) < MAX_WARNINGS:
+                    self._by_member[key] = message
+            case WarningCleared(name, kind):
+                self._by_member.pop((name, kind), None)
+            case MemberChanged(member) if member.status is Status.LEFT:
+                self._clear_member(member.name)
+            case MemberForgotten(name):
+                self._clear_member(name)
+            case UdpChanged(is_blocked=True):
+                self.local["udp"] = UDP_BLOCKED_WARNING
+            case UdpChanged() | ReachabilityChanged():
+                self.local.pop("udp", None)
+            case ForkSeen(is_local=True):
+                self.local["key"] = COPIED_KEY_WARNING
+            case PacketRejected():
+                self._record_undecodable(event)
+
+    def list(self, *extra: str) -> tuple[StatusWarning, ...]:
+        """Return the ``extra`` warnings about this node, then the active warnings."""
+        self._expire_undecodable()
+        warnings = [
+            StatusWarning(member=None, text=text)
+            for text in (*extra, *self.local.values())
+        ]
+        for (name, kind), text in self._by_member.items():
+            is_refusal = kind == OLDER_VERSION_KIND
+            warnings.append(
+                StatusWarning(
+                    member=name,
+                    text=text,
+                    is_refusal=is_refusal,
+                    is_about_clock=kind == CLOCK_KIND,
+                )
+            )
+        for sender in self._undecodable.values():
+            warnings.append(StatusWarning(member=None, text=sender.warning))
+        return tuple(warnings)
+
+    def _clear_member(self, name: NodeName) -> None:
+        self._by_member = {
+            key: text for key, text in self._by_member.items() if key[0] != name
+        }
+
+    def _record_undecodable(self, packet: PacketRejected) -> None:
+        host = packet.source.host
+        if host not in self._undecodable:
+            self._expire_undecodable()
+            if len(self._undecodable) >= MAX_WARNINGS:
+                return
+        reason = WRONG_KEY_REASON if packet.unknown_key else packet.reason
+        self._undecodable[host] = _UndecodableSender(
+            last_seen=self._now(),
+            warning=f"cannot decode packets from {host}: {reason}",
+        )
+
+    def _expire_undecodable(self) -> None:
+        cutoff = self._now() - UNDECODABLE_WARNING_TTL
+        self._undecodable = {
+            host: sender
+            for host, sender in self._undecodable.items()
+            if sender.last_seen >= cutoff
+        }
+
+
+class InboundMonitor:
+    """
+    Detect that other members cannot reach this node, and so will declare it dead.
+
+    A node with a wrong advertised address, or behind a firewall, can still open
+    connections. Every member then looks alive to it, and it may never be told of its
+    own death. Members send gossip, pings and even acks to the advertised address, so
+    this class looks for evidence that those packets arrive.
+
+    Args:
+        now: Returns the current time in seconds.
+        probe_interval: The node's probe interval in seconds.
+    """
+
+    def __init__(self, now: Callable[[], float], probe_interval: float) -> None:
+        self._now = now
+        # With a very short period, scheduling delays would look like silence.
+        self._period = max(probe_interval, 1.0)
+        self._has_peers_since: float | None = None
+        self._contacted_at = float("-inf")
+        self._probed_at = float("-inf")
+
+    @property
+    def is_reachable(self) -> bool:
+        """
+        Whether members can reach this node, which is assumed if it has no live peers.
+        """
+        if self._has_peers_since is None:
+            return True
+        now = self._now()
+        # A Serf agent acks pings from a member that it considers dead, but it does not
+        # probe that member. Incoming packets alone are therefore not enough.
+        unprobed_since = max(self._probed_at, self._has_peers_since)
+        return (
+            now - self._contacted_at <= MAX_SILENT_PERIODS * self._period
+            and now - unprobed_since <= MAX_UNPROBED_PERIODS * self._period
+        )
+
+    @property
+    def is_awaiting_first_contact(self) -> bool:
+        """Whether the node joined too recently to tell if members can reach it."""
+        if self._has_peers_since is None or self.is_reachable:
+            return False
+        return self._now() - self._has_peers_since < FIRST_CONTACT_TIMEOUT
+
+    def set_has_peers(self, has_peers: bool) -> None:
+        """Record whether any other member is currently alive or suspect."""
+        if not has_peers:
+            self._has_peers_since = None
+        elif self._has_peers_since is None:
+            self._has_peers_since = self._now()
+
+    def handle_network_event(self, event: object, local_name: NodeName) -> None:
+        """Record an event if it shows that a member used our advertised address."""
+        # A push/pull does not count, because a joining node dials its seed's address as
+        # the user typed it.
+        match event:
+            case PacketReceived(messages=messages):
+                self._record_contact(messages, local_name)
+            case StreamReceived(message=Ping() as ping):
+                self._record_contact([ping], local_name)
+            case LinkOpened(dialed=False):
+                self._record_contact([], local_name)
+            case FrameReceived():
+                self._record_routed([event])
+            case FramesReceived(frames):
+                self._record_routed(frames)
+
+    def _record_routed(self, frames: Iterable[FrameReceived]) -> None:
+        # Relayed members, and their relays, may never receive anything over UDP.
+        if any(isinstance(received.frame, Routed) for received in frames):
+            self._contacted_at = self._now()
+            self._probed_at = self._contacted_at
+
+    def _record_contact(self, messages: Iterable[object], local_name: NodeName) -> None:
+        self._contacted_at = self._now()
+        for message in messages:
+            if isinstance(message, Ping) and message.node == local_name:
+                self._probed_at = self._contacted_at
+
+
+class ClockWarnings(Struct):
+    """
+    Warn about each neighbor whose wall clock disagrees with ours.
+
+    Most clocks may be wrong, so the warnings state the difference and blame nobody.
+    They affect nothing else.
+    """
+
+    local_name: NodeName
+    name_of: Callable[[AuthorKey], NodeName | None]
+    on_warning: Callable[[WarningRaised | WarningCleared], None]
+    _offsets: dict[AuthorKey, float] = field(default_factory=dict)
+    """The seconds by which each neighbor's clock is ahead of the local clock."""
+    _warnings: dict[NodeName, str] = field(default_factory=dict)
+
+    def handle_event(self, event: object) -> None:
+        """Update the clock warnings after a change of offsets, links or names."""
+        match event:
+            case ClockOffsetMeasured(peer, offset):
+                self._offsets[peer] = offset
+                self._update_warnings()
+            case LinkLost(peer) if peer in self._offsets:
+                del self._offsets[peer]
+                self._update_warnings()
+            case MemberChanged():
+                # The link to a seed opens before the member list gives its name.
+                self._update_warnings()
+
+    def _update_warnings(self) -> None:
+        previous = self._warnings
+        self._warnings = self._describe_differences()
+        for name in sorted(previous.keys() - self._warnings.keys()):
+            self.on_warning(WarningCleared(member=name, kind=CLOCK_KIND))
+        for name, text in sorted(self._warnings.items() - previous.items()):
+            self.on_warning(WarningRaised(member=name, message=text, kind=CLOCK_KIND))
+
+    def _describe_differences(self) -> dict[NodeName, str]:
+        differing = {
+            name: offset
+            for key, offset in self._offsets.items()
+            if abs(offset) > MAX_CLOCK_ERROR and (name := self.name_of(key))
+        }
+        offsets = self._offsets.values()
+        if len(differing) > 1 and max(offsets) - min(offsets) <= MAX_CLOCK_ERROR:
+            # The neighbors agree with each other, so one warning covers them all.
+            difference = _describe_offset(-max(offsets, key=abs))
+            names = _list_names(set(differing))
+            text = f"this host's clock is {difference} the clocks of {names}"
+            return {self.local_name: f"{text}; {CLOCK_ADVICE}"}
+        return {
+            name: f"its clock is {_describe_offset(offset)} this host's; {CLOCK_ADVICE}"
+            for name, offset in differing.items()
+        }
+
+
+def _describe_offset(seconds: float) -> str:
+    direction = "ahead of" if seconds > 0 else "behind"
+    return f"{format_duration(abs(seconds))} {direction}"
+
+
+def format_duration(seconds: float) -> str:
+    """Format a duration in one unit, such as ``90 minutes`` or ``3 hours``."""
+    units = {"years": 31_556_952, "days": 86_400, "hours": 3_600, "minutes": 60}
+    for unit, length in units.items():
+        if round(seconds) >= 2 * length:
+            return f"{seconds / length:.0f} {unit}"
+    return f"{seconds:.0f} seconds"
+
+
+class StatusWatch:
+    """
+    Notify watchers of changes to a node's status.
+
+    Computing the status queries the database, so it is polled only while there are
+    watchers.
+    """
+
+    def __init__(
+        self, reactor: IReactorTime, get_status: Callable[[], Deferred[NodeStatus]]
+    ) -> None:
+        self._get_status = get_status
+        self._next_poll = CoalescedCall(reactor, self._poll)
+        self._watchers: Watchers[NodeStatus] = Watchers(on_empty=self._next_poll.cancel)
+        self._is_polling = False
+
+    def add(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
+        """Call a watcher with the current status, and then whenever it changes."""
+        last_reported = None
+
+        def notify_if_changed(status: NodeStatus) -> None:
+            nonlocal last_reported
+            current = _significant_fields(status)
+            if current != last_reported:
+                last_reported = current
+                watcher(status)
+
+        unsubscribe = self._watchers.add(notify_if_changed)
+        self._next_poll.schedule(0)
+        return unsubscribe
+
+    def refresh(self, within: float = STATUS_REFRESH_DELAY) -> None:
+        """Schedule a status check within the given time, if there are any watchers."""
+        if self._watchers:
+            self._next_poll.schedule(within)
+
+    @deferred
+    async def _poll(self) -> None:
+        if self._is_polling:
+            self.refresh()
+            return
+        self._is_polling = True
+        try:
+            self._watchers.notify(await self._get_status())
+        finally:
+            self._is_polling = False
+        self.refresh(STATUS_POLL_INTERVAL)
+
+
+def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
+    """Return a status without its counters and sizes, which change constantly."""
+    return (
+        status.members,
+        status.unreachable,
+        status.linked,
+        status.warnings,
+        status.behind,
+        status.backfill,
+        status.store_ok,
+        status.refused_name,
+        status.is_leaving,
+        status.silent_seeds,
+        status.is_reachable,
+        status.is_relayed,
+        status.relays,
+    )

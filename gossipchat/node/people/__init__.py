@@ -1,0 +1,1 @@
+"""The people who use a node: their presence, credentials and preferences."""

@@ -1,0 +1,692 @@
+"""
+Authenticate the browsers and IRC clients that use this node.
+
+There are three ways to sign in, and each one leads to a *session* that its person can
+list and revoke:
+
+- A browser exchanges a one-time *sign-in link* for a session token, which it stores.
+- An IRC client sends a generated *IRC password*, which is a session token too.
+- An IRC client sends the password that an account has chosen. Its session lasts only as
+  long as the connection.
+
+A session expires after 90 days without use. The methods that create a credential take a
+``creator``, which is the ID of the session that asked for it. Revoking that session
+also revokes the credential (see ``node.people.revocations``).
+
+Tokens have at least 128 random bits, so a fast hash protects them. Chosen passwords are
+hashed with scrypt. Only the hashes are stored, and they are never replicated. The names
+of accounts are replicated, and belong to ``node.people.directory``.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterable, Set
+from contextlib import suppress
+from enum import StrEnum
+from hashlib import scrypt, sha256
+from hmac import compare_digest
+from pathlib import Path
+from typing import Any, Literal, NamedTuple, NewType, Protocol
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.errors import RefusedError, StoreError, UsageError
+from gossipchat.identity.person import AccountId, Person, PersonId, PersonKind
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
+from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.people.revocations import Revocations
+
+SessionId = NewType("SessionId", str)
+"""Identifies a session in lists and revocations. It is not a secret."""
+
+CREDENTIALS_FILE = "credentials.json"
+
+MAX_ACCOUNTS = 1000
+MAX_PASSWORD_BYTES = 1000
+MAX_LABEL_CHARACTERS = 64
+
+MAX_SESSIONS = 20
+"""Maximum number of stored sessions of each kind per person. At the limit, a new
+session replaces the one that has been unused for the longest time."""
+
+MAX_LINKS = 10
+"""Maximum number of unused sign-in links per person. At the limit, a new link replaces
+the oldest one."""
+
+LINK_LIFETIME_MS = 60 * 60 * 1000
+"""Milliseconds for which a sign-in link is valid, unless the node restarts first."""
+
+MAX_IDLE_MS = 90 * 24 * 60 * 60 * 1000
+"""Milliseconds without use after which a session expires."""
+
+RECORD_USE_INTERVAL = 24 * 3600.0
+"""Seconds between calls of ``Accounts.record_use_of_connected``."""
+
+LAST_USED_PRECISION_MS = 60 * 60 * 1000
+"""How far the stored time of a session's last use may lag. This keeps a client that
+reconnects in a loop from causing a write each time."""
+
+
+class SessionKind(StrEnum):
+    """
+    Whether a session is for a browser or an IRC client.
+
+    A session's token works only with that kind of client.
+    """
+
+    BROWSER = "browser"
+    IRC = "irc"
+
+
+class Session(Struct, frozen=True, kw_only=True):
+    """A browser or IRC client that is signed in. Times are in Unix milliseconds."""
+
+    id: SessionId
+    person: PersonId
+    kind: SessionKind
+    label: str
+    """A description for the list of sessions, such as "Firefox on Android"."""
+    created_ms: int
+    last_used_ms: int
+    creator: str | None = None
+    """The ID of the session or chosen password that this session ends with."""
+    is_local: bool = False
+    """Whether the browser signed in on the node's own computer, as did any browser that
+    gave it its link."""
+    is_connected: bool = False
+    is_expired: bool = False
+
+
+class Login(Struct, frozen=True, kw_only=True):
+    """Proof of a valid token or password. Pass it to ``Accounts.open_session``."""
+
+    person: PersonId
+    session: SessionId
+    password: str | None = None
+    """The ID of the chosen password that was checked, or None for a token."""
+
+
+class SignInLink(NamedTuple):
+    """What a sign-in link grants. Pass it to ``Accounts.create_browser_token``."""
+
+    person: PersonId
+    created_ms: int
+    creator: str | None
+
+
+class PeopleRegistry(Protocol):
+    """The part of ``node.people.directory`` that accounts need."""
+
+    owner: PersonId
+
+    def get(self, person: PersonId, /) -> Person:
+        """Return a person, or a placeholder if the ID is unknown."""
+
+    def all(self) -> Iterable[Person]:
+        """Return every known person."""
+
+    def local_account(self, person: PersonId, /) -> AccountId | None:
+        """Return a person's account on this node, if they have one."""
+
+    def create(self, kind: PersonKind, handle: str, name: str = "") -> Person:
+        """Create a person on this node."""
+
+    def remove(self, person: PersonId, /) -> object:
+        """Mark a person on this node as removed."""
+
+
+class _Password(Struct, frozen=True, kw_only=True):
+    handle: str
+    """The handle at the time the password was set. It remains valid as a user name, so
+    that a rename does not break the saved settings of an IRC client."""
+    salt: bytes
+    hash: bytes
+    creator: str | None = None
+
+    @property
+    def id(self) -> str:
+        # The salt is random, so this says nothing about the password.
+        return sha256(self.salt).hexdigest()[:32]
+
+
+class _StoredSession(Struct, frozen=True, kw_only=True):
+    session: Session
+    token_hash: bytes
+
+
+class _Credentials(Struct, kw_only=True):
+    version: Literal[1]
+    passwords: dict[PersonId, _Password] = {}
+    sessions: list[_StoredSession] = []
+
+
+class Accounts:
+    """
+    The accounts, passwords and sessions of the people who use this node.
+
+    A change takes effect as soon as it has been validated. Its Deferred fires when the
+    change is on disk, or fails with ``StoreError``. This class does not check
+    permissions, so its callers must.
+
+    Args:
+        data_dir: The node's data directory.
+        people: The node's people.
+        revocations: The node's revocations, which this object registers with.
+        in_thread: Runs a blocking function in a worker thread.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+
+    Raises:
+        StoreError: The credentials file exists, but cannot be read.
+    """
+
+    def __init__(
+        self,
+        data_dir: Path,
+        people: PeopleRegistry,
+        revocations: Revocations,
+        in_thread: Callable[..., Deferred[Any]],
+        wall_ms: Callable[[], int],
+    ) -> None:
+        self._path = data_dir / CREDENTIALS_FILE
+        self._people = people
+        self._in_thread = in_thread
+        self._wall_ms = wall_ms
+        self._revocations = revocations
+        self._links: dict[str, SignInLink] = {}
+        """The unused links by the hash of their secret. They are never written to disk,
+        so no restore can bring one back."""
+        self._connections: dict[SessionId, Watchers[None]] = {}
+
+        saved = _read_credentials(self._path)
+        self._passwords = saved.passwords
+        self._sessions = {row.session.id: row.session for row in saved.sessions}
+        self._tokens = {row.token_hash: row.session.id for row in saved.sessions}
+        revocations.add_issuer(self, survives_restore=True)
+
+    # --- Accounts ---------------------------------------------------------------------
+
+    def all(self) -> list[Person]:
+        """Return the accounts on this node, without its owner, bots and guests."""
+        return [person for person in self._people.all() if self._is_account(person)]
+
+    @deferred
+    async def add(
+        self,
+        handle: str,
+        password: str | None = None,
+        name: str = "",
+        *,
+        creator: str | None = None,
+    ) -> Person:
+        """
+        Create an account. If it has no password, its user signs in with one-time links.
+
+        Raises:
+            UsageError: The handle, name or password is invalid.
+            RefusedError: The handle is taken, or there are too many accounts.
+        """
+        hashed = None
+        if password is not None:
+            hashed = await self._hash(handle, password, creator)
+        if len(self.all()) >= MAX_ACCOUNTS:
+            raise RefusedError(
+                f"cannot have more than {MAX_ACCOUNTS} accounts; remove some first"
+            )
+        person = self._people.create(PersonKind.ACCOUNT, handle, name)
+        if hashed is not None:
+            self._passwords[person.id] = hashed
+            await self._revocations.save(self)
+        return person
+
+    @deferred
+    async def remove(self, person: PersonId) -> None:
+        """Remove an account or a bot, and end its sessions. Its messages remain."""
+        described = self._people.get(person)
+        is_local = self._people.local_account(person) is not None
+        if not is_local or described.kind not in (PersonKind.ACCOUNT, PersonKind.BOT):
+            # An earlier attempt may have removed the account without saving that.
+            await self._revocations.flush()
+            raise RefusedError(f"{described.nick} has no account on this node")
+        ids = [key for key, link in self._links.items() if link.person == person]
+        ids += [session.id for session in self.sessions(person)]
+        if person in self._passwords:
+            ids.append(self._passwords[person].id)
+        # The clients are disconnected first, while the person still exists.
+        self.discard(set(ids))
+        self._people.remove(person)
+        # With the person's ID there is always an entry to wait for, and the one that
+        # removes the name is written no later.
+        await self._revocations.save(self, revoking=[person, *ids])
+
+    @deferred
+    async def set_password(
+        self, person: PersonId, password: str, *, creator: str | None = None
+    ) -> None:
+        """Set a person's password, and disconnect the clients that used the old one."""
+        hashed = await self._hash(self._people.get(person).handle, password, creator)
+        self._require_can_sign_in(person)
+        previous = self._passwords.get(person)
+        self._passwords[person] = hashed
+        replaced = [] if previous is None else [previous.id]
+        await self._revocations.save(self, revoking=replaced)
+
+    def has_password(self, person: PersonId) -> bool:
+        """Return whether a person has chosen a password."""
+        return person in self._passwords
+
+    # --- Signing in -------------------------------------------------------------------
+
+    def create_sign_in_link(
+        self, person: PersonId, *, creator: str | None = None
+    ) -> str:
+        """Return the secret of a one-time link, which goes in the URL's fragment."""
+        self._require_can_sign_in(person)
+        self._revocations.require_creator(creator)
+        unused = [key for key, link in self._links.items() if link.person == person]
+        if len(unused) >= MAX_LINKS:
+            del self._links[unused[0]]
+        secret = secrets.token_urlsafe(16)
+        self._links[_hash_token(secret).hex()] = SignInLink(
+            person=person,
+            created_ms=self._wall_ms(),
+            creator=creator,
+        )
+        return secret
+
+    def redeem_link(self, secret: str) -> SignInLink | None:
+        """Consume a sign-in link and return it, or return None if it is invalid."""
+        link = self._links.pop(_hash_token(secret).hex(), None)
+        if link is None or abs(self._wall_ms() - link.created_ms) >= LINK_LIFETIME_MS:
+            return None
+        return link if self._can_sign_in(link.person) else None
+
+    def create_browser_token(
+        self,
+        person: PersonId,
+        label: str,
+        *,
+        creator: str | None = None,
+        is_local: bool = False,
+    ) -> Deferred[str]:
+        """
+        Create a session for a browser that has redeemed a link, and return its token.
+
+        ``is_local`` says whether the browser runs on the node's own computer.
+        """
+        session = self._new_session(person, SessionKind.BROWSER, label, creator)
+        # Behind a reverse proxy, whoever holds a link can pretend to be local.
+        is_local = is_local and (creator is None or self.is_local(creator))
+        return self._issue_token(replace(session, is_local=is_local))
+
+    def create_irc_password(
+        self, person: PersonId, label: str, *, creator: str | None = None
+    ) -> Deferred[str]:
+        """Create a session for an IRC client, and return its generated password."""
+        session = self._new_session(person, SessionKind.IRC, label, creator)
+        return self._issue_token(session)
+
+    def check_token(self, token: str, kind: SessionKind) -> Login | None:
+        """Check a browser's token or a generated IRC password."""
+        session_id = self._tokens.get(_hash_token(token))
+        if session_id is None or not self.is_valid(session_id):
+            return None
+        session = self._sessions[session_id]
+        if session.kind is not kind:
+            return None
+        return Login(person=session.person, session=session.id)
+
+    def is_token_suspended(self, token: str) -> bool:
+        """Return whether a token fails only until a restored node has caught up."""
+        session_id = self._tokens.get(_hash_token(token))
+        return session_id is not None and self._revocations.is_suspended(session_id)
+
+    @deferred
+    async def check_password(self, handle: str, password: str) -> Login | None:
+        """
+        Check the credentials of an IRC client. The caller must rate-limit the attempts.
+
+        A generated password identifies its person, so the handle is then ignored.
+        """
+        login = self.check_token(password, SessionKind.IRC)
+        if login is not None or len(_encode(password)) > MAX_PASSWORD_BYTES:
+            return login
+        person = self._find_password_holder(handle)
+        if person is None:
+            # A quick rejection would tell strangers which accounts exist.
+            await self._in_thread(_hash_password, password, bytes(16))
+            return None
+        expected = self._passwords[person]
+        actual = await self._in_thread(_hash_password, password, expected.salt)
+        if not compare_digest(actual, expected.hash):
+            return None
+        if self._revocations.is_suspended(expected.id):
+            return None
+        return Login(person=person, session=_new_session_id(), password=expected.id)
+
+    # --- Sessions ---------------------------------------------------------------------
+
+    def open_session(
+        self, login: Login, on_end: Callable[[], object], label: str = "IRC client"
+    ) -> Unsubscribe:
+        """
+        Attach a connection to its session.
+
+        Args:
+            login: The result of ``check_token`` or ``check_password``.
+            on_end: Called if the session is revoked or its account is removed. It must
+                stop serving the connection immediately.
+            label: Describes the client, if it signed in with a chosen password.
+
+        Returns:
+            A function to call when the connection closes.
+
+        Raises:
+            RefusedError: The login has been revoked since it was checked.
+        """
+        if not self._is_current(login):
+            raise RefusedError("this session has been signed out")
+        if login.session in self._sessions:
+            self._record_use(login.session)
+        else:
+            session = self._new_session(
+                login.person, SessionKind.IRC, label, creator=login.password
+            )
+            self._sessions[login.session] = replace(session, id=login.session)
+        if login.session not in self._connections:
+            self._connections[login.session] = Watchers(
+                on_empty=lambda: self._handle_disconnected(login)
+            )
+        return self._connections[login.session].add(_ignore_argument(on_end))
+
+    def sessions(self, person: PersonId | None = None) -> list[Session]:
+        """Return the sessions of one person, or of everyone, oldest first."""
+        return [
+            replace(
+                session,
+                is_connected=session.id in self._connections,
+                is_expired=self._is_expired(session),
+            )
+            for session in self._sessions.values()
+            if person in (None, session.person)
+        ]
+
+    def is_valid(self, session_id: str) -> bool:
+        """Return whether a session exists, and is neither expired nor suspended."""
+        session = self._sessions.get(SessionId(session_id))
+        return (
+            session is not None
+            and self._can_sign_in(session.person)
+            and not self._is_expired(session)
+            and not self._revocations.is_suspended(session_id)
+        )
+
+    def is_local(self, session_id: str) -> bool:
+        """Return ``Session.is_local``, or False if there is no such session."""
+        session = self._sessions.get(SessionId(session_id))
+        return session is not None and session.is_local
+
+    def record_use_of_connected(self) -> None:
+        """Keep the sessions that stay connected for months from expiring."""
+        for session_id in list(self._connections):
+            self._record_use(session_id)
+
+    @deferred
+    async def revoke(self, session_id: str, person: PersonId | None = None) -> None:
+        """
+        Sign out a session, disconnect its clients, and revoke whatever it created.
+
+        Args:
+            session_id: The session's ID.
+            person: If given, anyone else's session is treated as unknown.
+        """
+        session = self._sessions.get(SessionId(session_id))
+        if session is None or person not in (None, session.person):
+            # An earlier attempt may have ended the session without saving that.
+            await self._revocations.flush()
+            raise RefusedError(
+                f"there is no session {session_id}; `gossipchat sessions` lists them"
+            )
+        await self._revocations.revoke([session.id])
+
+    def export(self, person: PersonId, data_dir: Path, *, new_id: PersonId) -> None:
+        """
+        Copy a person's password and sessions to another data directory.
+
+        The copies are stored under the person ID ``new_id``.
+        """
+        # The new identity could never find out about suspended credentials.
+        is_suspended = self._revocations.is_suspended
+        password = self._passwords.get(person)
+        if password is not None and is_suspended(password.id):
+            password = None
+        sessions = [
+            _StoredSession(
+                session=replace(self._sessions[session_id], person=new_id),
+                token_hash=key,
+            )
+            for key, session_id in self._tokens.items()
+            if self._sessions[session_id].person == person
+            and not is_suspended(session_id)
+        ]
+        passwords = {} if password is None else {new_id: password}
+        credentials = _Credentials(version=1, passwords=passwords, sessions=sessions)
+        write_json(data_dir / CREDENTIALS_FILE, credentials, sync=True)
+
+    # --- The Issuer protocol ----------------------------------------------------------
+
+    def credentials(self) -> dict[str, str | None]:
+        """Return the creator of each session, chosen password and unused link."""
+        creators = {key: link.creator for key, link in self._links.items()}
+        for password in self._passwords.values():
+            creators[password.id] = password.creator
+        for session in self._sessions.values():
+            creators[session.id] = session.creator
+        return creators
+
+    def discard(self, ids: Set[str]) -> None:
+        """Forget sessions, passwords and links, and disconnect the sessions."""
+        self._links = {key: link for key, link in self._links.items() if key not in ids}
+        self._passwords = {
+            person: password
+            for person, password in self._passwords.items()
+            if password.id not in ids
+        }
+        self._tokens = {key: id for key, id in self._tokens.items() if id not in ids}
+        ended = [id for id in self._sessions if id in ids]
+        for session_id in ended:
+            del self._sessions[session_id]
+        for session_id in ended:
+            connections = self._connections.pop(session_id, None)
+            if connections is not None:
+                connections.notify(None)
+
+    def write(self) -> Deferred[None]:
+        """Durably write ``credentials.json``."""
+        credentials = _Credentials(
+            version=1,
+            passwords=dict(self._passwords),
+            sessions=[
+                _StoredSession(session=self._sessions[session_id], token_hash=key)
+                for key, session_id in self._tokens.items()
+            ],
+        )
+        return self._in_thread(write_json, self._path, credentials, sync=True)
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _can_sign_in(self, person: PersonId) -> bool:
+        if person == self._people.owner:
+            # A removed owner still has to sign in to see the removal and to leave.
+            return True
+        described = self._people.get(person)
+        return (
+            self._people.local_account(person) is not None
+            and described.kind in (PersonKind.OWNER, PersonKind.ACCOUNT)
+            and not described.is_removed
+        )
+
+    def _require_can_sign_in(self, person: PersonId) -> None:
+        if not self._can_sign_in(person):
+            nick = self._people.get(person).nick
+            raise RefusedError(
+                f"{nick} has no account on this node; `gossipchat account add`"
+                " creates one"
+            )
+
+    def _is_account(self, person: Person) -> bool:
+        return person.kind is PersonKind.ACCOUNT and self._can_sign_in(person.id)
+
+    def _is_current(self, login: Login) -> bool:
+        if not self._can_sign_in(login.person):
+            return False
+        if login.password is None:
+            return login.session in self._sessions
+        password = self._passwords.get(login.person)
+        return password is not None and password.id == login.password
+
+    def _is_expired(self, session: Session) -> bool:
+        # An expired session is refused but not deleted, so it works again if the clock
+        # was wrong. It also stays listed, because revoking it ends what it created.
+        return session.id not in self._connections and self._is_long_unused(session)
+
+    def _is_long_unused(self, session: Session) -> bool:
+        # A use that a wrong clock dated far ahead must not count for decades.
+        return abs(self._wall_ms() - session.last_used_ms) > MAX_IDLE_MS
+
+    def _find_password_holder(self, handle: str) -> PersonId | None:
+        """
+        Look up a person by login name, among those who have set a password.
+
+        The name can be their current handle or nick. If nobody matches, it can also be
+        the handle that a person had when they set their password.
+        """
+        wanted = handle.casefold()
+        former_holder = None
+        for person_id, password in self._passwords.items():
+            if not self._can_sign_in(person_id):
+                continue
+            person = self._people.get(person_id)
+            if wanted in (person.handle.casefold(), person.nick.casefold()):
+                return person_id
+            if wanted == password.handle.casefold():
+                former_holder = person_id
+        return former_holder
+
+    async def _hash(self, handle: str, password: str, creator: str | None) -> _Password:
+        if not 1 <= len(_encode(password)) <= MAX_PASSWORD_BYTES:
+            raise UsageError(f"the password must be 1 to {MAX_PASSWORD_BYTES} bytes")
+        salt = secrets.token_bytes(16)
+        password_hash = await self._in_thread(_hash_password, password, salt)
+        self._revocations.require_creator(creator)
+        return _Password(handle=handle, salt=salt, hash=password_hash, creator=creator)
+
+    def _new_session(
+        self, person: PersonId, kind: SessionKind, label: str, creator: str | None
+    ) -> Session:
+        now_ms = self._wall_ms()
+        # Clients choose labels, and the owner's terminal prints them.
+        printable = "".join(filter(str.isprintable, label[:MAX_LABEL_CHARACTERS]))
+        return Session(
+            id=_new_session_id(),
+            person=person,
+            kind=kind,
+            label=printable,
+            created_ms=now_ms,
+            last_used_ms=now_ms,
+            creator=creator,
+        )
+
+    @deferred
+    async def _issue_token(self, session: Session) -> str:
+        self._require_can_sign_in(session.person)
+        self._revocations.require_creator(session.creator)
+        # Hex digits survive every IRC client's configuration syntax.
+        token = secrets.token_hex(16)
+        self._sessions[session.id] = session
+        self._tokens[_hash_token(token)] = session.id
+        await self._try_to_save(revoking=self._displaced_by(session))
+        return token
+
+    def _displaced_by(self, new: Session) -> list[str]:
+        """Return the session that makes room for a new one, if there are too many."""
+        with_token = set(self._tokens.values()) - {new.id}
+        stored = [
+            session
+            for session in self.sessions(new.person)
+            if session.kind is new.kind and session.id in with_token
+        ]
+        if len(stored) < MAX_SESSIONS:
+            return []
+        # Ending a session that has created others would sign those out too.
+        creators = set(self.credentials().values())
+        idlest = min(
+            stored,
+            key=lambda row: (row.is_connected, row.id in creators, row.last_used_ms),
+        )
+        return [idlest.id]
+
+    def _record_use(self, session_id: SessionId) -> None:
+        session = self._sessions[session_id]
+        if self._is_long_unused(session):
+            # The clock has jumped during the connection, and may yet be corrected.
+            return
+        now_ms = self._wall_ms()
+        self._sessions[session_id] = replace(session, last_used_ms=now_ms)
+        previous_period = session.last_used_ms // LAST_USED_PRECISION_MS
+        if now_ms // LAST_USED_PRECISION_MS != previous_period:
+            self._try_to_save(revoking=[])
+
+    def _handle_disconnected(self, login: Login) -> None:
+        self._connections.pop(login.session, None)
+        if login.password is not None:
+            self._sessions.pop(login.session, None)
+        elif login.session in self._sessions:
+            self._record_use(login.session)
+
+    @deferred
+    async def _try_to_save(self, *, revoking: list[str]) -> None:
+        # A full disk must not lock people out of the UI that reports it.
+        with suppress(StoreError):
+            await self._revocations.save(self, revoking=revoking)
+
+
+def _read_credentials(path: Path) -> _Credentials:
+    try:
+        return json.decode(path.read_bytes(), type=_Credentials)
+    except FileNotFoundError:
+        return _Credentials(version=1)
+    except OSError as exc:
+        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
+    except ValueError:
+        raise StoreError(
+            f"{path} is corrupt or from another version of gossipchat; restore it from"
+            " a backup, or move it aside, which signs out every browser and IRC client"
+        ) from None
+
+
+def _ignore_argument(callback: Callable[[], object]) -> Callable[[None], None]:
+    def watcher(_: None) -> None:
+        callback()
+
+    return watcher
+
+
+def _new_session_id() -> SessionId:
+    return SessionId(secrets.token_hex(6))
+
+
+def _encode(secret: str) -> bytes:
+    # JSON and IRC input can contain lone surrogates.
+    return secret.encode(errors="surrogatepass")
+
+
+def _hash_token(token: str) -> bytes:
+    return sha256(_encode(token)).digest()
+
+
+def _hash_password(password: str, salt: bytes) -> bytes:
+    # These parameters take 16 MiB of memory and about 50 ms.
+    return scrypt(_encode(password), salt=salt, n=2**14, r=8, p=1)

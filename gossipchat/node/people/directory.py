@@ -1,0 +1,380 @@
+"""People and their presence, as frontends see and change them."""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec.structs import replace
+
+from gossipchat.chat.core.token_bucket import TokenBucket
+from gossipchat.chat.model.conversation import PublicRoom, Room
+from gossipchat.chat.model.presence_types import (
+    Kicked,
+    PeopleEdited,
+    Presence,
+    SessionsChanged,
+    SessionState,
+)
+from gossipchat.errors import HandleTakenError, RateLimitError
+from gossipchat.identity.person import (
+    OWNER,
+    AccountId,
+    Person,
+    PersonChanged,
+    PersonId,
+    PersonKind,
+)
+from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.types import AuthorKey, NodeName, RoomName
+
+if TYPE_CHECKING:
+    from gossipchat.chat.machine import Chat
+
+Watchable = TypeVar("Watchable", PersonChanged, Presence, Kicked)
+
+ACCOUNT_ID_BYTES = 8
+
+RENAME_BURST = 20
+RENAME_INTERVAL = 1.0
+"""Seconds between two renames of anyone but the owner, once the burst is used up. Each
+rename is an entry that every node stores and announces to its clients."""
+
+
+class PeopleService:
+    """
+    Everyone that this node knows, and the sessions of those who use this node.
+
+    Changes take effect immediately. The methods without further description are those
+    of ``identity.people.People``.
+
+    Args:
+        chat: The chat state machine.
+        feed: Passes an event to that state machine.
+        now: Returns the reactor's time in seconds.
+        member_name: Returns the name of the member with a key, even if it has no chat.
+
+    Attributes:
+        owner: The ID of the person who runs this node.
+    """
+
+    def __init__(
+        self,
+        chat: Chat,
+        feed: Callable[[PeopleEdited | SessionsChanged], None],
+        now: Callable[[], float],
+        member_name: Callable[[AuthorKey], NodeName | None],
+    ) -> None:
+        self._chat = chat
+        self._people = chat.people
+        self._feed = feed
+        self._now = now
+        self._member_name = member_name
+        self._rename_limiters: dict[PersonId, TokenBucket] = {}
+        self.owner = chat.people.owner
+        self._sessions: dict[PersonId, list[OnlineSession]] = {}
+        self._watchers: dict[type, Watchers[Any]] = {
+            kind: Watchers() for kind in (PersonChanged, Presence, Kicked)
+        }
+
+    # --- Reading ----------------------------------------------------------------------
+
+    def get(self, id: PersonId) -> Person:
+        """Return a person, or a placeholder without devices if the ID is unknown."""
+        return self._people.get(id)
+
+    def all(self) -> list[Person]:
+        """Return everyone except removed people and offline guests, sorted by nick."""
+        return self._people.all()
+
+    def find(self, nick: str) -> Person | None:
+        """Return the person who is shown with exactly this nick, ignoring case."""
+        return self._people.find(nick)
+
+    def find_local(self, handle: str) -> Person | None:
+        """
+        Find a person on this node by handle, even if their nick has a conflict suffix.
+        """
+        return self._people.find_local(handle)
+
+    def resolve(self, nick: str) -> Person:
+        """Look up a person by nick or ID, or raise ``RefusedError``."""
+        return self._people.resolve(nick)
+
+    def resolve_for_verification(self, nick: str) -> Person:
+        """
+        Look up a person by nick in order to compare safety numbers.
+
+        If several people share the handle, as after a reinstall, this prefers the
+        person on this node, and otherwise the person whose key has changed.
+        """
+        return self._people.resolve_for_verification(nick)
+
+    def person_on(self, device: AuthorKey, account: AccountId) -> PersonId:
+        """Return the person who uses an account on a device."""
+        return self._people.person_on(device, account)
+
+    def host_nick(self, person: Person) -> str | None:
+        """
+        Return the nick of the owner of the node that hosts a person.
+
+        The result is None if the person runs their own node or has no device.
+        """
+        if person.kind is PersonKind.OWNER or not person.devices:
+            return None
+        return self.get(self.person_on(person.devices[0], OWNER)).nick
+
+    def devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """Return a person's devices. An unknown person has none."""
+        return self._people.devices_of(id)
+
+    def former_devices_of(self, id: PersonId) -> tuple[AuthorKey, ...]:
+        """
+        Return the keys of a person's former devices, which are no longer on the roster.
+        """
+        return self._people.former_devices_of(id)
+
+    @property
+    def is_local_device_removed(self) -> bool:
+        """Whether this node has been removed from its team."""
+        return self._people.is_local_device_removed
+
+    def local_account(self, id: PersonId) -> AccountId | None:
+        """Return a person's account on this node, or None if remote or removed."""
+        return self._people.local_account(id)
+
+    def safety_number(self, id: PersonId) -> str:
+        """Return a person's safety number."""
+        return self._people.safety_number(id)
+
+    def node_name(self, device: AuthorKey) -> NodeName:
+        """Return a device's last known member name, or else the start of its key."""
+        name = self._member_name(device) or self._people.device_name(device)
+        if name is not None:
+            return NodeName(name)
+        return self._chat.presence.node_name(device)
+
+    def presence(self, id: PersonId) -> Presence | None:
+        """Return a person's presence, or None if they are offline."""
+        return self._chat.presence.get(id)
+
+    def online(self) -> list[Presence]:
+        """Return the presence of everyone who is online."""
+        return self._chat.presence.all()
+
+    def has_sessions(self) -> bool:
+        """Return whether any person is currently online through this node."""
+        return bool(self._sessions)
+
+    def in_room(self, room: RoomName) -> list[Presence]:
+        """Return the presence of everyone who is in a public room."""
+        return self._chat.presence.in_room(room)
+
+    def watch(
+        self, kind: type[Watchable], watcher: Callable[[Watchable], None]
+    ) -> Unsubscribe:
+        """Call a watcher with every event of one type."""
+        return self._watchers[kind].add(watcher)
+
+    # --- Changes ----------------------------------------------------------------------
+
+    def create(self, kind: PersonKind, handle: str, name: str = "") -> Person:
+        """
+        Add an account, bot or guest to this node.
+
+        Raises:
+            UsageError: The handle or display name is invalid.
+            HandleTakenError: Someone else has the handle.
+            RefusedError: This node has too many people, or may not host people of
+                this kind.
+        """
+        account = AccountId(secrets.token_hex(ACCOUNT_ID_BYTES))
+        person = self._people.create(account, kind, handle, name)
+        self._feed(PeopleEdited())
+        return person
+
+    def bot(self, handle: str) -> Person:
+        """
+        Return this node's bot with the given handle, creating the bot on first use.
+
+        If the handle is the owner's handle or nick, the owner is returned instead.
+
+        Raises:
+            UsageError: The handle is invalid.
+            HandleTakenError: The handle belongs to someone who is not a bot.
+        """
+        person = self._people.find_local(handle)
+        if person is None:
+            shown = self._people.find(handle)
+            if shown is None or self.local_account(shown.id) is None:
+                return self.create(PersonKind.BOT, handle)
+            person = shown
+        if person.kind not in (PersonKind.OWNER, PersonKind.BOT):
+            raise HandleTakenError(
+                f"the nick {handle} belongs to another user of this node; choose a"
+                " different one"
+            )
+        return person
+
+    def rename(
+        self, id: PersonId, handle: str | None = None, name: str | None = None
+    ) -> Person:
+        """
+        Change a local person's handle or display name. None leaves a value unchanged.
+
+        Raises:
+            UsageError: The handle or display name is invalid.
+            HandleTakenError: Someone else has the handle.
+            RateLimitError: The person has been renamed too often.
+        """
+        limiter = self._rename_limiters.get(id) or TokenBucket(
+            burst=RENAME_BURST, interval=RENAME_INTERVAL
+        )
+        if wait := limiter.time_until_token(self._now()):
+            raise RateLimitError(
+                f"you are changing your name too often; try again in {wait:.1f} s",
+                retry_after=wait,
+            )
+        person = self._people.rename(id, handle, name)
+        if id != self.owner:
+            limiter.spend(self._now())
+            self._rename_limiters[id] = limiter
+        self._feed(PeopleEdited())
+        return person
+
+    def remove(self, id: PersonId) -> None:
+        """Remove an account, bot or guest, end its sessions, and release its handle."""
+        self._people.remove(id)
+        self._rename_limiters.pop(id, None)
+        self._sessions.pop(id, None)
+        self._publish(id)
+
+    def accept_key(self, id: PersonId, by: PersonId) -> Person:
+        """
+        Record that a local person trusts someone's changed key.
+
+        The owner's decision applies to everyone on this node.
+        """
+        person = self._people.accept_key(id, by)
+        self._feed(PeopleEdited())
+        return person
+
+    def go_online(self, id: PersonId, username: str = "") -> OnlineSession:
+        """
+        Open a session for a local person, who stays online while any session is open.
+
+        Args:
+            id: The person.
+            username: The name that an IRC guest gave in the USER command.
+
+        Raises:
+            RefusedError: The person is not on this node, or too many people are online.
+        """
+        state = SessionState(username=username)
+        state = self._chat.presence.validate_session(id, state)
+        session = OnlineSession(self, id, state)
+        self._sessions.setdefault(id, []).append(session)
+        self._publish(id)
+        return session
+
+    def handle_event(self, event: object) -> bool:
+        """
+        Pass a people or presence event to its watchers. Return False for other events.
+        """
+        watchers = self._watchers.get(type(event))
+        if watchers is None:
+            return False
+        if isinstance(event, Kicked) and event.person in self._sessions:
+            for session in self._sessions[event.person]:
+                session.state = session.state.without_room(event.room)
+            # An update that still lists the room may be queued, so send a newer one.
+            self._publish(event.person)
+        watchers.notify(event)
+        return True
+
+    # --- Called by sessions -----------------------------------------------------------
+
+    def _is_open(self, session: OnlineSession) -> bool:
+        return session in self._sessions.get(session.person, ())
+
+    def _update(
+        self, session: OnlineSession, state: SessionState, reason: str | None = None
+    ) -> None:
+        if self._is_open(session):
+            session.state = self._chat.presence.validate_session(session.person, state)
+            self._publish(session.person, reason)
+
+    def _check_join(self, person: PersonId, room: Room, key: str | None) -> None:
+        self._chat.moderation.check_join(person, room, key)
+
+    def _end(self, session: OnlineSession, reason: str | None) -> None:
+        if not self._is_open(session):
+            return
+        self._sessions[session.person].remove(session)
+        if not self._sessions[session.person]:
+            del self._sessions[session.person]
+        self._publish(session.person, reason)
+
+    def _publish(self, id: PersonId, reason: str | None = None) -> None:
+        states = tuple(session.state for session in self._sessions.get(id, ()))
+        self._feed(SessionsChanged(person=id, sessions=states, reason=reason))
+
+
+class OnlineSession:
+    """
+    One client of a local person, such as an IRC connection or a browser tab.
+
+    Others see the combined state of all of a person's sessions. A method that raises
+    ``UsageError`` changes nothing, and a session that has ended ignores changes.
+
+    Attributes:
+        person: The person's ID.
+        state: This session's rooms, away message and modes.
+    """
+
+    def __init__(
+        self, service: PeopleService, person: PersonId, state: SessionState
+    ) -> None:
+        self._service = service
+        self.person = person
+        self.state = state
+
+    @property
+    def rooms(self) -> tuple[RoomName, ...]:
+        """The public rooms that this session has joined."""
+        return self.state.rooms
+
+    def join(self, room: Room, key: str | None = None) -> None:
+        """
+        Join a room, supplying its key if it has one.
+
+        Raises:
+            NotAdmittedError: The room's modes do not allow this person to join.
+        """
+        if room.name in self.rooms:
+            return
+        self._service._check_join(self.person, room, key)
+        if isinstance(room, PublicRoom):
+            rooms = (*self.rooms, room.name)
+            self._service._update(self, replace(self.state, rooms=rooms))
+
+    def part(self, room: Room, reason: str | None = None) -> None:
+        """Leave a room. The reason is shown to other people."""
+        self._service._update(self, self.state.without_room(room.name), reason)
+
+    def away(self, reason: str | None) -> None:
+        """
+        Mark this session as away, or as back if the reason is None.
+
+        The person appears away only when all of their sessions are.
+        """
+        self._service._update(self, replace(self.state, away=reason))
+
+    def set_modes(self, modes: str) -> None:
+        """Replace this session's IRC user modes."""
+        self._service._update(self, replace(self.state, modes=modes))
+
+    def end(self, reason: str | None = None) -> None:
+        """End the session, showing ``reason`` to other people. This is idempotent."""
+        self._service._end(self, reason)

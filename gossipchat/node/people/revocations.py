@@ -1,0 +1,305 @@
+"""
+Revoke credentials, so that they stay revoked through crashes, full disks and restores.
+
+A *credential* is an invite, a session, a sign-in link or a password. Each has an ID,
+which is not secret, and belongs to an ``Issuer``, which keeps the valid ones in a file.
+A revocation takes effect in memory at once. Its ID is then written to the device's
+permanent feed, the issuers rewrite their files, and only then is it confirmed.
+
+docs/explanation/revocation.md explains the design.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Set
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Protocol
+
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from gossipchat.chat.core.events import RevokeRequest
+from gossipchat.chat.model.entries import MAX_IDS_PER_REVOCATION
+from gossipchat.errors import GossipChatError, RefusedError, StoreError
+from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
+from gossipchat.node.runtime.member import RunningMember
+
+if TYPE_CHECKING:
+    from gossipchat.store.startup import StoredState
+
+log = Logger()
+
+RETRY_DELAY = 5.0
+"""Seconds before a failed write is repeated."""
+
+CATCH_UP_INTERVAL = 0.5
+CATCH_UP_CHECKS = 4
+"""Number of consecutive checks in which no neighbor may have more of this device's
+feeds. A neighbor needs several round trips to say what it has."""
+
+SUSPENDED_WARNING = (
+    "this node's data was restored or moved, so earlier sessions and passwords do not"
+    " work until another member has told it which ones were revoked; to sign in"
+    " meanwhile, run `gossipchat web`"
+)
+
+_UNSAVED = (
+    "{reason}; the latest changes to sessions, passwords and invites are in effect, but"
+    " may be lost if the node restarts before it can save them"
+)
+
+
+class Issuer(Protocol):
+    """A service that hands out credentials, and keeps the valid ones in a file."""
+
+    def credentials(self) -> Mapping[str, str | None]:
+        """
+        Return the IDs of the credentials that have not been revoked.
+
+        Each maps to the ID of the credential with which it was created, or to None.
+        """
+
+    def discard(self, ids: Set[str]) -> None:
+        """Stop accepting some of those credentials, and disconnect their users."""
+
+    def write(self) -> Deferred[None]:
+        """Durably write the file, or fail with ``StoreError``."""
+
+
+class Revocations:
+    """
+    Revoke the credentials of all issuers, and write the issuers' files.
+
+    A write that fails is repeated until it succeeds. A node without chat has no feed,
+    so its revocations are only in the files.
+
+    Args:
+        member: The node, which need not be open yet.
+        reactor: The reactor that times the retries.
+    """
+
+    def __init__(self, member: RunningMember, reactor: Any) -> None:
+        self._member = member
+        self._reactor = reactor
+        self._issuers: list[Issuer] = []
+        self._unpublished: set[str] = set()
+        self._unwritten: set[Issuer] = set()
+        self._is_restored = False
+        self._suspended: set[str] = set()
+        self._flush_lock = DeferredLock()
+        self._write_lock = DeferredLock()
+        self._retry = CoalescedCall(reactor, self.try_to_flush)
+        self._failure = ""
+        self._is_closed = False
+
+    # --- Starting and stopping --------------------------------------------------------
+
+    def load(self, stored: StoredState) -> None:
+        """Take over what the store knows of a restore, before any issuer is added."""
+        self._is_restored = stored.is_restored
+        self._suspended = set(stored.suspended)
+
+    def add_issuer(self, issuer: Issuer, *, survives_restore: bool) -> None:
+        """
+        Register an issuer that has read its file, and discard what is outdated there.
+
+        This blocks briefly. Add the issuer of sessions first, because a credential is
+        discarded if its creator is unknown.
+
+        Args:
+            issuer: The issuer.
+            survives_restore: Whether a restore only suspends the credentials, instead
+                of revoking them. The issuer must then consult ``is_suspended``.
+        """
+        self._issuers.append(issuer)
+        loaded = issuer.credentials()
+        known = self._credentials().keys() | {None}
+        outdated = {id for id, creator in loaded.items() if creator not in known}
+        if loaded and self._member.has_chat:
+            outdated |= self._member.store.find_revoked(loaded)
+        if self._is_restored and survives_restore:
+            self._suspended.update(loaded)
+        elif self._is_restored:
+            outdated.update(loaded)
+        self._discard(outdated)
+
+    async def run(self) -> None:
+        """Save what was discarded at startup, and lift any suspension when possible."""
+        self._suspended &= self._credentials().keys()
+        if self._suspended and not self._could_be_told():
+            log.warn(
+                "this node's data was restored or moved; if you ended a session or"
+                " changed a password after the copy was made, do so again"
+            )
+            self._suspended.clear()
+        await self._flush_until_saved()
+        if self._is_restored:
+            self._member.store.record_suspended(self._suspended)
+        if not self._suspended:
+            return
+
+        await self._catch_up()
+        self._suspended.clear()
+        await self._flush_until_saved()
+        self._member.store.record_suspended(())
+
+    @deferred
+    async def close(self) -> None:
+        """Stop retrying, and make a last attempt to write the files."""
+        self._is_closed = True
+        self._retry.cancel()
+        with suppress(StoreError):
+            await self._write_files()
+
+    # --- Revoking and saving ----------------------------------------------------------
+
+    def revoke(self, ids: Collection[str]) -> Deferred[None]:
+        """
+        Revoke credentials, and all that were created with them. See ``flush``.
+
+        An issuer also calls this for a single-use credential that has been used.
+        """
+        self._unpublished.update(ids)
+        self._discard(ids)
+        return self.flush()
+
+    def learn(self, ids: Collection[str]) -> None:
+        """Apply revocations that another member has returned from our own feed."""
+        self._discard(ids)
+        self.try_to_flush()
+
+    def save(self, issuer: Issuer, *, revoking: Collection[str] = ()) -> Deferred[None]:
+        """
+        Write an issuer's file after a change in memory. See ``flush``.
+
+        ``revoking`` has the IDs of any credentials that the change replaces.
+        """
+        self._unwritten.add(issuer)
+        return self.revoke(revoking)
+
+    @deferred
+    async def flush(self) -> None:
+        """
+        Wait until all changes so far are on disk.
+
+        Raises:
+            StoreError: A write failed. The changes stay in effect, and the write is
+                repeated in the background.
+        """
+        async with self._flush_lock:
+            try:
+                # The feed comes first. After a crash between the two writes, a
+                # credential would otherwise look revoked, yet return with a restore.
+                try:
+                    await self._publish()
+                finally:
+                    await self._write_files()
+            except GossipChatError as exc:
+                self._handle_failure(exc)
+                raise StoreError(self._failure) from None
+            self._failure = ""
+
+    @deferred
+    async def try_to_flush(self) -> None:
+        """Call ``flush``, and leave it to ``warnings`` to report a failure."""
+        with suppress(StoreError):
+            await self.flush()
+
+    # --- Checks -----------------------------------------------------------------------
+
+    def is_suspended(self, id: str) -> bool:
+        """Return whether a credential is from a backup, and may have been revoked."""
+        return id in self._suspended
+
+    def require_creator(self, creator: str | None) -> None:
+        """Raise ``RefusedError`` if a session has ended while its request waited."""
+        if creator is not None and creator not in self._credentials():
+            raise RefusedError("this session has been signed out")
+
+    def warnings(self) -> list[str]:
+        """Return the warnings for the node's owner."""
+        warnings = [self._failure] if self._failure else []
+        if self._suspended:
+            warnings.append(SUSPENDED_WARNING)
+        return warnings
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _credentials(self) -> dict[str, str | None]:
+        return {
+            id: creator
+            for issuer in self._issuers
+            for id, creator in issuer.credentials().items()
+        }
+
+    def _discard(self, ids: Iterable[str]) -> None:
+        creators = self._credentials()
+        ended: set[str] = set()
+        generation = set(ids)
+        while generation:
+            ended |= generation
+            created = {id for id, creator in creators.items() if creator in generation}
+            generation = created - ended
+        self._suspended -= ended
+        for issuer in self._issuers:
+            issued = issuer.credentials().keys() & ended
+            if issued:
+                self._unwritten.add(issuer)
+                issuer.discard(issued)
+
+    async def _publish(self) -> None:
+        if not self._member.has_chat:
+            self._unpublished.clear()
+        while self._unpublished:
+            ids = tuple(islice(self._unpublished, MAX_IDS_PER_REVOCATION))
+            await self._member.driver.request(
+                RevokeRequest(request_id=object(), ids=ids)
+            )
+            self._unpublished.difference_update(ids)
+
+    async def _write_files(self) -> None:
+        async with self._write_lock:
+            for issuer in self._issuers:
+                if issuer not in self._unwritten:
+                    continue
+                # A change during the write marks the issuer again.
+                self._unwritten.remove(issuer)
+                try:
+                    await issuer.write()
+                except BaseException:
+                    self._unwritten.add(issuer)
+                    raise
+
+    def _handle_failure(self, exc: GossipChatError) -> None:
+        was_failing = bool(self._failure)
+        self._failure = _UNSAVED.format(reason=exc)
+        if self._is_closed:
+            return
+        if not was_failing:
+            log.error("{error}", error=self._failure)
+        self._retry.schedule(RETRY_DELAY)
+
+    async def _flush_until_saved(self) -> None:
+        # Waiting on a signal keeps a cancellation from interrupting the write.
+        attempted: Signal[None] = Signal()
+        self.try_to_flush().addCallback(attempted.fire)
+        await attempted.wait()
+        while self._failure:
+            await deferLater(self._reactor, RETRY_DELAY)
+
+    def _could_be_told(self) -> bool:
+        """Return whether another node is known that may have this device's feeds."""
+        member = self._member
+        if member.peer.team is not None:
+            return len(member.team.roster.devices) > 1
+        return len(member.names()) > 1 or bool(member.settings.seeds)
+
+    async def _catch_up(self) -> None:
+        replication = self._member.peer.replication
+        passed = 0
+        while passed < CATCH_UP_CHECKS and self._suspended:
+            await deferLater(self._reactor, CATCH_UP_INTERVAL)
+            is_caught_up = replication.has_own_feeds(self._reactor.seconds())
+            passed = passed + 1 if is_caught_up else 0

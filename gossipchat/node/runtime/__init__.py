@@ -1,0 +1,1 @@
+"""Start the state machines, and connect them to sockets, timers and the store."""

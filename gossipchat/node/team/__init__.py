@@ -1,0 +1,1 @@
+"""Create, join, leave and administer a team."""

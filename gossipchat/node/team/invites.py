@@ -1,0 +1,395 @@
+"""
+Create, list and revoke this device's invites, and respond to join requests.
+
+The invites are stored in ``team/invites.json``, so they survive a restart. Used,
+revoked and expired invites stay there for a while, so that a person who tries one is
+told why it no longer works.
+"""
+
+import os
+from collections.abc import Callable, Set
+from contextlib import suppress
+from pathlib import Path
+from typing import Literal
+
+from msgspec import Struct, json
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.logger import Logger
+
+from gossipchat.errors import (
+    AddressUnavailableError,
+    DecodeError,
+    GossipChatError,
+    NoReachableMemberError,
+    NoTeamError,
+    RefusedError,
+    StoreError,
+)
+from gossipchat.identity.person import Person, PersonId
+from gossipchat.identity.roster.statements import RosterStatement
+from gossipchat.membership.events import Status
+from gossipchat.net.addresses import choose_advertise_address
+from gossipchat.net.connections import wall_ms
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.config.settings import TEAM_DIRECTORY, is_loopback
+from gossipchat.node.datadir.data_dir import write_json
+from gossipchat.node.people.revocations import Revocations
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.team.admission_mode import AdmissionMode
+from gossipchat.team.events import AddStatementsRequest
+from gossipchat.team.inviter import Inviter, IssuedInvite
+from gossipchat.team.join_code import (
+    MAX_CODE_ADDRESSES,
+    SECRET_BYTES,
+    JoinCode,
+    fingerprint_of,
+)
+from gossipchat.team.join_messages import (
+    DenialReason,
+    EncryptedJoinRequest,
+    InviterMessage,
+    JoinApplication,
+    JoinApproval,
+    JoinDenial,
+    JoinInquiry,
+    JoinOffer,
+)
+from gossipchat.types import Address, AuthorKey
+from gossipchat.wire.frames import MAX_INVITE_REPLY_BYTES
+
+log = Logger()
+
+INVITES_FILE = "invites.json"
+
+MAX_OPEN_INVITES = 256
+
+MAX_CLOSED_INVITES = 256
+"""Number of used, revoked and expired invites that are remembered."""
+
+MAX_QUEUED_APPLICATIONS = 16
+"""Maximum number of join requests that can wait for this device to sign their
+admission."""
+
+SHARED_KEY_CLUSTER = (
+    "this node is in a shared-key cluster, which has no invites; to add a host, copy"
+    " keyring.json from this node's data directory to it (`gossipchat keygen --write`"
+    " creates one), and start its node with --seed {address}. To start a team instead,"
+    " run `gossipchat invite --data DIR` with a new directory"
+)
+
+NO_ADDRESS = (
+    "cannot invite anyone right now, because this computer has no network address;"
+    " connect it to a network and try again. For a team on this computer only, restart"
+    " the node with --listen 127.0.0.1:PORT"
+)
+
+
+class _InviteFile(Struct):
+    version: Literal[1]
+    invites: list[IssuedInvite]
+
+
+class InviteManager:
+    """
+    Creates, stores and revokes this device's invites, and answers join requests.
+
+    Args:
+        member: The running member, which need not be in a team.
+        revocations: The node's revocations, which this object registers with.
+        known_people: Returns the people whose handles a newcomer cannot have.
+
+    Raises:
+        StoreError: The file of invites exists, but cannot be read.
+    """
+
+    def __init__(
+        self,
+        member: RunningMember,
+        revocations: Revocations,
+        known_people: Callable[[], list[Person]],
+    ) -> None:
+        self._member = member
+        self._revocations = revocations
+        self._known_people = known_people
+        self._path = member.settings.data / TEAM_DIRECTORY / INVITES_FILE
+        self._invites = {invite.id: invite for invite in _read_invites(self._path)}
+        # This lock is held from validating an invite until the updated invite is on
+        # disk.
+        self._lock = DeferredLock()
+        # A backup may predate the only member who could say that an invite was used.
+        revocations.add_issuer(self, survives_restore=False)
+
+    # --- The inviter's requests -------------------------------------------------------
+
+    @deferred
+    async def create(
+        self, *, seconds: int, is_for_device: bool, creator: str | None = None
+    ) -> tuple[IssuedInvite, JoinCode]:
+        """
+        Create an invite that is valid for the given time.
+
+        ``creator`` is the ID of the session that asks for it, if any.
+
+        Raises:
+            NoTeamError: The node is not in a team or a shared-key cluster.
+            NoReachableMemberError: No member has an address that a joining device could
+                use.
+            RefusedError: This device cannot invite.
+            StoreError: The invite cannot be saved.
+        """
+        mode = self._member.admission_mode
+        if mode is AdmissionMode.ALONE:
+            raise NoTeamError("this node is not in a team yet; create one first")
+        if mode is AdmissionMode.SHARED_KEY:
+            raise RefusedError(SHARED_KEY_CLUSTER.format(address=self._member.address))
+        self._inviter().require_authority(is_for_device=is_for_device)
+        addresses = self._addresses()
+        if not addresses:
+            raise NoReachableMemberError(NO_ADDRESS)
+
+        async with self._lock:
+            self._revocations.require_creator(creator)
+            if len(self.open_invites()) >= MAX_OPEN_INVITES:
+                raise RefusedError(
+                    f"there are already {MAX_OPEN_INVITES} open invites; revoke some"
+                    " with `gossipchat invites --revoke ID`"
+                )
+            now_ms = wall_ms()
+            invite = IssuedInvite(
+                secret=os.urandom(SECRET_BYTES),
+                is_for_device=is_for_device,
+                created_ms=now_ms,
+                expires_ms=now_ms + seconds * 1000,
+                creator=creator,
+            )
+            self._add(invite)
+            try:
+                await self._revocations.save(self)
+            except StoreError:
+                self._invites.pop(invite.id, None)
+                raise
+        inviter = fingerprint_of(self._member.key)
+        return invite, JoinCode(
+            inviter=inviter,
+            secret=invite.secret,
+            addresses=addresses,
+            is_for_device=is_for_device,
+        )
+
+    def open_invites(self) -> list[IssuedInvite]:
+        """Return the invites that can still be used, oldest first."""
+        now_ms = wall_ms()
+        return [invite for invite in self._invites.values() if invite.is_open(now_ms)]
+
+    @deferred
+    async def revoke(self, invite_id: str) -> None:
+        """Revoke an open invite, or raise ``RefusedError`` if none has that ID."""
+        async with self._lock:
+            for invite in self.open_invites():
+                if invite.id.hex() == invite_id:
+                    await self._revocations.revoke([invite_id])
+                    return
+        # An earlier attempt may have ended the invite without saving that.
+        await self._revocations.flush()
+        # The ID is not quoted, because the user may have passed a code instead.
+        raise RefusedError(
+            "this device has no open invite with that ID; `gossipchat invites` lists"
+            " them. If the invite has been used, remove the person or device instead"
+        )
+
+    # --- The Issuer protocol ----------------------------------------------------------
+
+    def credentials(self) -> dict[str, str | None]:
+        """Return the creator of each invite that has not been used or revoked."""
+        return {
+            invite.id.hex(): invite.creator
+            for invite in self._invites.values()
+            if invite.used_by is None and not invite.is_revoked
+        }
+
+    def discard(self, ids: Set[str]) -> None:
+        """Mark invites as revoked."""
+        for key in map(bytes.fromhex, ids):
+            self._invites[key] = replace(self._invites[key], is_revoked=True)
+
+    def write(self) -> Deferred[None]:
+        """Durably write ``invites.json``."""
+        content = _InviteFile(version=1, invites=list(self._invites.values()))
+        in_thread = self._member.transport.in_thread
+        return in_thread(write_json, self._path, content, sync=True)
+
+    # --- The joiner's requests --------------------------------------------------------
+
+    async def respond(self, payload: bytes) -> bytes:
+        """
+        Decide on a request from a device that wants to join, and encrypt the response.
+
+        Raises:
+            DecodeError: The request is so malformed that no response can be encrypted.
+        """
+        request = EncryptedJoinRequest.parse(payload)
+        message = await self._decide(request)
+        if isinstance(message, JoinDenial):
+            self._member.transport.counters["joins.denied"] += 1
+        key = self._member.transport.identity
+        response = request.respond(message, key)
+        if len(response) > MAX_INVITE_REPLY_BYTES:
+            raise DecodeError(
+                "join response",
+                len(response),
+                f"at most {MAX_INVITE_REPLY_BYTES} bytes",
+            )
+        return response
+
+    async def _decide(self, request: EncryptedJoinRequest) -> InviterMessage:
+        invite = self._invites.get(request.invite_id)
+        if invite is None:
+            return JoinDenial(reason=DenialReason.UNKNOWN)
+        try:
+            message = request.decrypt(invite.secret, self._member.key)
+        except DecodeError:
+            return JoinDenial(reason=DenialReason.UNKNOWN)
+
+        inviter = self._inviter()
+        reason = inviter.check(invite, message.device, wall_ms())
+        if reason is not None:
+            return JoinDenial(reason=reason)
+        if not inviter.is_authentic(message, request.header):
+            return JoinDenial(reason=DenialReason.INVALID)
+        if isinstance(message, JoinInquiry):
+            return JoinOffer(
+                recovery_public_key=next(iter(inviter.roster.team.root_keys)),
+                team_name=inviter.roster.name,
+                person=inviter.person if invite.is_for_device else None,
+                inviter_handle=self._handle_of(inviter.person),
+            )
+        return await self._handle_application(invite, message)
+
+    async def _handle_application(
+        self, invite: IssuedInvite, application: JoinApplication
+    ) -> InviterMessage:
+        if len(self._lock.waiting) >= MAX_QUEUED_APPLICATIONS:
+            return JoinDenial(reason=DenialReason.UNAVAILABLE)
+        try:
+            async with self._lock:
+                # The invite may have been used or revoked during the wait.
+                current = self._invites.get(invite.id)
+                if current is None:
+                    return JoinDenial(reason=DenialReason.UNKNOWN)
+                return await self._admit(current, application)
+        except GossipChatError as exc:
+            log.error("cannot admit an invited device: {error}", error=str(exc))
+            return JoinDenial(reason=DenialReason.UNAVAILABLE)
+
+    async def _admit(
+        self, invite: IssuedInvite, application: JoinApplication
+    ) -> InviterMessage:
+        inviter = self._inviter()
+        device = application.device
+        reason = inviter.check(invite, device, wall_ms())
+        if reason is not None:
+            return JoinDenial(reason=reason)
+
+        in_thread = self._member.transport.in_thread
+        if invite.used_by is None:
+            handles = [person.handle for person in self._known_people()]
+            statement = await in_thread(inviter.admit, invite, application, handles)
+            if isinstance(statement, DenialReason):
+                return JoinDenial(reason=statement)
+            if self._invites[invite.id].is_revoked:
+                # The session that created the invite has ended in the meantime.
+                return JoinDenial(reason=DenialReason.REVOKED)
+            self._add(replace(invite, used_by=device, statement=statement.encoded))
+            log.info("invite {id} has been used", id=invite.id.hex())
+        else:
+            team = inviter.roster.team
+            statement = await in_thread(RosterStatement.parse, team, invite.statement)
+
+        if device not in self._member.team.roster.devices:
+            # Here the file comes before the feed, because it lets the same device
+            # finish joining after a crash.
+            await self._revocations.save(self)
+            await self._revocations.revoke([invite.id.hex()])
+            await self._member.driver.request(
+                AddStatementsRequest(request_id=object(), statements=(statement,))
+            )
+        return self._approve(device)
+
+    def _approve(self, device: AuthorKey) -> InviterMessage:
+        team = self._member.team
+        person = team.roster.devices.get(device)
+        if person is None:
+            # The device has been removed since it used the invite.
+            return JoinDenial(reason=DenialReason.USED)
+        return JoinApproval(
+            statements=team.evidence_for(device),
+            handle=self._handle_of(person),
+            addresses=tuple(map(str, self._addresses())),
+        )
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _handle_of(self, person: PersonId) -> str:
+        handles = {known.id: known.handle for known in self._known_people()}
+        # The inviter of a repeated join may have been removed since.
+        listed = self._member.team.roster.people.get(person)
+        return handles.get(person, listed.handle if listed else "")
+
+    def _inviter(self) -> Inviter:
+        team = self._member.team
+        key = self._member.transport.identity
+        return Inviter(roster=team.roster, key=key, person=team.person)
+
+    def _addresses(self) -> tuple[Address, ...]:
+        """Return the addresses to put in an invite code: ours, then other members'."""
+        member = self._member
+        # Include loopback addresses only if this node itself listens on loopback.
+        allows_loopback = is_loopback(member.bound.host)
+        others = [
+            other.address
+            for other in member.members()
+            if other.status is Status.ALIVE
+            and other.key not in (None, member.key)
+            and not other.address.is_relayed
+        ]
+        others.sort(key=lambda address: address.is_private or address.is_loopback)
+        # The address of a relayed node still works on its own LAN.
+        candidates = [member.address, *others]
+        if member.settings.advertise is not None:
+            # Many routers do not forward their public port for hosts on their own LAN.
+            with suppress(AddressUnavailableError):
+                candidates.append(choose_advertise_address(member.bound))
+        usable = [
+            address
+            for address in dict.fromkeys(candidates)
+            if allows_loopback or not address.is_loopback
+        ]
+        return tuple(usable[:MAX_CODE_ADDRESSES])
+
+    def _add(self, invite: IssuedInvite) -> None:
+        """Add or replace an invite in memory, and forget the oldest closed ones."""
+        invites = self._invites | {invite.id: invite}
+        now_ms = wall_ms()
+        closed = [
+            key
+            for key, other in invites.items()
+            if key != invite.id and not other.is_open(now_ms)
+        ]
+        for key in closed[:-MAX_CLOSED_INVITES]:
+            del invites[key]
+        self._invites = invites
+
+
+def _read_invites(path: Path) -> list[IssuedInvite]:
+    try:
+        return json.decode(path.read_bytes(), type=_InviteFile).invites
+    except FileNotFoundError:
+        return []
+    except OSError as exc:
+        raise StoreError(f"cannot read {path}: {exc.strerror}") from None
+    except ValueError:
+        raise StoreError(
+            f"{path} is corrupt or from another version of gossipchat; move it aside,"
+            " which cancels this device's open invites"
+        ) from None

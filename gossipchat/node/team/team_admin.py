@@ -1,0 +1,707 @@
+"""
+Administer a team from a running node: removals, roles, primary devices and ownership.
+
+The rules are in ``gossipchat.identity.roster``. This module supplies the node's keys
+and logs to them, publishes the result, and tracks what needs an admin's attention.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from itertools import islice
+from typing import Any, NamedTuple
+
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+
+from gossipchat.errors import GossipChatError, RefusedError, StoreError, short_repr
+from gossipchat.identity.person import PersonId
+from gossipchat.identity.roster.changes import CutoffsTooLargeError, sign_device_list
+from gossipchat.identity.roster.edits import (
+    NotPermittedError,
+    NotPrimaryDeviceError,
+    RosterEdit,
+    RosterEditor,
+    cutoffs_before_unlinking,
+    signable,
+    unmet_intent,
+    void_in_fair_order,
+)
+from gossipchat.identity.roster.evaluation import TeamRoster
+from gossipchat.identity.roster.statements import (
+    DeviceList,
+    PersonDevice,
+    RosterStatement,
+    StatementId,
+    TeamRank,
+    public_key_of,
+)
+from gossipchat.log.chains import CutoffTip, cutoff_tips
+from gossipchat.node.async_utils import Unsubscribe, Watchers, call_in_worker, deferred
+from gossipchat.node.datadir.data_dir import read_json, write_json
+from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
+from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.team.removal_text import (
+    DiscardedGroup,
+    describe_consequences,
+    describe_discarded,
+    describe_stranded,
+)
+from gossipchat.node.team.roster_text import RosterText
+from gossipchat.store.cutoffs import Rewound, read_arrivals, rewind
+from gossipchat.store.reader import Reader
+from gossipchat.team.events import AddStatementsRequest
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import AuthorKey
+
+log = Logger()
+
+DISMISSED_FILE = "team/dismissed.json"
+
+MAX_REPORTS = 20
+"""Maximum number of overruled roster changes that are reported to the user at a
+time."""
+
+MIN_ID_DIGITS = 4
+"""The shortest prefix by which a user can name a device or a change."""
+
+LEAVE_CHECK_INTERVAL = 1.0
+"""Seconds between attempts to remove the people who have asked to leave."""
+
+TURN_SECONDS = 2.0
+"""Seconds by which each admin's node follows the previous one in removing the people
+who ask to leave. Otherwise, the roster would gain a removal from every admin."""
+
+SPREAD_TIMEOUT = 5.0
+"""Seconds to wait for another node to receive our own request to leave."""
+
+SPREAD_POLL_INTERVAL = 0.05
+
+
+class DescribedChange(NamedTuple):
+    """A roster statement, and a sentence that describes it."""
+
+    statement: RosterStatement
+    text: str
+    details: str = ""
+    arrived_ms: int | None = None
+    is_kept: bool = True
+    """Whether the change stays in effect unless the user decides otherwise."""
+
+
+class PendingReview(NamedTuple):
+    """
+    The consequences of a roster edit that the user must confirm before it is signed.
+    """
+
+    changes: list[DescribedChange]
+    """The earlier roster changes that the edit would undo unless the user keeps
+    them."""
+    warning: str
+    """A consequence that the user may not expect, or an empty string."""
+    consequences: tuple[str, ...] = ()
+    """Sentences about the people and devices that a removal affects."""
+    discarded: tuple[DiscardedGroup, ...] = ()
+
+
+class TeamAdmin:
+    """
+    Changes the team's roster on behalf of the person who runs this node.
+
+    Args:
+        member: The running node.
+        team: The node's team state machine.
+        people: Supplies the names of people and devices.
+        reactor: The reactor to wait on.
+        read: Runs a database query.
+    """
+
+    def __init__(
+        self,
+        member: RunningMember,
+        team: TeamMachine,
+        people: PeopleService,
+        reactor: Any,
+        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+    ) -> None:
+        self._read = read
+        self._team = team
+        self._member = member
+        self._people = people
+        self._reactor = reactor
+        self._dismissed_path = member.settings.data / DISMISSED_FILE
+        self._dismissed = set(read_json(self._dismissed_path, list[str]) or ())
+        # Edits are serialized, because each statement must build on the previous one.
+        self._lock = DeferredLock()
+        self._watchers: Watchers[None] = Watchers()
+        self._is_removing_leavers = False
+        self._is_stopped = False
+        self._lossy_edit: RosterEdit | None = None
+        """The edit for which the user was last warned that it hides messages."""
+
+    # --- Reading ----------------------------------------------------------------------
+
+    @property
+    def roster(self) -> TeamRoster:
+        """The current roster."""
+        return self._team.roster
+
+    def watch(self, watcher: Callable[[None], None]) -> Unsubscribe:
+        """
+        Call a watcher whenever the roster or the list of overruled changes is updated.
+        """
+        return self._watchers.add(watcher)
+
+    def find_device(self, person: PersonId, text: str) -> AuthorKey:
+        """
+        Return a person's current or former device by a prefix of its name or its ID.
+
+        Raises:
+            RefusedError: No device matches, or several do.
+        """
+        entry = self.roster.people.get(person)
+        current = [proof.device for proof in entry.devices] if entry else []
+        # A thief may have removed the device that the user wants to make primary.
+        former = [key for owner, key in self.roster.former_devices if owner == person]
+        # Devices choose their names, so one can be named after another's ID.
+        for key in (*current, *former):
+            if key.hex() == text:
+                return key
+        for candidates in (current, former):
+            matches = [
+                key
+                for key in candidates
+                if self._people.node_name(key) == text or _is_prefix(text, key)
+            ]
+            if len(matches) == 1:
+                return matches[0]
+            if matches:
+                ids = " or ".join(key.hex() for key in matches)
+                raise RefusedError(f"{short_repr(text)} is ambiguous; use {ids}")
+        # Former devices count too. Otherwise, a prefix that was meant for a lost laptop
+        # could select its replacement once someone else has removed the lost one.
+        matches = [
+            key
+            for key in dict.fromkeys([*current, *former])
+            if text and self._people.node_name(key).startswith(text)
+        ]
+        if len(matches) == 1:
+            return matches[0]
+        if matches:
+            names = " or ".join(map(self._people.node_name, matches))
+            raise RefusedError(f"{short_repr(text)} is ambiguous; use {names}")
+        names = ", ".join(map(self._people.node_name, current)) or "none"
+        raise RefusedError(
+            f"{self._people.get(person).nick} has no device named {short_repr(text)};"
+            f" their devices are: {names}"
+        )
+
+    def void_changes(self) -> list[DescribedChange]:
+        """
+        Return the roster changes that were overruled by a conflicting change.
+
+        Changes whose warning the user has dismissed are left out.
+        """
+        text = self._text()
+        return [
+            DescribedChange(statement, text.void(statement, edit))
+            for statement, edit in islice(self._unmet_intents(), MAX_REPORTS)
+        ]
+
+    def leaving(self) -> list[PersonId]:
+        """Return the people who have asked to be removed from the team."""
+        return list(_leave_requests(self.roster))
+
+    def stored_recovery_key(self) -> str | None:
+        """Return the path of the recovery key if it is still on this device."""
+        path = recovery_key_path(self._member.settings.data)
+        return str(path) if path.exists() else None
+
+    def warnings(self) -> list[str]:
+        """Return warnings about team problems that this node's user should fix."""
+        warnings = [
+            f"{change.text} See `gossipchat team`." for change in self.void_changes()
+        ]
+        if self._team.is_nearly_full:
+            warnings.append(
+                "the team's roster is nearly full, so people who ask to leave are no"
+                " longer removed automatically; the owner can make room by removing"
+                " whoever flooded it, with `gossipchat remove NICK --discard all`"
+            )
+        path = self.stored_recovery_key()
+        if path is not None:
+            warnings.append(
+                "the team's recovery key is still on this device, where a thief would"
+                f" find it; move {path} to a safe place"
+            )
+        return warnings
+
+    # --- Changing the roster ----------------------------------------------------------
+
+    @deferred
+    async def edit(
+        self,
+        edit: RosterEdit,
+        keep: Collection[str] | None,
+        recovery_key: str | None = None,
+        since_ms: int | None = None,
+    ) -> PendingReview | None:
+        """
+        Sign and publish a roster edit, or return what the user must confirm first.
+
+        An edit can undo earlier changes. The caller then shows the returned
+        ``PendingReview`` to the user, and calls again with ``keep`` set to the changes
+        that should stay in effect. That call can return a second review, if the edit
+        turns out to hide messages.
+
+        Args:
+            edit: The edit.
+            keep: The IDs of the reviewed changes to keep, or None before the review.
+            recovery_key: The contents of the recovery key's file.
+            since_ms: For a removal, also discard what reached this node from the
+                removed devices after this time, in Unix milliseconds. The person or
+                device may have been removed before.
+
+        Returns:
+            None if the edit has taken effect on this node and is on disk.
+
+        Raises:
+            UsageError: The edit is invalid or not allowed. Nothing has changed.
+        """
+        root_key = None if recovery_key is None else self._check(recovery_key)
+        async with self._lock:
+            with self._explaining_refusal(edit):
+                return await self._apply(self._editor(root_key), edit, keep, since_ms)
+
+    @deferred
+    async def preview_removal(
+        self,
+        removal: RosterEdit,
+        keep: Collection[str] | None,
+        recovery_key: str | None = None,
+        since_ms: int | None = None,
+    ) -> PendingReview:
+        """
+        Describe everything that ``edit`` would do for a removal, and change nothing.
+
+        Raises:
+            UsageError: The removal is not allowed.
+        """
+        root_key = None if recovery_key is None else self._check(recovery_key)
+        editor = self._editor(root_key)
+        edit = signable(editor.roster, removal)
+        in_thread = self._member.transport.in_thread
+        with self._explaining_refusal(removal):
+            review: list[RosterStatement] = await in_thread(editor.review, edit)
+        self._lossy_edit = None
+        if keep is None:
+            discard = self._signed_after(review, removal, since_ms)
+        else:
+            discard = _not_kept(review, keep)
+        devices_after = await in_thread(editor.devices_after, edit, discard)
+
+        discarded = []
+        if since_ms is not None:
+            logs = await self._rewind(editor, removal, devices_after, since_ms)
+            numbers = [n for each in logs.values() for n in each.discarded]
+            discarded = await self._read(
+                lambda reader: describe_discarded(
+                    read_arrivals(reader.database, numbers), since_ms
+                )
+            )
+        consequences = describe_consequences(
+            editor.roster, self._people, removal.person, devices_after
+        )
+        leaving = set(editor.roster.devices.values()) - set(devices_after.values())
+        return self._describe_review(review, discard)._replace(
+            consequences=(*consequences, *self._founder_warnings(leaving)),
+            discarded=tuple(discarded),
+        )
+
+    def _founder_warnings(self, leaving: Iterable[PersonId]) -> Iterator[str]:
+        rooms = self._member.peer.chat.private_rooms
+        people = self._people
+        for person in sorted(leaving):
+            devices = (*people.devices_of(person), *people.former_devices_of(person))
+            founded = list(map(rooms.summary_of, rooms.founded_by(devices)))
+            yield from describe_stranded(people.get(person).nick, founded, people.owner)
+
+    def edit_to_repeat(self, change: str) -> RosterEdit:
+        """
+        Return a roster edit that reapplies an overruled change.
+
+        ``change`` is a prefix of the overruled change's ID.
+        """
+        return self._find_void(change)[1]
+
+    @deferred
+    async def dismiss(self, change: str) -> None:
+        """
+        Dismiss the warning about an overruled roster change.
+
+        ``change`` is a prefix of the overruled change's ID.
+        """
+        statement, _ = self._find_void(change)
+        async with self._lock:
+            await self._dismiss([statement.id.hex()])
+
+    @deferred
+    async def ask_for_removal(self) -> bool:
+        """
+        Publish a request for a higher-ranking person to remove our user from the team.
+
+        Returns:
+            Whether another node has received the request. Only a primary device can
+            sign it, so this is always False on any other device.
+        """
+        person = self._people.owner
+        async with self._lock:
+            editor = self._editor(None)
+            entry = editor.roster.people.get(person)
+            if entry is None or entry.primary != self._member.key:
+                return False
+            request: RosterStatement = await self._member.transport.in_thread(
+                sign_device_list,
+                editor.roster,
+                editor.key,
+                person=person,
+                devices=entry.devices,
+                leaving=[
+                    tip
+                    for proof in entry.devices
+                    for tip in self._latest_tip(proof.device)
+                ],
+            )
+            await self._publish([request])
+        deadline = self._reactor.seconds() + SPREAD_TIMEOUT
+        while person in self.roster.people:
+            if self._team.is_shared(request.id):
+                break
+            if self._reactor.seconds() >= deadline:
+                return False
+            await deferLater(self._reactor, SPREAD_POLL_INTERVAL)
+        return True
+
+    def roster_changed(self) -> None:
+        """
+        Notify the roster's watchers, and schedule removing anyone who asked to leave.
+        """
+        self._watchers.notify(None)
+        if not self._is_removing_leavers and _leave_requests(self.roster):
+            self._is_removing_leavers = True
+            self._member.transport.call_later(self._turn_delay(), self._remove_leavers)
+
+    def stop(self) -> None:
+        """Stop automatically removing the people who ask to leave the team."""
+        self._is_stopped = True
+
+    # --- Helpers ----------------------------------------------------------------------
+
+    def _text(self) -> RosterText:
+        return RosterText(self.roster, self._people)
+
+    def _check(self, recovery_key: str) -> Ed25519PrivateKey:
+        key = parse_recovery_key(recovery_key)
+        if public_key_of(key) not in self.roster.team.root_keys:
+            raise RefusedError("this is the recovery key of another team")
+        return key
+
+    def _editor(self, recovery_key: Ed25519PrivateKey | None) -> RosterEditor:
+        tips_of = self._member.peer.replication.cutoff_tips
+        return RosterEditor(
+            roster=self.roster,
+            person=self._people.owner,
+            key=self._member.transport.identity,
+            tips={device: tips_of(device) for device in self.roster.devices},
+            recovery_key=recovery_key,
+        )
+
+    def _latest_tip(self, device: AuthorKey) -> list[CutoffTip]:
+        """Return the tip of a device's newest entry, as a list that may be empty."""
+        feeds = self._member.peer.replication.feeds_by(device)
+        newest = sorted(feeds, key=lambda feed: feed.last_hlc)[-1:]
+        return sorted(cutoff_tips(newest))[-1:]
+
+    @contextmanager
+    def _explaining_refusal(self, edit: RosterEdit) -> Iterator[None]:
+        try:
+            yield
+        except NotPermittedError as exc:
+            raise RefusedError(self._text().not_permitted(edit, exc.needed)) from None
+        except NotPrimaryDeviceError:
+            raise RefusedError(self._text().not_primary(self._people.owner)) from None
+
+    async def _apply(
+        self,
+        editor: RosterEditor,
+        requested: RosterEdit,
+        keep: Collection[str] | None,
+        since_ms: int | None,
+    ) -> PendingReview | None:
+        # These steps evaluate the roster several times, which is slow in a large team.
+        in_thread = self._member.transport.in_thread
+        edit = signable(editor.roster, requested)
+        review: list[RosterStatement] = await in_thread(editor.review, edit)
+        deposed = editor.deposed_owner(edit)
+        if keep is None:
+            self._lossy_edit = None
+            if review or deposed:
+                suggested = self._signed_after(review, requested, since_ms)
+                return self._describe_review(review, suggested, deposed)
+
+        discard = _not_kept(review, keep or ())
+        if since_ms is not None:
+            devices_after = await in_thread(editor.devices_after, edit, discard)
+            logs = await self._rewind(editor, requested, devices_after, since_ms)
+            tips = {device: each.tips for (_, device), each in logs.items()}
+            editor = replace(editor, tips={**editor.tips, **tips})
+            revise = logs.keys() & _devices_of(editor.roster, requested)
+            edit = replace(edit, revise=frozenset(revise))
+        editor = replace(editor, may_truncate=requested == self._lossy_edit)
+        approved = {item.id for item in review} - discard
+        try:
+            statements = await in_thread(editor.sign, edit, approved)
+        except CutoffsTooLargeError as exc:
+            self._lossy_edit = requested
+            pending = self._describe_review(review, discard)
+            return pending._replace(warning=f"{str(exc).capitalize()}.")
+        await self._publish(statements)
+        if discard:
+            # The edit has succeeded, even if the disk is now full.
+            with suppress(GossipChatError):
+                await self._dismiss(key.hex() for key in discard)
+        return None
+
+    def _signed_after(
+        self,
+        review: Iterable[RosterStatement],
+        removal: RosterEdit,
+        since_ms: int | None,
+    ) -> set[StatementId]:
+        """Return the statements that arrived from the removed devices after a time."""
+        if since_ms is None:
+            return set()
+        signers = {device for _, device in _devices_of(self.roster, removal)}
+        return {
+            item.id
+            for item in review
+            if item.signer in signers
+            and (self._team.arrival_of(item.id) or 0) > since_ms
+        }
+
+    async def _rewind(
+        self,
+        editor: RosterEditor,
+        removal: RosterEdit,
+        devices_after: Collection[AuthorKey],
+        since_ms: int,
+    ) -> dict[PersonDevice, Rewound]:
+        """
+        Return the logs that a removal cuts short, as they were at some time.
+
+        These belong to the devices that leave the roster, including those of people
+        whose invitations are discarded, and to the subject's former devices.
+        """
+        roster = editor.roster
+        departing = {
+            (person, device): editor.tips[device]
+            for device, person in roster.devices.items()
+            if device not in devices_after
+        }
+        former = {
+            (person, device): roster.former_devices[person, device].tips
+            for person, device in _devices_of(roster, removal) - departing.keys()
+            if device not in devices_after
+        }
+        restored = await self._undo_unlinking(roster, removal, since_ms)
+        starts = {**former, **restored, **departing}
+        logs: dict[PersonDevice, Rewound] = await self._read(
+            lambda reader: {
+                (person, device): rewind(reader.database, device, tips, since_ms)
+                for (person, device), tips in starts.items()
+            }
+        )
+        return {
+            pair: each
+            for pair, each in logs.items()
+            if pair in departing or pair in restored or each.discarded
+        }
+
+    async def _undo_unlinking(
+        self, roster: TeamRoster, removal: RosterEdit, since_ms: int
+    ) -> dict[PersonDevice, Sequence[CutoffTip]]:
+        """Return the earlier tips of the devices unlinked after a time."""
+        if not removal.is_removal:
+            return {}  # The review lists a stolen primary device's changes.
+        arrival_of = self._team.arrival_of
+        late = {key for key in roster.retained if (arrival_of(key) or 0) > since_ms}
+        tips_of = self._member.peer.replication.cutoff_tips
+        stored = {device: tips_of(device) for _, device in _devices_of(roster, removal)}
+        restored: dict[PersonDevice, Sequence[CutoffTip]]
+        restored = await self._member.transport.in_thread(
+            cutoffs_before_unlinking, roster, removal.person, late, stored
+        )
+        return restored
+
+    def _describe_review(
+        self,
+        review: Iterable[RosterStatement],
+        discard: Collection[StatementId],
+        deposed: PersonId | None = None,
+    ) -> PendingReview:
+        text = self._text()
+        warning = ""
+        if deposed is not None:
+            warning = (
+                f"This removes {text.nick(deposed)} and their devices from the team."
+                " To let them stay as an admin, do this on one of their devices."
+            )
+        changes = [
+            DescribedChange(
+                statement=item,
+                text=text.statement(item),
+                details=text.details(item),
+                arrived_ms=self._team.arrival_of(item.id),
+                is_kept=item.id not in discard,
+            )
+            for item in review
+        ]
+        changes.sort(
+            key=lambda change: (
+                change.arrived_ms or 0,
+                change.statement.body.number,
+                change.text,
+            )
+        )
+        return PendingReview(changes=changes, warning=warning)
+
+    async def _publish(self, statements: Iterable[RosterStatement]) -> None:
+        # A removal names the device's last valid entries, and this node may have their
+        # only copy. If a power failure lost them, no node could verify, and therefore
+        # fetch, the entries before them. A failing database must not prevent a removal.
+        with suppress(StoreError):
+            await call_in_worker(self._reactor, self._member.store.sync)
+        request = AddStatementsRequest(
+            request_id=object(), statements=tuple(statements)
+        )
+        await self._member.driver.request(request)
+
+    def _unmet_intents(self) -> Iterable[tuple[RosterStatement, RosterEdit]]:
+        roster = self.roster
+        statements = (
+            statement
+            for statement in void_in_fair_order(roster)
+            if statement.id.hex() not in self._dismissed
+        )
+        for statement in statements:
+            edit = unmet_intent(roster, statement)
+            if edit is not None:
+                yield statement, edit
+
+    def _find_void(self, change: str) -> tuple[RosterStatement, RosterEdit]:
+        matches = [
+            item for item in self._unmet_intents() if _is_prefix(change, item[0].id)
+        ]
+        if len(matches) != 1:
+            raise RefusedError(
+                f"{short_repr(change)} does not identify one of the roster changes"
+                " that were undone; `gossipchat team` lists their IDs"
+            )
+        return matches[0]
+
+    async def _dismiss(self, changes: Iterable[str]) -> None:
+        void = {item.statement.id.hex() for item in self.roster.void}
+        dismissed = void & self._dismissed.union(changes)
+        in_thread = self._member.transport.in_thread
+        await in_thread(write_json, self._dismissed_path, sorted(dismissed))
+        self._dismissed = dismissed
+        self._watchers.notify(None)
+
+    @deferred
+    async def _remove_leavers(self) -> None:
+        """
+        Remove the people who asked to leave the team.
+
+        A removal that the user would have to review first is skipped.
+        """
+        roster = self.roster
+        is_waiting = False
+        for person, tips in _leave_requests(roster).items():
+            if self._is_stopped:
+                return
+            if not self._has_entries(person, tips):
+                is_waiting = True
+                continue
+            if not self._may_remove_automatically():
+                break
+            # This fails unless we outrank the person.
+            with suppress(GossipChatError):
+                await self.edit(RosterEdit(person=person, is_removal=True), keep=None)
+        # Another request may have arrived while a removal was being signed.
+        self._is_removing_leavers = is_waiting or self.roster is not roster
+        if self._is_removing_leavers:
+            self._member.transport.call_later(
+                LEAVE_CHECK_INTERVAL + self._turn_delay(), self._remove_leavers
+            )
+
+    def _turn_delay(self) -> float:
+        """Return how long to leave automatic removals to the owner and other admins."""
+        people = self.roster.people
+        signers = [key for key, entry in people.items() if entry.role >= TeamRank.ADMIN]
+        signers.sort(key=lambda key: (-people[key].role, key))
+        person = self._people.owner
+        return TURN_SECONDS * signers.index(person) if person in signers else 0.0
+
+    def _may_remove_automatically(self) -> bool:
+        signer = self.roster.people.get(self._people.owner)
+        if signer is None or signer.primary != self._member.key:
+            return False
+        return signer.role >= TeamRank.ADMIN and not self._team.is_nearly_full
+
+    def _has_entries(self, person: PersonId, tips: Iterable[CutoffTip]) -> bool:
+        """
+        Return whether this node has all the log entries of a departing person.
+
+        ``tips`` are the last positions in the person's logs, from their request to
+        leave. A removal preserves only the entries that its signer has, so signing it
+        before they all arrive would hide the person's latest messages.
+        """
+        tips_of = self._member.peer.replication.cutoff_tips
+        devices = self._people.devices_of(person)
+        # The order leaves the highest sequence number of each feed.
+        stored = {
+            tip.epoch: tip.seq for device in devices for tip in sorted(tips_of(device))
+        }
+        return all(stored.get(tip.epoch, 0) >= tip.seq for tip in tips)
+
+
+def _devices_of(roster: TeamRoster, removal: RosterEdit) -> set[PersonDevice]:
+    """Return the devices that a removal is about, including a person's former ones."""
+    if not removal.is_removal:
+        return {(removal.person, device) for device in removal.unlink}
+    current = ((person, device) for device, person in roster.devices.items())
+    pairs = (*current, *roster.former_devices)
+    return {pair for pair in pairs if pair[0] == removal.person}
+
+
+def _not_kept(
+    review: Iterable[RosterStatement], keep: Collection[str]
+) -> set[StatementId]:
+    kept = set(keep)
+    return {item.id for item in review if item.id.hex() not in kept}
+
+
+def _leave_requests(roster: TeamRoster) -> dict[PersonId, tuple[CutoffTip, ...]]:
+    latest = (roster.in_force[person][-1].body for person in roster.people)
+    return {
+        body.person: body.leaving
+        for body in latest
+        if isinstance(body, DeviceList) and body.leaving is not None
+    }
+
+
+def _is_prefix(text: str, id: bytes) -> bool:
+    return len(text) >= MIN_ID_DIGITS and id.hex().startswith(text)

@@ -1,6 +1,0 @@
-"""
-A deterministic simulator that runs gossipchat's state machines in virtual time.
-
-Start with ``simulator.cluster.SimulatedCluster``. See docs/explanation/simulator.md for
-an overview. The tests and benchmarks import this package, but it is not installed.
-"""
