@@ -311,7 +311,7 @@ class Gap(NamedTuple):
     feed: FeedId
     first: int
     last: int
-    max_hlc: int | None = None
+    max_order_key: int | None = None
     """The timestamp of the feed's last entry, if a neighbor has reported it."""
 
 

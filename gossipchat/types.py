@@ -250,21 +250,21 @@ class SortPosition(NamedTuple):
     bounds a page of history after retention has deleted the message.
     """
 
-    hlc: int
+    order_key: int
     id: EntryId
 
     def __str__(self) -> str:
         """Format the position as a *sort key*: a string that sorts the same way."""
         author, epoch, seq = self.id
-        return f"{self.hlc:016x}{author.hex()}{epoch:016x}{seq:016x}"
+        return f"{self.order_key:016x}{author.hex()}{epoch:016x}{seq:016x}"
 
     @classmethod
     def parse(cls, text: str) -> "SortPosition | None":
         """Parse a sort key, or return None if the text is not one."""
         if not re.fullmatch("[0-9a-f]{112}", text):
             return None
-        hlc, author, epoch, seq = struct.unpack(">Q32sQQ", bytes.fromhex(text))
-        return cls(hlc=hlc, id=EntryId(author=author, epoch=epoch, seq=seq))
+        order_key, author, epoch, seq = struct.unpack(">Q32sQQ", bytes.fromhex(text))
+        return cls(order_key=order_key, id=EntryId(author=author, epoch=epoch, seq=seq))
 
 
 PageBound = EntryId | SortPosition
@@ -276,7 +276,7 @@ class Reference(NamedTuple):
 
     id: EntryId
     """The target's ID on the node that created the reference."""
-    hlc: int | None = None
+    order_key: int | None = None
     """The target's order key, or None if the reference omits it. If the target's
     feed has forked, this distinguishes entries that originally had the same ID."""
 

@@ -372,14 +372,14 @@ class FakeNode(ChatNode):
         home = self.remote(nick).node
         payload = MessagePayload(body=Say(text=text), room=room_name(room))
         entry = Entry(
-            hlc=after.hlc,
+            order_key=after.order_key,
             wall_ms=self.wall_ms - 20_000,
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(payload),
         )
         # Equal timestamps are ordered by author and then by epoch.
         if home.key < after.id.author:
-            entry = replace(entry, hlc=after.hlc + 1)
+            entry = replace(entry, order_key=after.order_key + 1)
         epoch = EPOCH + 1 + len(self._log.feeds_by(home.key))
         self.receive_batch(Author(identity_of(home.name), epoch).compose([entry]))
         return self.stored_messages[-1]

@@ -358,6 +358,6 @@ def forge(
 
 def forge_entry(writer: Author, kind: EntryKind, body: bytes, wall_ms: int) -> Batch:
     """Sign a batch with one arbitrary entry."""
-    hlc = (wall_ms << 16) + writer.next_seq
-    entry = Entry(hlc=hlc, wall_ms=wall_ms, kind=kind, body=body)
+    order_key = (wall_ms << 16) + writer.next_seq
+    entry = Entry(order_key=order_key, wall_ms=wall_ms, kind=kind, body=body)
     return writer.compose([entry])

@@ -576,7 +576,7 @@ class Chat:
             batches=tuple(batches),
             is_local=is_local,
             arrived_ms=self._state.wall_ms,
-            highest_hlc=self._state.clock.value,
+            highest_order_key=self._state.clock.value,
             hidden_parents=hidden_parents,
         )
         self._next_write_number += 1
@@ -687,7 +687,7 @@ class Chat:
             is_local = self.people.local_account(kick.person) is not None
             if is_local and not self.is_hidden(message.id):
                 result += self.presence.kick(
-                    kick.person, room.name, kick.reason, message.hlc
+                    kick.person, room.name, kick.reason, message.order_key
                 )
         return result
 

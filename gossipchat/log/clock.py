@@ -10,7 +10,7 @@ Source: Lamport, "Time, Clocks, and the Ordering of Events in a Distributed Syst
 The *displayed time* is the sender's wall time, unless that is implausible.
 """
 
-from gossipchat.log.entry import MAX_HLC
+from gossipchat.log.entry import MAX_ORDER_KEY
 
 COUNTER_BITS = 16
 """A key advances by 2**16 in a millisecond, which leaves room for many entries."""
@@ -88,7 +88,7 @@ class OrderClock:
         # The wall clock interleaves the messages of nodes that have not heard from each
         # other, and accounts for the time during which this node was not running.
         self.value = max(self.value + self._step, self._wall_ms << COUNTER_BITS)
-        return max(self.value, min(above + 1, MAX_HLC))
+        return max(self.value, min(above + 1, MAX_ORDER_KEY))
 
     def is_recent(self, key: int) -> bool:
         """Return whether a key is within ``MAX_TIME_ERROR_MS`` of the current value."""

@@ -32,7 +32,7 @@ MAX_ENTRY_BYTES = 48 * 1024
 mentions, padding and encryption."""
 
 MAX_SEQ = 2**63 - 1
-MAX_HLC = 2**64 - 1
+MAX_ORDER_KEY = 2**64 - 1
 MAX_WALL_MS = 253_402_300_799_999
 """The last millisecond of the year 9999, which is the latest that datetime supports."""
 
@@ -101,7 +101,7 @@ class Entry(Struct, frozen=True):
     its batch. All fields except ``body``, ``salt`` and ``erasure`` form the header.
     """
 
-    hlc: int
+    order_key: int
     """The order key, an unsigned 64-bit number. See ``gossipchat.log.clock``."""
     wall_ms: int
     """The author's wall time, in milliseconds since the Unix epoch."""
@@ -208,7 +208,7 @@ class Entry(Struct, frozen=True):
 
     def _encode_unchecked(self) -> bytes:
         fields = (
-            self.hlc,
+            self.order_key,
             self.wall_ms,
             self.kind,
             self.target,
@@ -242,7 +242,7 @@ def _decode(content: bytes) -> Entry:
         fields = _HEADER_DECODER.decode(header)
     except (msgspec.DecodeError, UnicodeError) as exc:
         raise DecodeError("entry", header, f"valid fields ({exc})") from None
-    hlc, wall_ms, kind, target, lock, deletes = fields
+    order_key, wall_ms, kind, target, lock, deletes = fields
     is_canonical = (
         form in (_INTACT, _ERASED)
         and content[1:_HEADER_OFFSET] == len(header).to_bytes(2)
@@ -258,7 +258,7 @@ def _decode(content: bytes) -> Entry:
 
     salt, body, erasure = _decode_body(rest, lock, is_erased=form == _ERASED)
     return Entry(
-        hlc=hlc,
+        order_key=order_key,
         wall_ms=wall_ms,
         kind=kind,
         body=body,

@@ -137,8 +137,8 @@ class Feed:
         floor: The highest sequence number that retention has deleted, or 0. Entries up
             to the floor are not fetched again.
         floor_tip: The tip of the batch that ends at the floor, if it is known.
-        floor_hlc: The highest timestamp that retention has deleted. A later entry below
-            the floor was written after a restore, and belongs to another branch.
+        floor_order_key: The highest order key that retention has deleted. A later entry
+            below the floor was written after a restore, and belongs to another branch.
         root: Where the feed starts, even if retention has deleted that entry.
         segments: The stored segments, sorted and separated by gaps.
         corrupt: The batches within those segments that are corrupt on disk. Their
@@ -146,7 +146,7 @@ class Feed:
             from another branch cannot replace them.
         ranges: The sequence numbers that can be sent to other nodes: all segments,
             minus the corrupt batches.
-        last_hlc: The timestamp of the highest stored entry, or 0 if it is unknown.
+        last_order_key: The key of the highest stored entry, or 0 if it is unknown.
     """
 
     def __init__(
@@ -157,9 +157,9 @@ class Feed:
         signed: FeedId | None = None,
         *,
         floor_tip: bytes | None = None,
-        floor_hlc: int = 0,
+        floor_order_key: int = 0,
         root: Root | None = None,
-        last_hlc: int = 0,
+        last_order_key: int = 0,
     ) -> None:
         """
         Create a feed from segments in any order. Adjacent segments are merged.
@@ -173,9 +173,9 @@ class Feed:
         self.corrupt: Sequence[Segment] = ()
         self.ranges = NO_RANGES
         self.floor_tip = floor_tip
-        self.floor_hlc = floor_hlc
+        self.floor_order_key = floor_order_key
         self.root = FEED_START
-        self.last_hlc = last_hlc
+        self.last_order_key = last_order_key
         self._sample: tuple[int, int] | None = None
         """The sequence number and order key at the start of the latest fetched page."""
         self._pace: float | None = None
@@ -265,7 +265,7 @@ class Feed:
         following = self.segment_at(seq + 1)
         return following.prev if following and following.first == seq + 1 else None
 
-    def estimate_hlc(self, seq: int) -> float | None:
+    def estimate_order_key(self, seq: int) -> float | None:
         """
         Estimate the order key of a missing entry, assuming a steady pace of writing.
 
@@ -277,20 +277,22 @@ class Feed:
         """
         if self._sample is None or self._pace is None or seq > self.ranges.highest:
             return None
-        sample_seq, sample_hlc = self._sample
-        return sample_hlc - self._pace * (sample_seq - 1 - seq)
+        sample_seq, sample_order_key = self._sample
+        return sample_order_key - self._pace * (sample_seq - 1 - seq)
 
     def note_timestamps(self, run: Sequence[Batch]) -> None:
         """Learn the feed's pace from consecutive batches that were just added."""
-        last_hlc = run[-1].entries()[-1].hlc
+        last_order_key = run[-1].entries()[-1].order_key
         if run[-1].last == self.ranges.highest:
-            self.last_hlc = last_hlc
+            self.last_order_key = last_order_key
         first = run[0].first
         if not self.holds(first - 1):
-            self._sample = (first, run[0].entries()[0].hlc)
+            self._sample = (first, run[0].entries()[0].order_key)
         if self._sample is not None and run[-1].last > self._sample[0]:
-            sample_seq, sample_hlc = self._sample
-            self._pace = max(0, last_hlc - sample_hlc) / (run[-1].last - sample_seq)
+            sample_seq, sample_order_key = self._sample
+            self._pace = max(0, last_order_key - sample_order_key) / (
+                run[-1].last - sample_seq
+            )
 
     def add(self, *new: Segment, corrupt: Iterable[Segment] = ()) -> None:
         """
@@ -329,11 +331,11 @@ class Feed:
         to.add(part, corrupt=[batch for batch in self.corrupt if batch.first in moved])
         self.remove(part)
 
-    def raise_floor(self, floor: int, tip: bytes, hlc: int) -> None:
+    def raise_floor(self, floor: int, tip: bytes, order_key: int) -> None:
         """
         Remove all entries up to and including entry ``floor``, whose hash is ``tip``.
         """
-        self.floor_hlc = max(self.floor_hlc, hlc)
+        self.floor_order_key = max(self.floor_order_key, order_key)
         if floor >= self.floor:
             self.floor = floor
             self.floor_tip = tip
@@ -543,16 +545,16 @@ def is_permanent(batch: Batch) -> bool:
     return batch.signed.epoch in PERMANENT_EPOCHS
 
 
-def derive_deletion_key(secret: bytes, signed_id: EntryId, hlc: int) -> bytes:
+def derive_deletion_key(secret: bytes, signed_id: EntryId, order_key: int) -> bytes:
     """
     Derive the per-message key that a sender reveals to authorize deleting a message.
 
     Args:
         secret: The result of ``Author.deletion_secret`` on the device that sent it.
         signed_id: The message's ID, with the epoch that it was signed for.
-        hlc: Its order key, which tells apart the branches of a forked feed.
+        order_key: Its order key, which tells apart the branches of a forked feed.
     """
-    message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, hlc)
+    message = _DELETION_INPUT.pack(signed_id.epoch, signed_id.seq, order_key)
     return hmac.digest(secret, message, "sha256")[:DELETION_KEY_BYTES]
 
 

@@ -144,7 +144,7 @@ def _may_have_deleted(feed: Feed, batch: Batch, *, is_attached: bool) -> bool:
     """
     if batch.first < feed.root.first or batch.last > feed.floor:
         return False
-    if batch.entries()[-1].hlc > feed.floor_hlc:
+    if batch.entries()[-1].order_key > feed.floor_order_key:
         return False
     if batch.last == feed.floor and feed.floor_tip is not None:
         return batch.tip == feed.floor_tip

@@ -34,7 +34,7 @@ MISMATCH_RETRIES = 2
 """Number of times that a comparison is repeated if the digests differ and our feeds do
 not change. The advertisements that should have resolved it may have been lost."""
 
-_HLC_PER_DAY = 86_400_000 << COUNTER_BITS
+_ORDER_KEY_PER_DAY = 86_400_000 << COUNTER_BITS
 
 
 class _FeedHash(NamedTuple):
@@ -103,19 +103,25 @@ class Buckets:
         self.size = 0
         self.version = 0
 
-    def put(self, feed: FeedId, content: bytes, last_hlc: int | None = None) -> None:
+    def put(
+        self, feed: FeedId, content: bytes, last_order_key: int | None = None
+    ) -> None:
         """
         Set the bytes that summarize a feed. Empty content removes the feed.
 
         Args:
             feed: The feed's ID.
             content: The summary.
-            last_hlc: The timestamp of the feed's last entry, or None if nodes with the
+            last_order_key: The key of the feed's last entry, or None if nodes with the
                 same summary may disagree on it.
         """
         name = feed.author + feed.epoch.to_bytes(8)
         arbitrary_day, bucket = divmod(crc32(name), MAX_BUCKETS)
-        day = arbitrary_day if last_hlc is None else last_hlc // _HLC_PER_DAY
+        day = (
+            arbitrary_day
+            if last_order_key is None
+            else last_order_key // _ORDER_KEY_PER_DAY
+        )
         day %= MAX_BUCKETS
         feeds = self._feeds_by_bucket.setdefault(bucket, {})
         self.version += 1

@@ -127,14 +127,14 @@ class FloorRaised(Struct, frozen=True):
     """
     The retention policy has deleted a feed's entries up to entry ``floor``.
 
-    ``tip`` is the hash of the last deleted batch, and ``hlc`` is the highest timestamp
-    that has been deleted.
+    ``tip`` is the hash of the last deleted batch, and ``order_key`` is the highest
+    timestamp that has been deleted.
     """
 
     feed: FeedId
     floor: int
     tip: bytes
-    hlc: int
+    order_key: int
 
 
 class BatchesErased(Struct, frozen=True):

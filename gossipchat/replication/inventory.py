@@ -172,12 +172,14 @@ class Inventory:
         feed = self[feed_id]
         signed = feed.signed.epoch if feed.signed in self._forked else None
         for part in map(Ranges, batched(ranges, MAX_RANGES) if ranges else [()]):
-            hlc = feed.last_hlc if part.highest == ranges.highest else 0
+            order_key = feed.last_order_key if part.highest == ranges.highest else 0
             if self.is_restricted(feed_id.author):
-                yield FeedRanges.of(feed_id, part, hlc=hlc)
+                yield FeedRanges.of(feed_id, part, order_key=order_key)
             else:
                 tip = feed.tip_at(part.highest) or b""
-                yield FeedRanges.of(feed_id, part, feed.floor, tip[:8], signed, hlc)
+                yield FeedRanges.of(
+                    feed_id, part, feed.floor, tip[:8], signed, order_key
+                )
 
     def digest(self) -> bytes:
         """Return a 32-byte hash of the whole inventory."""
@@ -321,7 +323,7 @@ class Inventory:
             # retain different amounts of history have the same digest.
             first = 1 if segment.first == feed.floor + 1 else segment.first
             summary += _SEGMENT_SUMMARY.pack(first, segment.last, segment.tip)
-        self.buckets.put(feed.id, bytes(summary), feed.last_hlc)
+        self.buckets.put(feed.id, bytes(summary), feed.last_order_key)
 
     # --- Refusals ---------------------------------------------------------------------
 
@@ -559,7 +561,7 @@ class Inventory:
         target = self.feeds[change.new]
         source.move(change.part, to=target)
         target.root = min(target.root, change.part.root)
-        target.last_hlc = max(target.last_hlc, source.last_hlc)
+        target.last_order_key = max(target.last_order_key, source.last_order_key)
         self.cache.rename(source.id, target.id, change.part)
         self._recent_moves.append(change)
         if self.restricted is not None:
@@ -589,10 +591,14 @@ class Inventory:
             if move.old != raised.feed or raised.floor < part.first:
                 continue
             if raised.floor > part.last:
-                moved = FloorRaised(move.new, part.last, part.tip, raised.hlc)
+                moved = FloorRaised(move.new, part.last, part.tip, raised.order_key)
             else:
-                moved = FloorRaised(move.new, raised.floor, raised.tip, raised.hlc)
-                raised = FloorRaised(move.old, part.first - 1, part.prev, raised.hlc)
+                moved = FloorRaised(
+                    move.new, raised.floor, raised.tip, raised.order_key
+                )
+                raised = FloorRaised(
+                    move.old, part.first - 1, part.prev, raised.order_key
+                )
             floors += self._follow_moves(moved, moves[index + 1 :])
         source = self.feeds.get(raised.feed)
         if source is not None and source.root.first <= raised.floor:

@@ -328,21 +328,30 @@ class Replication:
         Return up to ``MAX_GAPS`` ranges that we lack but a neighbor has, newest first.
         """
         neighbors = self.state.neighbors
-        last_hlcs: dict[FeedId, int] = {}
+        last_order_keys: dict[FeedId, int] = {}
         for neighbor in neighbors:
             for feed in neighbor.offers:
-                reported = neighbor.last_hlcs.get(feed, 0)
-                last_hlcs[feed] = max(reported, last_hlcs.get(feed, 0))
+                reported = neighbor.last_order_keys.get(feed, 0)
+                last_order_keys[feed] = max(reported, last_order_keys.get(feed, 0))
         gaps = (
-            Gap(feed=feed, first=first, last=last, max_hlc=last_hlcs[feed] or None)
-            for feed in sorted(last_hlcs, key=last_hlcs.__getitem__, reverse=True)
+            Gap(
+                feed=feed,
+                first=first,
+                last=last,
+                max_order_key=last_order_keys[feed] or None,
+            )
+            for feed in sorted(
+                last_order_keys, key=last_order_keys.__getitem__, reverse=True
+            )
             for first, last in self._missing(feed, neighbors)
         )
-        return sorted(islice(gaps, MAX_GAPS), key=self._estimate_hlc, reverse=True)
+        return sorted(
+            islice(gaps, MAX_GAPS), key=self._estimate_order_key, reverse=True
+        )
 
-    def _estimate_hlc(self, gap: Gap) -> float:
-        estimate = self._inventory[gap.feed].estimate_hlc(gap.last)
-        return (gap.max_hlc or 0) if estimate is None else estimate
+    def _estimate_order_key(self, gap: Gap) -> float:
+        estimate = self._inventory[gap.feed].estimate_order_key(gap.last)
+        return (gap.max_order_key or 0) if estimate is None else estimate
 
     def _missing(self, feed: FeedId, sources: Iterable[Neighbor]) -> Ranges:
         offered = NO_RANGES
@@ -637,7 +646,7 @@ class Replication:
         feed_id = raised.feed
         floor = raised.floor
         with self._inventory.removing(feed_id, 1, floor) as feed:
-            feed.raise_floor(floor, raised.tip, raised.hlc)
+            feed.raise_floor(floor, raised.tip, raised.order_key)
         for neighbor in self.state.neighbors:
             neighbor.outbox.remove(feed_id, span(1, floor))
             neighbor.advertise(feed_id)

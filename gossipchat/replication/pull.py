@@ -123,7 +123,7 @@ def receive_have(state: ReplicationState, sender: Neighbor, item: FeedRanges) ->
             sender.unlearn(feed_id, needless)
             ranges = ranges.minus(needless)
     sender.learn(feed_id, ranges)
-    sender.last_hlcs[feed_id] = item.hlc
+    sender.last_order_keys[feed_id] = item.order_key
     if item.floor:
         sender.unlearn(feed_id, span(1, item.floor))
     return bool(inventory.missing(feed_id, sender.offered_ranges(feed_id)))
@@ -184,7 +184,7 @@ def _doubt_below_floor(sender: Neighbor, item: FeedRanges, ours: Feed) -> None:
         return
     # The advertised timestamp describes only the last range.
     is_last_range = len(ends) == len(item.ranges)
-    if not is_last_range or item.hlc > ours.floor_hlc:
+    if not is_last_range or item.order_key > ours.floor_order_key:
         sender.doubt(item.feed, span(ends[-1], ends[-1]))
 
 
@@ -230,7 +230,7 @@ def search_for_fork_point(
         return
     original = state.inventory[branch.signed]
     floor = max(original.floor, state.inventory[their_id].floor)
-    if branch.last_hlc > original.floor_hlc:
+    if branch.last_order_key > original.floor_order_key:
         floor = 0  # The branch may have been written after a restore.
     start = branch.root.first
     earlier = span(max(floor + 1, start - FORK_SEARCH_STEP), start - 1)
@@ -414,7 +414,7 @@ def _fill_window(state: ReplicationState, neighbor: Neighbor, now: float) -> Non
     chosen: dict[FeedId, Ranges] = {}
     page_size = min(config.page_entries, free_entries)
     feeds = [_pages_of(state, neighbor, feed, page_size) for feed in neighbor.offers]
-    for page in heapq.merge(*feeds, key=attrgetter("hlc"), reverse=True):
+    for page in heapq.merge(*feeds, key=attrgetter("order_key"), reverse=True):
         if not page.entries:
             continue
         free_entries -= page.entries.size
@@ -441,7 +441,7 @@ class _Page(NamedTuple):
 
     feed: FeedId
     entries: Ranges
-    hlc: float
+    order_key: float
     """The estimated timestamp of the newest of the entries."""
 
 
@@ -456,10 +456,14 @@ def _pages_of(
     inventory = state.inventory
     stored = inventory[feed]
     is_fresh = neighbor.offers[feed]
-    newest = inf if is_fresh else max(neighbor.last_hlcs.get(feed, 0), stored.last_hlc)
+    newest = (
+        inf
+        if is_fresh
+        else max(neighbor.last_order_keys.get(feed, 0), stored.last_order_key)
+    )
     # There can be thousands of offers. An empty page puts off the examination of this
     # one until all newer pages have been taken.
-    yield _Page(feed, NO_RANGES, hlc=newest)
+    yield _Page(feed, NO_RANGES, order_key=newest)
 
     missing = inventory.missing(feed, neighbor.offered_ranges(feed))
     if not missing:
@@ -478,16 +482,16 @@ def _pages_of(
     if is_fresh or is_forked:
         remaining = Ranges(remaining[:MAX_RANGES_PER_FEED])
         while page := remaining.take(page_size):
-            yield _Page(feed, page, hlc=newest)
+            yield _Page(feed, page, order_key=newest)
             remaining = remaining.minus(page)
         return
 
     remaining = Ranges(remaining[-MAX_RANGES_PER_FEED:])
     while page := remaining.take_last(page_size):
-        hlc = stored.estimate_hlc(page.highest)
-        if hlc is None and page.highest != missing.highest:
+        order_key = stored.estimate_order_key(page.highest)
+        if order_key is None and page.highest != missing.highest:
             return  # The first page has yet to show how old the others are.
-        yield _Page(feed, page, hlc=newest if hlc is None else hlc)
+        yield _Page(feed, page, order_key=newest if order_key is None else order_key)
         remaining = remaining.minus(page)
 
 

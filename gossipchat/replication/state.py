@@ -211,7 +211,7 @@ class Neighbor(Struct, eq=False):
     to it, so an underestimate is safe but an overestimate is not."""
     known_range_count: int = 0
     """The total number of ranges in ``known``. A feed without any counts as one."""
-    last_hlcs: dict[FeedId, int] = {}
+    last_order_keys: dict[FeedId, int] = {}
     """For feeds in ``known``, the last entry's timestamp according to the peer."""
     offers: dict[FeedId, bool] = {}
     """Feeds in which the peer may have entries that we lack, and whether those entries
@@ -410,7 +410,7 @@ class Neighbor(Struct, eq=False):
                 break
             self.known_range_count -= len(self.known.pop(feed)) or 1
             self.offer_table(feed).pop(feed, None)
-            self.last_hlcs.pop(feed, None)
+            self.last_order_keys.pop(feed, None)
 
     def _value(self, feed_id: FeedId, inventory: Inventory) -> tuple[int, int]:
         """
@@ -420,12 +420,12 @@ class Neighbor(Struct, eq=False):
         those are the feeds that would be fetched last.
         """
         feed = inventory.feeds.get(feed_id)
-        hlc = self.last_hlcs.get(feed_id, 0)
+        order_key = self.last_order_keys.get(feed_id, 0)
         if feed is not None and not self.known[feed_id].minus(feed.ranges):
-            return 0, hlc  # The peer has nothing that we lack.
+            return 0, order_key  # The peer has nothing that we lack.
         if not inventory.knows(feed_id.author):
-            return 1, hlc  # The peer may have invented this author.
-        return 2, hlc
+            return 1, order_key  # The peer may have invented this author.
+        return 2, order_key
 
     def _set_known(self, feed: FeedId, ranges: Ranges) -> None:
         ranges = Ranges(ranges[-MAX_RANGES:])

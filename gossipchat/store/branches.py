@@ -111,8 +111,8 @@ def _move_floor(
     if floor < part.first:
         return
     database.execute(
-        "UPDATE feeds SET floor_hlc ="
-        " (SELECT max(floor_hlc) FROM feeds WHERE id IN (?1, ?2)) WHERE id = ?2",
+        "UPDATE feeds SET floor_order_key ="
+        " (SELECT max(floor_order_key) FROM feeds WHERE id IN (?1, ?2)) WHERE id = ?2",
         (old_row, new_row),
     )
     set_floor = "UPDATE feeds SET floor = ?1, floor_tip = ?2 WHERE id = ?3"

@@ -106,7 +106,7 @@ AFFECTS_MEMBERS = "tag IS NULL AND grant_id IS NOT NULL"
 
 _DEVICE_BYTES = 32
 
-# Epochs and order keys (hlc) are unsigned 64-bit integers, so their columns
+# Epochs and order keys (order_key) are unsigned 64-bit integers, so their columns
 # hold the result of ``to_signed``.
 SCHEMA = f"""
     CREATE TABLE feeds (
@@ -116,7 +116,7 @@ SCHEMA = f"""
         signed INTEGER NOT NULL,  -- the epoch in its batches, which differs in a branch
         floor INTEGER NOT NULL DEFAULT 0,
         floor_tip BLOB,  -- the tip of the batch that ends at the floor
-        floor_hlc INTEGER NOT NULL DEFAULT {-(2**63)},  -- the highest deleted timestamp
+        floor_order_key INTEGER NOT NULL DEFAULT {-(2**63)},  -- highest deleted
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,
@@ -132,7 +132,7 @@ SCHEMA = f"""
         first INTEGER NOT NULL,
         last INTEGER NOT NULL,
         tip BLOB NOT NULL,
-        hlc INTEGER NOT NULL,  -- of its last entry
+        order_key INTEGER NOT NULL,  -- of its last entry
         cost INTEGER NOT NULL,  -- see accounting.Charge
         arrived INTEGER NOT NULL,  -- by the wall clock
         kept_since INTEGER NOT NULL,  -- by the RetentionClock
@@ -206,7 +206,7 @@ SCHEMA = f"""
         n INTEGER PRIMARY KEY,
         feed INTEGER NOT NULL,
         seq INTEGER NOT NULL,
-        hlc INTEGER NOT NULL,
+        order_key INTEGER NOT NULL,
         wall INTEGER NOT NULL,  -- the displayed time
         claimed INTEGER,  -- the sender's wall time, if it is implausible
         arrived INTEGER NOT NULL,
@@ -227,9 +227,9 @@ SCHEMA = f"""
     ) STRICT;
     CREATE INDEX entries_by_id ON entries (feed, seq);
     CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
-    CREATE INDEX entries_by_order ON entries (conversation, hlc);
+    CREATE INDEX entries_by_order ON entries (conversation, order_key);
     CREATE INDEX entries_by_time ON entries (conversation, wall);
-    CREATE INDEX topics ON entries (conversation, hlc) WHERE kind = 'topic';
+    CREATE INDEX topics ON entries (conversation, order_key) WHERE kind = 'topic';
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
@@ -254,7 +254,7 @@ SCHEMA = f"""
     CREATE TABLE shards (
         id INTEGER PRIMARY KEY,
         indexed_up_to INTEGER NOT NULL,  -- an arrival number
-        newest INTEGER NOT NULL,  -- the highest hlc of its indexed entries
+        newest INTEGER NOT NULL,  -- the highest order_key of its indexed entries
         stale_bytes INTEGER NOT NULL DEFAULT 0  -- estimated size of its deleted words
     ) STRICT;
     CREATE VIEW searched (n, text, filters) AS
@@ -450,9 +450,11 @@ _ENTRY_ID_LAYOUT = Struct(">32sQQ")
 
 
 def pack_reference(target: Reference) -> bytes:
-    """Encode a reference as a 48-byte entry ID, plus an 8-byte HLC if it has one."""
-    hlc = b"" if target.hlc is None else target.hlc.to_bytes(8)
-    return _ENTRY_ID_LAYOUT.pack(*target.id) + hlc
+    """
+    Encode a reference as a 48-byte entry ID, plus an 8-byte order key if it has one.
+    """
+    order_key = b"" if target.order_key is None else target.order_key.to_bytes(8)
+    return _ENTRY_ID_LAYOUT.pack(*target.id) + order_key
 
 
 def pack_devices(devices: Iterable[AuthorKey]) -> bytes:

@@ -360,7 +360,7 @@ class Eraser:
         """
         batch = run.batch
         references = {
-            pack_reference(Reference(id=feed.entry(seq), hlc=entry.hlc))
+            pack_reference(Reference(id=feed.entry(seq), order_key=entry.order_key))
             for seq, entry in erased.items()
             for feed in (batch.feed, batch.signed)
         }
@@ -384,9 +384,9 @@ class Eraser:
         entry = run.batch.entries()[seq - run.batch.first]
         self._database.execute(
             """
-            INSERT OR IGNORE INTO entries (n, feed, seq, hlc, wall, arrived, late, gap,
-                erased, conversation, sender, kind, tags, body, text)
-            SELECT :n, :feed, :seq, :hlc, :wall, arrived, 0, 0,
+            INSERT OR IGNORE INTO entries (n, feed, seq, order_key, wall, arrived, late,
+                gap, erased, conversation, sender, kind, tags, body, text)
+            SELECT :n, :feed, :seq, :order_key, :wall, arrived, 0, 0,
                 1, conversation, sender, :kind, '', :body, ''
             FROM entries WHERE n = :redaction
             """,
@@ -394,14 +394,14 @@ class Eraser:
                 "n": run.number_of(seq),
                 "feed": run.feed_row,
                 "seq": seq,
-                "hlc": to_signed(entry.hlc),
+                "order_key": to_signed(entry.order_key),
                 "wall": displayed_time(entry.wall_ms, redaction.arrived_ms),
                 "kind": body.kind.value,
                 "body": msgpack.encode(body),
                 "redaction": redaction.n,
             },
         )
-        self._placeholders.append(Reference(run.batch.feed.entry(seq), entry.hlc))
+        self._placeholders.append(Reference(run.batch.feed.entry(seq), entry.order_key))
 
     def _record_traces(self) -> None:
         if not self.has_left_traces:

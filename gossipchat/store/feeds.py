@@ -17,11 +17,21 @@ def read_feeds(
 ) -> Iterator[Feed]:
     """Yield the feeds that match an SQL condition, in the order of first arrival."""
     rows = database.execute(
-        "SELECT id, author, epoch, signed, floor, floor_tip, floor_hlc, root_first,"
-        f" root_prev FROM feeds WHERE {where} ORDER BY id",
+        "SELECT id, author, epoch, signed, floor, floor_tip, floor_order_key,"
+        f" root_first, root_prev FROM feeds WHERE {where} ORDER BY id",
         parameters,
     )
-    for feed_row, author, epoch, signed_epoch, floor, tip, hlc, first, prev in rows:
+    for (
+        feed_row,
+        author,
+        epoch,
+        signed_epoch,
+        floor,
+        tip,
+        order_key,
+        first,
+        prev,
+    ) in rows:
         segments = list(_read_segments(database, feed_row))
         if segments or floor:
             feed_id = FeedId(author, to_unsigned(epoch))
@@ -33,9 +43,9 @@ def read_feeds(
                 floor,
                 signed_id,
                 floor_tip=tip,
-                floor_hlc=to_unsigned(hlc),
+                floor_order_key=to_unsigned(order_key),
                 root=root,
-                last_hlc=_read_last_hlc(database, feed_row),
+                last_order_key=_read_last_order_key(database, feed_row),
             )
 
 
@@ -76,10 +86,10 @@ def read_batch(database: sqlite3.Connection, n: int | None) -> Batch | None:
     return None
 
 
-def _read_last_hlc(database: sqlite3.Connection, feed_row: int) -> int:
-    query = "SELECT hlc FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
-    hlc = fetch_value(database, query, feed_row)
-    return 0 if hlc is None else to_unsigned(hlc)
+def _read_last_order_key(database: sqlite3.Connection, feed_row: int) -> int:
+    query = "SELECT order_key FROM runs WHERE feed = ? ORDER BY first DESC LIMIT 1"
+    order_key = fetch_value(database, query, feed_row)
+    return 0 if order_key is None else to_unsigned(order_key)
 
 
 def _read_segments(database: sqlite3.Connection, feed_row: int) -> Iterator[Segment]:

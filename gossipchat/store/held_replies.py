@@ -86,7 +86,9 @@ class HeldReplies:
                 orphans.add(position)
                 if will_hold:
                     continue
-            earlier.add((_pack_key(message.id, message.hlc), message.conversation))
+            earlier.add(
+                (_pack_key(message.id, message.order_key), message.conversation)
+            )
         return orphans
 
     def row_for(self, feed_row: int, reply: ChatMessage) -> tuple[object, ...]:
@@ -111,7 +113,7 @@ class HeldReplies:
             return 0
         woken = []
         size = 0
-        keys = (_pack_key(parent.id, parent.hlc or 0) for parent in shown)
+        keys = (_pack_key(parent.id, parent.order_key or 0) for parent in shown)
         for group in batched(keys, MAX_PARENTS_PER_QUERY):
             cursor = self._database.execute(
                 "SELECT rowid, length(line) FROM future"
@@ -146,7 +148,7 @@ class HeldReplies:
                 parent.id.author,
                 to_signed(parent.id.epoch),
                 parent.id.seq,
-                to_signed(parent.hlc or 0),
+                to_signed(parent.order_key or 0),
                 messages[position].conversation.id,
             )
             for position, parent in parents.items()
@@ -154,7 +156,7 @@ class HeldReplies:
         found: list[int] = []
         for group in batched(wanted, MAX_PARENTS_PER_QUERY):
             query = f"""
-                WITH wanted (position, author, epoch, seq, hlc, name)
+                WITH wanted (position, author, epoch, seq, order_key, name)
                     AS (VALUES {", ".join(["(?, ?, ?, ?, ?, ?)"] * len(group))})
                 SELECT json_group_array(position) FROM wanted WHERE EXISTS (
                     SELECT 1 FROM feeds
@@ -164,7 +166,8 @@ class HeldReplies:
                         (SELECT signed FROM feeds
                             WHERE author = wanted.author AND epoch = wanted.epoch),
                         wanted.epoch
-                    ) AND entries.seq = wanted.seq AND entries.hlc = wanted.hlc
+                    ) AND entries.seq = wanted.seq
+                    AND entries.order_key = wanted.order_key
                         AND conversations.name = wanted.name
                 )
             """
@@ -180,8 +183,8 @@ def has_held_replies(database: sqlite3.Connection) -> bool:
 
 
 def _key_of(parent: Reference) -> bytes:
-    return _pack_key(parent.id, parent.hlc or 0)
+    return _pack_key(parent.id, parent.order_key or 0)
 
 
-def _pack_key(id: EntryId, hlc: int) -> bytes:
-    return _KEY_LAYOUT.pack(hlc, id.author, id.seq)
+def _pack_key(id: EntryId, order_key: int) -> bytes:
+    return _KEY_LAYOUT.pack(order_key, id.author, id.seq)

@@ -180,7 +180,7 @@ class HidingStep:
             """
             DELETE FROM entries
             WHERE feed IN (SELECT id FROM feeds WHERE author = :author) AND seq = :seq
-                AND +hlc = :hlc AND erased AND sender = :sender
+                AND +order_key = :order_key AND erased AND sender = :sender
                 AND NOT EXISTS (
                     SELECT 1 FROM entries
                     WHERE target = :target AND +kind = 'redact' AND sender = :sender
@@ -189,7 +189,7 @@ class HidingStep:
             {
                 "author": target.id.author,
                 "seq": target.id.seq,
-                "hlc": to_signed(target.hlc or 0),
+                "order_key": to_signed(target.order_key or 0),
                 "sender": redaction.sender,
                 "target": pack_reference(target),
             },

@@ -22,7 +22,7 @@ class Lateness:
         if conversation not in self._ends:
             self._ends[conversation] = self._read_end(conversation)
         end = self._ends[conversation]
-        if end is not None and (message.hlc, message.id) < end:
+        if end is not None and (message.order_key, message.id) < end:
             return True
         self._ends[conversation] = message.position
         return False
@@ -30,13 +30,13 @@ class Lateness:
     def _read_end(self, conversation: Conversation) -> SortPosition | None:
         in_conversation, parameters = scope_filter(conversation)
         row = self._database.execute(
-            "SELECT hlc, author, epoch, seq FROM entries"
+            "SELECT order_key, author, epoch, seq FROM entries"
             " CROSS JOIN feeds ON feeds.id = feed"
             f" WHERE {in_conversation} {NEWEST_FIRST} LIMIT 1",
             parameters,
         ).fetchone()
         if row is None:
             return None
-        hlc, author, epoch, seq = row
+        order_key, author, epoch, seq = row
         id = EntryId(author=author, epoch=to_unsigned(epoch), seq=seq)
-        return SortPosition(hlc=to_unsigned(hlc), id=id)
+        return SortPosition(order_key=to_unsigned(order_key), id=id)

@@ -25,7 +25,7 @@ from gossipchat.chat.model.bodies import HISTORY_KINDS
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.identity.person import PersonId
-from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ, MAX_WALL_MS
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.store.database import fetch_value, kind_in, to_signed, to_unsigned
 from gossipchat.store.feeds import read_ranges
@@ -51,9 +51,9 @@ def _field(index: int) -> str:
 
 IS_UNREAD_ELSEWHERE = f"""(
     :read_positions IS NULL OR NOT coalesce(
-        seq <= {_field(0)} AND hlc <= {_field(1)}
+        seq <= {_field(0)} AND order_key <= {_field(1)}
             AND seq NOT BETWEEN {_field(2)} AND {_field(3)},
-        hlc <= json_extract(:read_positions, '$.floor')
+        order_key <= json_extract(:read_positions, '$.floor')
     )
 )"""
 """An SQL condition on ``entries`` and ``feeds`` that matches the messages which the
@@ -71,7 +71,7 @@ class FeedPosition(Struct, frozen=True, array_like=True):
     """The messages of one feed that have been read in a conversation."""
 
     last: _Seq
-    hlc: _Unsigned
+    order_key: _Unsigned
     """The highest order key among them. As in a ``Reference``, it tells them apart from
     the messages that have the same sequence numbers on another branch of a fork."""
     gap: tuple[_Seq, _Seq] = (0, 0)
@@ -79,10 +79,10 @@ class FeedPosition(Struct, frozen=True, array_like=True):
     Backfill delivers the newest entries first."""
 
     @classmethod
-    def of(cls, last: int, hlc: int, unread: Ranges) -> FeedPosition:
+    def of(cls, last: int, order_key: int, unread: Ranges) -> FeedPosition:
         """Return the position that covers the entries up to ``last``, except some."""
         gaps = unread.within(1, last)
-        return cls(last=last, hlc=hlc, gap=(gaps.lowest, gaps.highest))
+        return cls(last=last, order_key=order_key, gap=(gaps.lowest, gaps.highest))
 
     def merge(self, other: FeedPosition | None) -> FeedPosition:
         """Return the position that covers what either of two positions does."""
@@ -90,7 +90,7 @@ class FeedPosition(Struct, frozen=True, array_like=True):
             return self
         last = max(self.last, other.last)
         unread = span(1, last).minus(self._ranges()).minus(other._ranges())
-        return FeedPosition.of(last, max(self.hlc, other.hlc), unread)
+        return FeedPosition.of(last, max(self.order_key, other.order_key), unread)
 
     def _ranges(self) -> Ranges:
         return span(1, self.last).minus(span(*self.gap))
@@ -122,7 +122,7 @@ class ReadPosition(Struct, frozen=True, kw_only=True):
     """The encoded pages. They are decoded only when unread messages are counted."""
     header: PageHeader = PageHeader()
     """The header of the newest page."""
-    max_hlc: int = MAX_HLC
+    max_order_key: int = MAX_ORDER_KEY
     """The order key beyond which the position does not apply."""
 
     @classmethod
@@ -133,10 +133,12 @@ class ReadPosition(Struct, frozen=True, kw_only=True):
         header = max(headers, key=attrgetter("version"), default=PageHeader())
         return cls(pages=pages, header=header)
 
-    def capped(self, hlc: int) -> ReadPosition:
-        """Return a copy that covers no message with an order key above ``hlc``."""
-        header = PageHeader(floor=min(self.header.floor, hlc))
-        return ReadPosition(pages=self.pages, header=header, max_hlc=hlc)
+    def capped(self, order_key: int) -> ReadPosition:
+        """
+        Return a copy that covers no message with an order key above ``order_key``.
+        """
+        header = PageHeader(floor=min(self.header.floor, order_key))
+        return ReadPosition(pages=self.pages, header=header, max_order_key=order_key)
 
     def feeds(self) -> dict[bytes, tuple[int, FeedPosition]]:
         """Return each listed feed's position, with the index of the page it is on."""
@@ -177,7 +179,7 @@ def advance_position(
     for tag, position in changed.items():
         feeds[tag] = position.merge(feeds.get(tag))
 
-    keys = sorted((position.hlc for position in feeds.values()), reverse=True)
+    keys = sorted((position.order_key for position in feeds.values()), reverse=True)
     floor = max([previous.header.floor, *keys[MAX_FEEDS:]])
     feeds = _above(floor, feeds)
     contents: list[dict[bytes, FeedPosition]] = [{} for _ in previous.pages]
@@ -211,13 +213,15 @@ def positions_parameter(
     feeds: dict[bytes, FeedPosition] = {}
     for each in positions:
         for tag, (_, position) in each.feeds().items():
-            capped = replace(position, hlc=min(position.hlc, each.max_hlc))
+            capped = replace(
+                position, order_key=min(position.order_key, each.max_order_key)
+            )
             feeds[tag] = capped.merge(feeds.get(tag))
     _follow_forks(reader, feeds)
     floor = max(each.header.floor for each in positions)
     combined: dict[str, object] = {"floor": to_signed(floor)}
     for tag, position in _above(floor, feeds).items():
-        fields = [position.last, to_signed(position.hlc), *position.gap]
+        fields = [position.last, to_signed(position.order_key), *position.gap]
         combined[f"x{tag.hex().upper()}"] = fields
     return json.dumps(combined)
 
@@ -250,30 +254,34 @@ def skip_read_elsewhere(
     return int(last_read or marker)
 
 
-def newest_hlc(reader: Reader, conversation: Conversation) -> int:
+def newest_order_key(reader: Reader, conversation: Conversation) -> int:
     """Return the highest order key in a conversation, or 0 if it has no messages."""
     in_conversation, parameters = scope_filter(conversation)
-    query = f"SELECT max(hlc) FROM entries WHERE {in_conversation}"
-    (hlc,) = reader.database.execute(query, parameters).fetchone()
-    return 0 if hlc is None else to_unsigned(hlc)
+    query = f"SELECT max(order_key) FROM entries WHERE {in_conversation}"
+    (order_key,) = reader.database.execute(query, parameters).fetchone()
+    return 0 if order_key is None else to_unsigned(order_key)
 
 
-def arrival_of(reader: Reader, conversation: Conversation, hlc: int) -> int | None:
+def arrival_of(
+    reader: Reader, conversation: Conversation, order_key: int
+) -> int | None:
     """Return the arrival number of the message with an order key, if there is one."""
     in_conversation, parameters = scope_filter(conversation)
-    query = f"SELECT max(n) FROM entries WHERE {in_conversation} AND hlc = :hlc"
+    query = (
+        f"SELECT max(n) FROM entries WHERE {in_conversation} AND order_key = :order_key"
+    )
     n: int | None
     (n,) = reader.database.execute(
-        query, {"hlc": to_signed(hlc), **parameters}
+        query, {"order_key": to_signed(order_key), **parameters}
     ).fetchone()
     return n
 
 
 def first_arrival_after(
-    reader: Reader, conversation: Conversation, hlc: int
+    reader: Reader, conversation: Conversation, order_key: int
 ) -> int | None:
     """
-    Return the lowest arrival number of a conversation's messages newer than ``hlc``.
+    Return the lowest arrival number of a conversation's messages after an order key.
 
     The result is None if there are no such messages. At most 1,000 are examined.
     """
@@ -282,11 +290,12 @@ def first_arrival_after(
     (first,) = reader.database.execute(
         f"""
         SELECT min(n) FROM (
-            SELECT n FROM entries WHERE {in_conversation} AND hlc > :hlc AND {_HAS_TEXT}
-            ORDER BY hlc LIMIT {MAX_EXAMINED_AFTER_CLOSING}
+            SELECT n FROM entries WHERE {in_conversation} AND order_key > :order_key
+                AND {_HAS_TEXT}
+            ORDER BY order_key LIMIT {MAX_EXAMINED_AFTER_CLOSING}
         )
         """,
-        {"hlc": to_signed(hlc), **parameters},
+        {"order_key": to_signed(order_key), **parameters},
     ).fetchone()
     return first
 
@@ -300,7 +309,7 @@ def _read_between(
         f"""
         SELECT feed, {_TAG}, floor,
             max(seq) FILTER (WHERE n <= :marker) AS last,
-            max(hlc) FILTER (WHERE n <= :marker),
+            max(order_key) FILTER (WHERE n <= :marker),
             min(seq) FILTER (WHERE n > :marker),
             max(seq) FILTER (WHERE n > :marker)
         {_MESSAGES} WHERE {in_conversation} AND n > :after AND {_HAS_TEXT}
@@ -308,16 +317,18 @@ def _read_between(
         """,
         {"after": after, "marker": marker, **parameters},
     ).fetchall()
-    for feed_row, tag, floor, last, hlc, first_unread, last_unread in rows:
+    for feed_row, tag, floor, last, order_key, first_unread, last_unread in rows:
         stored = Ranges(read_ranges(reader.database, feed_row))
         unread = span(floor + 1, last).minus(stored)
         if first_unread is not None:
             unread = unread.union(span(first_unread, last_unread))
-        yield bytes.fromhex(tag), FeedPosition.of(last, to_unsigned(hlc), unread)
+        yield bytes.fromhex(tag), FeedPosition.of(last, to_unsigned(order_key), unread)
 
 
 def _above(floor: int, feeds: dict[bytes, FeedPosition]) -> dict[bytes, FeedPosition]:
-    return {tag: position for tag, position in feeds.items() if position.hlc > floor}
+    return {
+        tag: position for tag, position in feeds.items() if position.order_key > floor
+    }
 
 
 def _fill_emptiest_pages(
@@ -362,6 +373,6 @@ def _follow_forks(reader: Reader, feeds: dict[bytes, FeedPosition]) -> None:
 
 
 def _has_message(reader: Reader, feed_row: int, position: FeedPosition) -> bool:
-    query = "SELECT hlc FROM entries WHERE feed = ? AND seq = ?"
-    hlc = fetch_value(reader.database, query, feed_row, position.last)
-    return bool(hlc == to_signed(position.hlc))
+    query = "SELECT order_key FROM entries WHERE feed = ? AND seq = ?"
+    order_key = fetch_value(reader.database, query, feed_row, position.last)
+    return bool(order_key == to_signed(position.order_key))

@@ -120,12 +120,12 @@ MAX_LOADED_REACTIONS = 2 * MAX_REACTIONS
 """Maximum number of reactions to a message that are loaded, in order of arrival. This
 includes withdrawn ones. A malicious member can send about 400,000 per day."""
 
-OLDEST_FIRST = "ORDER BY hlc, author, epoch, seq"
+OLDEST_FIRST = "ORDER BY order_key, author, epoch, seq"
 """The *display order* of messages, which is the same on every node."""
 
-NEWEST_FIRST = "ORDER BY hlc DESC, author DESC, epoch DESC, seq DESC"
+NEWEST_FIRST = "ORDER BY order_key DESC, author DESC, epoch DESC, seq DESC"
 
-_TIME_ORDER = ("wall", "hlc", "author", "epoch", "seq")
+_TIME_ORDER = ("wall", "order_key", "author", "epoch", "seq")
 
 _MAX_INTEGER = 2**63 - 1
 
@@ -150,11 +150,13 @@ Amendments = Mapping[EntryId, list[ChatMessage]]
 
 
 class PartialRoom(Struct, frozen=True, kw_only=True):
-    """A private room whose messages may be read only from ``first_hlc`` onward."""
+    """
+    A private room whose messages may be read only from ``first_order_key`` onward.
+    """
 
     room: PrivateRoom
-    first_hlc: int
-    end_hlc: int | None = None
+    first_order_key: int
+    end_order_key: int | None = None
     """An exclusive upper bound, which only a page of history supports."""
 
 
@@ -348,7 +350,7 @@ class Reader:
         """
         Build the SQL condition for the upper or lower bound of a page of history.
 
-        The condition includes a term that lets SQLite use the HLC index.
+        The condition includes a term that lets SQLite use the order key index.
         """
         position: SortPosition | None
         if isinstance(bound, int):
@@ -357,11 +359,12 @@ class Reader:
             position = self._position_of(bound, conversation)
         if position is None:
             return "TRUE"
-        hlc = to_signed(position.hlc)
+        order_key = to_signed(position.order_key)
         author, epoch, seq = position.id
-        sort_key = f"({hlc}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
+        sort_key = f"({order_key}, x'{author.hex()}', {to_signed(epoch)}, {seq})"
         return (
-            f"hlc {operator}= {hlc} AND (hlc, author, epoch, seq) {operator} {sort_key}"
+            f"order_key {operator}= {order_key}"
+            f" AND (order_key, author, epoch, seq) {operator} {sort_key}"
         )
 
     def _resolve_date(
@@ -431,33 +434,36 @@ class Reader:
         """
         is_full = bool(page) and len(page) >= limit
         if after is None:
-            page_start = page[0].hlc if is_full else 0
-            page_end = self._position_of(before).hlc if before else inf
+            page_start = page[0].order_key if is_full else 0
+            page_end = self._position_of(before).order_key if before else inf
         else:
-            page_start = self._position_of(after).hlc
-            page_end = page[-1].hlc if is_full else inf
+            page_start = self._position_of(after).order_key
+            page_end = page[-1].order_key if is_full else inf
         return [
             gap
             for gap in gaps
-            if self._hlc_after(gap) >= page_start and self._hlc_before(gap) <= page_end
+            if self._order_key_after(gap) >= page_start
+            and self._order_key_before(gap) <= page_end
         ]
 
-    def _hlc_after(self, gap: Gap) -> float:
-        hlc = self._first_hlc(gap.feed, f"seq > {gap.last} ORDER BY seq")
-        return (gap.max_hlc or inf) if hlc is None else hlc
+    def _order_key_after(self, gap: Gap) -> float:
+        order_key = self._first_order_key(gap.feed, f"seq > {gap.last} ORDER BY seq")
+        return (gap.max_order_key or inf) if order_key is None else order_key
 
-    def _hlc_before(self, gap: Gap) -> int:
-        return self._first_hlc(gap.feed, f"seq < {gap.first} ORDER BY seq DESC") or 0
+    def _order_key_before(self, gap: Gap) -> int:
+        return (
+            self._first_order_key(gap.feed, f"seq < {gap.first} ORDER BY seq DESC") or 0
+        )
 
-    def _first_hlc(self, feed: FeedId, where: str) -> int | None:
-        hlc = fetch_value(
+    def _first_order_key(self, feed: FeedId, where: str) -> int | None:
+        order_key = fetch_value(
             self.database,
-            "SELECT hlc FROM feeds CROSS JOIN entries ON feed = feeds.id"
+            "SELECT order_key FROM feeds CROSS JOIN entries ON feed = feeds.id"
             f" WHERE author = ? AND epoch = ? AND {where} LIMIT 1",
             feed.author,
             to_signed(feed.epoch),
         )
-        return None if hlc is None else to_unsigned(hlc)
+        return None if order_key is None else to_unsigned(order_key)
 
     def message(self, entry_id: EntryId, scope: Scope = None) -> ChatMessage | None:
         """
@@ -588,7 +594,7 @@ class Reader:
         row = self.database.execute(
             f"""
             SELECT n, wall FROM (
-                SELECT n, wall, hlc, author, epoch, seq
+                SELECT n, wall, order_key, author, epoch, seq
                 FROM entries CROSS JOIN feeds ON feeds.id = feed
                 WHERE {in_conversation} AND n <= :n AND {kind_in(HISTORY_KINDS)}
                 ORDER BY n DESC LIMIT {MAX_SCANNED_FOR_TIME}
@@ -653,8 +659,8 @@ class Reader:
     #
     # When a feed forks, the entries after the fork point move to branches and get new
     # IDs. A reference holds the ID that its target had at the time, and usually also
-    # the target's HLC. Branches keep their sequence numbers, so the sequence number and
-    # the HLC together identify the target.
+    # the target's order key. Branches keep their sequence numbers, so the sequence
+    # number and the order key together identify the target.
 
     def resolve(self, target: Reference, scope: Scope = None) -> list[ChatMessage]:
         """Return every entry that a reference could mean, preferring an exact match."""
@@ -668,7 +674,9 @@ class Reader:
             seq=seq,
             **parameters,
         )
-        matches = [entry for entry in candidates if target.hlc in (None, entry.hlc)]
+        matches = [
+            entry for entry in candidates if target.order_key in (None, entry.order_key)
+        ]
         exact_matches = [entry for entry in matches if entry.id == target.id]
         return exact_matches or matches
 
@@ -694,7 +702,7 @@ class Reader:
     def _possible_references(self, message: ChatMessage) -> Iterator[bytes]:
         """Yield every value of the ``target`` column that could refer to a message."""
         yield pack_reference(Reference(message.id))
-        yield pack_reference(Reference(message.id, message.hlc))
+        yield pack_reference(Reference(message.id, message.order_key))
         if not message.fork:
             return
         related_epochs = self.database.execute(
@@ -703,7 +711,7 @@ class Reader:
         )
         for epoch in chain.from_iterable(related_epochs):
             alias = message.id._replace(epoch=to_unsigned(epoch))
-            yield pack_reference(Reference(alias, message.hlc))
+            yield pack_reference(Reference(alias, message.order_key))
 
     # --- Amendments: edits, redactions and reactions ----------------------------------
     #
@@ -741,7 +749,7 @@ class Reader:
         if len(matches) != 1:
             return reference, ReplyParent(state=ParentState.UNAVAILABLE)
         (parent,) = self._amend_all(matches)
-        return Reference(id=parent.id, hlc=parent.hlc), parent.as_parent()
+        return Reference(id=parent.id, order_key=parent.order_key), parent.as_parent()
 
     def _amend_all(self, entries: Iterable[ChatMessage]) -> list[ChatMessage]:
         """Apply edits, redactions and reactions, and update references after forks."""
@@ -756,7 +764,9 @@ class Reader:
             matches = self.resolve(body.target, message.conversation)
             target = matches[0] if len(matches) == 1 else None
             if target is not None:
-                current = replace(body, target=Reference(target.id, body.target.hlc))
+                current = replace(
+                    body, target=Reference(target.id, body.target.order_key)
+                )
                 messages[position] = replace(message, body=current)
             if isinstance(body, Edit):
                 subject = target or self._assumed_target(message, body.target)
@@ -776,7 +786,9 @@ class Reader:
             if entry.id == reference.id:
                 return entry
         # Assume that the target has the same sender and conversation as the edit.
-        return replace(edit, id=reference.id, hlc=reference.hlc or 0, fork=True)
+        return replace(
+            edit, id=reference.id, order_key=reference.order_key or 0, fork=True
+        )
 
     def _withdrawn_reactions(self, amendments: Amendments) -> set[EntryId]:
         """Return the IDs of the reactions that have been withdrawn by a redaction."""
@@ -832,7 +844,7 @@ class Reader:
 
 def in_display_order(messages: Iterable[ChatMessage]) -> list[ChatMessage]:
     """Sort messages into the order in which every node shows them, oldest first."""
-    return sorted(messages, key=lambda message: (message.hlc, message.id))
+    return sorted(messages, key=lambda message: (message.order_key, message.id))
 
 
 def scope_filter(scope: Scope) -> ScopeFilter:
@@ -850,15 +862,17 @@ def _without_early_messages(whole: ScopeFilter, scope: Scope) -> ScopeFilter:
     condition, parameters = whole
     if isinstance(scope, PartialRoom):
         # The unary plus keeps SQLite from changing the index that a query uses.
-        condition += f" AND +hlc >= {to_signed(scope.first_hlc)}"
-        if scope.end_hlc is not None:
-            condition += f" AND hlc < {to_signed(scope.end_hlc)}"
+        condition += f" AND +order_key >= {to_signed(scope.first_order_key)}"
+        if scope.end_order_key is not None:
+            condition += f" AND order_key < {to_signed(scope.end_order_key)}"
     elif isinstance(scope, Readable) and scope.partial_rooms:
         condition += """ AND NOT EXISTS (
-            SELECT 1 FROM json_each(:scope_starts) WHERE key = name AND hlc < value
+            SELECT 1 FROM json_each(:scope_starts)
+            WHERE key = name AND order_key < value
         )"""
         starts = {
-            part.room.id: to_signed(part.first_hlc) for part in scope.partial_rooms
+            part.room.id: to_signed(part.first_order_key)
+            for part in scope.partial_rooms
         }
         parameters = {**parameters, "scope_starts": json.dumps(starts)}
     return ScopeFilter(condition=condition, parameters=parameters)

@@ -125,7 +125,7 @@ class Retention:
                 break
             # Arrival is no guide, because a newcomer fetches the newest batches first.
             self._delete_batches(
-                step, person.devices, order="hlc", max_cost=person.total - level
+                step, person.devices, order="order_key", max_cost=person.total - level
             )
         return step
 
@@ -134,7 +134,7 @@ class Retention:
         step: Step,
         authors: list[AuthorKey] | None,
         *,
-        order: Literal["kept_since", "hlc"],
+        order: Literal["kept_since", "order_key"],
         max_cost: float = inf,
         before_ms: float = inf,
     ) -> None:
@@ -197,7 +197,7 @@ class Retention:
         # Entries are counted by their batches, because only messages have rows.
         batches = execute(
             "DELETE FROM runs WHERE feed = :feed AND first <= :last"
-            " RETURNING last - first + 1, cost, hlc",
+            " RETURNING last - first + 1, cost, order_key",
             parameters,
         ).fetchall()
         step.deleted_entries += sum(length for length, _, _ in batches)
@@ -212,16 +212,20 @@ class Retention:
         )
 
         # A batch that was in flight may have been stored below the existing floor.
-        epoch, floor, floor_tip, floor_hlc = execute(
+        epoch, floor, floor_tip, floor_order_key = execute(
             "UPDATE feeds SET floor_tip = iif(floor < :last, :tip, floor_tip),"
-            " floor = max(floor, :last), floor_hlc = max(floor_hlc, :hlc)"
-            " WHERE id = :feed RETURNING epoch, floor, floor_tip, floor_hlc",
-            {**parameters, "hlc": max(hlc for _, _, hlc in batches)},
+            " floor = max(floor, :last),"
+            " floor_order_key = max(floor_order_key, :order_key)"
+            " WHERE id = :feed RETURNING epoch, floor, floor_tip, floor_order_key",
+            {**parameters, "order_key": max(key for _, _, key in batches)},
         ).fetchone()
         feed = FeedId(author, to_unsigned(epoch))
         step.floors.append(
             FloorRaised(
-                feed=feed, floor=floor, tip=floor_tip, hlc=to_unsigned(floor_hlc)
+                feed=feed,
+                floor=floor,
+                tip=floor_tip,
+                order_key=to_unsigned(floor_order_key),
             )
         )
 

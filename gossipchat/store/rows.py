@@ -34,7 +34,7 @@ EVERYONE = "*"
 """Stands for ``@here`` in the ``mentions`` column."""
 
 SELECT_MESSAGES = """
-    SELECT n, author, epoch, signed, seq, hlc, wall, arrived, late, gap, erased,
+    SELECT n, author, epoch, signed, seq, order_key, wall, arrived, late, gap, erased,
            name, sender, text, body, spans, tags, claimed
     FROM entries CROSS JOIN feeds ON feeds.id = feed
     CROSS JOIN conversations ON conversations.id = conversation
@@ -100,13 +100,13 @@ def message_from_row(row: Sequence[Any]) -> ChatMessage:
     Raises:
         DecodeError: The row is corrupt.
     """
-    n, author, epoch, signed_epoch, seq, hlc, wall_ms, arrived_ms = row[:8]
+    n, author, epoch, signed_epoch, seq, order_key, wall_ms, arrived_ms = row[:8]
     late, gap, erased, conversation_id, sender, text, body, spans, tags = row[8:17]
     claimed_ms = row[17]
     return ChatMessage(
         n=n,
         id=EntryId(author=author, epoch=to_unsigned(epoch), seq=seq),
-        hlc=to_unsigned(hlc),
+        order_key=to_unsigned(order_key),
         wall_ms=wall_ms,
         claimed_ms=claimed_ms,
         arrived_ms=arrived_ms,

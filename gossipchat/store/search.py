@@ -77,7 +77,7 @@ to its words. Compiling the pattern takes 4 ms, so that is left until its first 
 _VOWEL_POINTS = re.compile("[\u0591-\u05bd\u05bf-\u05c7\u064b-\u065f\u0670]")
 """Matches the vowel marks of Hebrew and Arabic, which writers usually omit."""
 
-_OLDEST_HLC = to_signed(0)
+_OLDEST_ORDER_KEY = to_signed(0)
 
 _LAST_IN_SHARD = f"(id + 1) * {SHARD_SIZE} - 1"
 
@@ -102,7 +102,7 @@ class _Backlog(NamedTuple):
 class _Candidate(NamedTuple):
     """A matching entry. Candidates sort in display order."""
 
-    hlc: int
+    order_key: int
     author: bytes
     epoch: int
     seq: int
@@ -173,28 +173,30 @@ class _Matches:
         if not count:
             return []
         unindexed = "SELECT value AS number FROM json_each(:unindexed)"
-        found = self._select(unindexed, count, _OLDEST_HLC)
-        for shard, newest_hlc in self._database.execute(
+        found = self._select(unindexed, count, _OLDEST_ORDER_KEY)
+        for shard, newest_order_key in self._database.execute(
             "SELECT id, newest FROM shards ORDER BY newest DESC"
         ).fetchall():
-            min_hlc = found[-1].hlc if len(found) == count else _OLDEST_HLC
-            if newest_hlc < min_hlc:
+            min_order_key = (
+                found[-1].order_key if len(found) == count else _OLDEST_ORDER_KEY
+            )
+            if newest_order_key < min_order_key:
                 break
             indexed = f"SELECT rowid AS number FROM words_{shard}(:query)"
-            found += self._select(indexed, count, min_hlc)
+            found += self._select(indexed, count, min_order_key)
             found = sorted(found, reverse=True)[:count]
         return found
 
-    def _select(self, numbers: str, count: int, min_hlc: int) -> list[_Candidate]:
+    def _select(self, numbers: str, count: int, min_order_key: int) -> list[_Candidate]:
         rows = self._database.execute(
             f"""
-            SELECT hlc, author, epoch, seq, n FROM ({numbers})
+            SELECT order_key, author, epoch, seq, n FROM ({numbers})
             CROSS JOIN entries ON n = number CROSS JOIN feeds ON feeds.id = feed
             CROSS JOIN conversations ON conversations.id = conversation
-            WHERE hlc >= :min_hlc AND {IS_SEARCHED} AND {self._condition}
+            WHERE order_key >= :min_order_key AND {IS_SEARCHED} AND {self._condition}
             {NEWEST_FIRST} LIMIT :count
             """,
-            {**self._parameters, "min_hlc": min_hlc, "count": count},
+            {**self._parameters, "min_order_key": min_order_key, "count": count},
         )
         return [_Candidate._make(row) for row in rows]
 
@@ -247,11 +249,11 @@ def update_index(database: sqlite3.Connection) -> int | None:
         database.execute(
             f"""
             INSERT INTO shards (id, indexed_up_to, newest)
-            SELECT ?, ?, coalesce(max(hlc), ?) FROM entries WHERE {step.condition}
+            SELECT ?, ?, coalesce(max(order_key), ?) FROM entries WHERE {step.condition}
             ON CONFLICT DO UPDATE SET indexed_up_to = excluded.indexed_up_to,
                 newest = max(newest, excluded.newest)
             """,
-            (step.shard, step.last, _OLDEST_HLC),
+            (step.shard, step.last, _OLDEST_ORDER_KEY),
         )
     return step.last
 
@@ -302,7 +304,7 @@ def clear_shard(database: sqlite3.Connection, shard: int) -> None:
         database.execute(f"INSERT INTO {index} ({index}) VALUES ('delete-all')")
         database.execute(
             "REPLACE INTO shards (id, indexed_up_to, newest) VALUES (?, ?, ?)",
-            (shard, first - 1, _OLDEST_HLC),
+            (shard, first - 1, _OLDEST_ORDER_KEY),
         )
     else:
         database.execute(f"DROP TABLE IF EXISTS {index}")

@@ -98,7 +98,7 @@ def read_state(
         local_end=read_local_end(database, feeds, wall_ms),
         members=tuple(worth_remembering(members)),
         counters={counter.what: counter.value for counter in counters},
-        highest_hlc=tables.read_order_key(database),
+        highest_order_key=tables.read_order_key(database),
         last_n=last_n,
         received=read_received(database),
         is_restored=bool(get_mark(database, "restored")),

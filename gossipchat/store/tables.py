@@ -100,8 +100,8 @@ inserted in bulk. Using only a few sizes keeps all of the statements in the stat
 cache."""
 
 _REQUIRED_ENTRY_COLUMNS = (
-    "n, feed, seq, hlc, wall, arrived, late, gap, erased, conversation, sender, kind,"
-    " tags, text"
+    "n, feed, seq, order_key, wall, arrived, late, gap, erased, conversation, sender,"
+    " kind, tags, text"
 )
 _OPTIONAL_ENTRY_COLUMNS = "token, target, mentions, body, spans, search_text, claimed"
 """The columns of ``entries`` that are NULL for most messages. The sqlite3 module takes
@@ -272,7 +272,7 @@ class LogTables:
         shown = (arrival.message for arrival in arrivals if arrival.n not in held)
         placeholders = self.eraser.take_placeholders()
         has_due_replies = self._wake_replies(chain(shown, placeholders))
-        _save_order_key(self.database, request.highest_hlc)
+        _save_order_key(self.database, request.highest_order_key)
         if request.is_local and batches and not is_permanent(batches[-1].batch):
             record_local_end(self.database, batches[-1].batch, request.arrived_ms)
         has_due_room_messages, changed_rooms = self.room_keys.add(
@@ -405,7 +405,7 @@ class LogTables:
             batch.first,
             batch.last,
             batch.tip,
-            to_signed(last_entry.hlc),
+            to_signed(last_entry.order_key),
             cost,
             arrived_ms,
             self.retention.kept_since(arrived_ms),
@@ -761,7 +761,7 @@ class LogTables:
             n,
             feed_row,
             message.id.seq,
-            to_signed(message.hlc),
+            to_signed(message.order_key),
             message.wall_ms,
             arrived_ms,
             int(message.late),
@@ -850,7 +850,7 @@ def has_due_withheld(database: sqlite3.Connection) -> bool:
 
 
 def read_order_key(database: sqlite3.Connection) -> int:
-    """Return the highest ``Persist.highest_hlc`` that has been stored, or 0."""
+    """Return the highest ``Persist.highest_order_key`` that has been stored, or 0."""
     return int.from_bytes(get_mark(database, "order_key") or b"")
 
 

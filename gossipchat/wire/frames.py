@@ -205,7 +205,7 @@ class FeedRanges(ArrayMessage, frozen=True):
     """The first 8 bytes of the hash of the highest entry, or empty if unknown."""
     signed: _Epoch | None = None
     """If the feed is a branch, the epoch that its batches were signed for."""
-    hlc: Annotated[int, Meta(ge=0)] = 0
+    order_key: Annotated[int, Meta(ge=0)] = 0
     """In a ``Have`` frame, the timestamp of the feed's last entry, or 0 if unknown. The
     receiver fetches the feeds with the newest entries first."""
 
@@ -217,7 +217,7 @@ class FeedRanges(ArrayMessage, frozen=True):
         floor: int = 0,
         tip: bytes = b"",
         signed: int | None = None,
-        hlc: int = 0,
+        order_key: int = 0,
     ) -> Self:
         """Build an instance from a feed ID and ``(low, high)`` pairs."""
         return cls(
@@ -227,7 +227,7 @@ class FeedRanges(ArrayMessage, frozen=True):
             bounds=tuple(chain.from_iterable(ranges)),
             tip=tip,
             signed=signed,
-            hlc=hlc,
+            order_key=order_key,
         )
 
     @property

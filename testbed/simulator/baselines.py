@@ -1,6 +1,5 @@
 """
-Models of the protocols that gossipchat is compared with in
-``testbed.simulator.experiments``.
+Models of the protocols that gossipchat is compared with in ``experiments``.
 
 ``SwimProtocol`` follows the SWIM paper. ``MemberlistProtocol`` follows HashiCorp's
 memberlist as Serf runs it, including the Lifeguard extensions.

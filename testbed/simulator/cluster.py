@@ -883,7 +883,7 @@ class SimulatedNode(Process):
         disk = self.disk
         introduction = AuthorIntroduction(name=self.name, program="sim")
         stored = chat.StoredChat(
-            highest_hlc=disk.highest_hlc,
+            highest_order_key=disk.highest_order_key,
             people=tuple(disk.people.values()),
             restricted_devices=tuple(disk.restricted_devices),
             has_due_messages=bool(disk.due_messages),
@@ -1333,8 +1333,7 @@ def _join(
     node: SimulatedNode, seeds: list[Address], stored: list[Address], retry_delay: float
 ) -> None:
     """
-    Try to join a cluster, and retry with backoff, as ``gossipchat.node.runtime.seeds``
-    does.
+    Try to join a cluster, and retry with backoff, as ``node.runtime.seeds`` does.
 
     A seed is tried whenever it is not listed as alive. Members that were loaded from
     disk are only tried until the node has found another live member.

@@ -61,14 +61,14 @@ class Fingerprint(NamedTuple):
 
     author: AuthorKey
     seq: int
-    hlc: int
+    order_key: int
     wall_ms: int
 
     @classmethod
     def of(cls, message: ChatMessage) -> Fingerprint:
         """Return the fingerprint of a message's entry."""
         wall_ms = message.wall_ms if message.claimed_ms is None else message.claimed_ms
-        return cls(message.id.author, message.id.seq, message.hlc, wall_ms)
+        return cls(message.id.author, message.id.seq, message.order_key, wall_ms)
 
 
 class SimulatedDisk:
@@ -90,7 +90,7 @@ class SimulatedDisk:
             until retention deletes them.
         restricted_devices: The devices whose messages may have been hidden.
         newest: The position of each conversation's last message.
-        highest_hlc: The value from which the order key continues after a restart.
+        highest_order_key: The value from which the order key continues after a restart.
         members: The persisted member list.
         counters: The persisted membership counters, such as the incarnation.
         people: The persisted records of people.
@@ -111,7 +111,7 @@ class SimulatedDisk:
         self._counting: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
         self.newest: dict[ConversationId, SortPosition] = {}
-        self.highest_hlc = 0
+        self.highest_order_key = 0
         self.members: dict[NodeName, PersistMember] = {}
         self.counters: dict[str, int] = {}
         self.people: dict[PersonId, PersonRecord] = {}
@@ -167,7 +167,7 @@ class SimulatedDisk:
             self._next_arrival_number += batch.count
             self._set_aside(stored, is_local=request.is_local)
 
-        self.highest_hlc = max(self.highest_hlc, request.highest_hlc)
+        self.highest_order_key = max(self.highest_order_key, request.highest_order_key)
         if not request.is_local:
             arrivals = [each for each in arrivals if not is_action(each)]
         elif not is_permanent(batches[-1].batch):
@@ -217,7 +217,7 @@ class SimulatedDisk:
         may_hold = bool(due) or not request.ends_reply_wait
         if not may_hold:
             table = self.held_replies
-            due = sorted(table, key=lambda id: table[id].hlc)
+            due = sorted(table, key=lambda id: table[id].order_key)
 
         revealed = []
         for entry_id in due:
@@ -551,7 +551,7 @@ class SimulatedDisk:
         for batch in reversed(self._batches.get(entry_id.feed, {}).values()):
             if batch.first <= seq <= batch.last:
                 entry = batch.entries()[seq - batch.first]
-                return Fingerprint(author, seq, entry.hlc, entry.wall_ms)
+                return Fingerprint(author, seq, entry.order_key, entry.wall_ms)
         return None
 
     def has_entry(self, entry: Fingerprint) -> bool:
@@ -565,7 +565,7 @@ class SimulatedDisk:
     def has_erased(self, entry: Fingerprint) -> bool:
         """Return whether an entry is stored without its body."""
         return any(
-            each.is_erased and (seq, each.hlc) == (entry.seq, entry.hlc)
+            each.is_erased and (seq, each.order_key) == (entry.seq, entry.order_key)
             for batch in self.batches()
             if batch.feed.author == entry.author
             for seq, each in enumerate(batch.entries(), batch.first)
@@ -581,10 +581,12 @@ class SimulatedDisk:
         ]
 
     def entries(self) -> list[tuple[int, EntryId, bytes]]:
-        """Return the HLC, ID and content hash of each readable entry, in order."""
+        """
+        Return the order key, ID and content hash of each readable entry, in order.
+        """
         return sorted(
             (
-                batch.entries()[seq - batch.first].hlc,
+                batch.entries()[seq - batch.first].order_key,
                 batch.feed.entry(seq),
                 content_hash(content),
             )
@@ -633,7 +635,7 @@ class SimulatedDisk:
         """Return a snapshot of the stored feeds, which later commits do not affect."""
         for feed in self._feeds.values():
             if batches := self._batches.get(feed.id):
-                feed.last_hlc = batches[max(batches)].entries()[-1].hlc
+                feed.last_order_key = batches[max(batches)].entries()[-1].order_key
         return {
             feed.id: copy(feed)
             for feed in self._feeds.values()
@@ -688,8 +690,8 @@ class SimulatedDisk:
         feed = last_deleted.feed
         floor = last_deleted.last
         deleted = [each for each in self._batches[feed].values() if each.first <= floor]
-        hlc = max(batch.entries()[-1].hlc for batch in deleted)
-        self._feeds[feed].raise_floor(floor, last_deleted.tip, hlc)
+        order_key = max(batch.entries()[-1].order_key for batch in deleted)
+        self._feeds[feed].raise_floor(floor, last_deleted.tip, order_key)
         self._batches[feed] = {
             first: batch
             for first, batch in self._batches[feed].items()
@@ -700,7 +702,7 @@ class SimulatedDisk:
             for message in self.messages
             if message.id.feed != feed or message.id.seq > floor
         ]
-        return FloorRaised(feed, floor, last_deleted.tip, hlc)
+        return FloorRaised(feed, floor, last_deleted.tip, order_key)
 
 
 class WriteBackDisk(SimulatedDisk):
@@ -800,7 +802,7 @@ def _is_parent(message: ChatMessage, reply: ChatMessage) -> bool:
     parent = reply.reply_to
     return (
         parent is not None
-        and (parent.hlc, parent.id.seq) == (message.hlc, message.id.seq)
+        and (parent.order_key, parent.id.seq) == (message.order_key, message.id.seq)
         and parent.id.author == message.id.author
         and reply.conversation == message.conversation
     )

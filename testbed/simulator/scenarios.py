@@ -429,7 +429,9 @@ def _answer(scenario: FaultScenario, node: SimulatedNode, *, is_threaded: bool) 
             parent=Fingerprint.of(parent), hostname=node.hostname, request_id=request_id
         )
     )
-    reference = Reference(id=parent.id, hlc=parent.hlc) if is_threaded else None
+    reference = (
+        Reference(id=parent.id, order_key=parent.order_key) if is_threaded else None
+    )
     body = Say(text=f"answer {request_id}", reply_to=reference)
     scenario.cluster.record_action("say", node.hostname, body.text)
     node.send(parent.conversation, body, request_id)
@@ -442,7 +444,7 @@ def edit(scenario: FaultScenario) -> None:
     if message is None:
         return
     request_id = next(scenario.request_ids)
-    target = Reference(id=message.id, hlc=message.hlc)
+    target = Reference(id=message.id, order_key=message.order_key)
     text = f"{UNIQUE_PREFIX}{request_id}."
     scenario.checker.secrets[text] = target
     node.send(message.conversation, Edit(target=target, text=text), request_id)
@@ -454,7 +456,7 @@ def delete(scenario: FaultScenario) -> None:
     message = _choose_own_message(scenario, node)
     if message is None:
         return
-    target = Reference(id=message.id, hlc=message.hlc)
+    target = Reference(id=message.id, order_key=message.order_key)
     if message.text.startswith(UNIQUE_PREFIX):
         scenario.checker.secrets[message.text] = target
     request_id = next(scenario.request_ids)
@@ -514,7 +516,7 @@ class Forger:
         """Encode a one-message batch for a feed, signed with the attacker's key."""
         body = MessagePayload(body=Say(text=text), room="#lobby")
         entry = Entry(
-            hlc=EPOCH_MS << 16,
+            order_key=EPOCH_MS << 16,
             wall_ms=EPOCH_MS,
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(body),

@@ -66,8 +66,8 @@ class TeamChecker(InvariantChecker):
                 feed = FeedId(device, tip.epoch)
                 last_valid[feed] = max(last_valid[feed], tip.seq)
         return [
-            (hlc, entry, digest)
-            for hlc, entry, digest in node.disk.entries()
+            (order_key, entry, digest)
+            for order_key, entry, digest in node.disk.entries()
             if entry.author in roster.devices or entry.seq <= last_valid[entry.feed]
         ]
 

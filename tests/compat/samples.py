@@ -29,7 +29,7 @@ OTHER_NAME = NodeName("bert")
 ADDRESS = Address("192.0.2.1", 7946)
 FEED = FeedId(ANNA, 7)
 RANGES = frames.FeedRanges.of(
-    FEED, ((3, 5), (8, 9)), floor=2, tip=b"t" * 8, signed=6, hlc=7
+    FEED, ((3, 5), (8, 9)), floor=2, tip=b"t" * 8, signed=6, order_key=7
 )
 SUSPECT = memberlist.Suspect(incarnation=3, node=NAME, by=OTHER_NAME)
 FILE = FileRef(uploader=ANNA, size=70_000, digest=b"d" * 32)
@@ -116,7 +116,7 @@ def build_samples() -> Iterator[Capture]:
     yield Capture.of("beacon", beacon, team_id=team_id)
 
     body = msgpack.encode(BroadcastPayload(topic="deploys", payload=b"v2"))
-    entry = Entry(hlc=2, wall_ms=1, kind=EntryKind.BROADCAST, body=body)
+    entry = Entry(order_key=2, wall_ms=1, kind=EntryKind.BROADCAST, body=body)
     author = Author(Ed25519PrivateKey.from_private_bytes(2 * KEY), epoch=7)
     batch = author.compose([entry, entry, entry])
     yield Capture.of("batch", batch.encoded)

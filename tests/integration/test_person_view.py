@@ -300,7 +300,7 @@ class IdentityTests(ViewTestCase):
         node = await self.start_node()
         await say(owner_of(node), LOBBY, "mine")
         (message,) = await owner_of(node).history(LOBBY)
-        forged = Redaction(target=Reference(message.id, message.hlc))
+        forged = Redaction(target=Reference(message.id, message.order_key))
 
         with self.raises(UsageError, "cannot be sent directly"):
             await add_person(node, "bert").send(LOBBY, forged)
@@ -368,7 +368,7 @@ def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
     """
     reaction = ChatMessage(
         id=target,
-        hlc=0,
+        order_key=0,
         wall_ms=0,
         conversation=LOBBY,
         sender=view.id,

@@ -91,7 +91,7 @@ def build_message(
         body = Void()
     return ChatMessage(
         id=id,
-        hlc=entry.hlc,
+        order_key=entry.order_key,
         wall_ms=entry.wall_ms,
         conversation=conversation,
         sender=sender,
@@ -143,7 +143,7 @@ def _is_forged(
 
 def _can_precede(parent: Reference, reply: Entry) -> bool:
     """Return whether a reply's parent reference is valid and predates the reply."""
-    is_earlier = parent.hlc is not None and parent.hlc < reply.hlc
+    is_earlier = parent.order_key is not None and parent.order_key < reply.order_key
     return is_earlier and _is_valid_reference(parent)
 
 
@@ -154,5 +154,5 @@ def _is_valid_reference(reference: Reference) -> bool:
         len(id.author) == _AUTHOR_KEY_BYTES
         and id.epoch >= 0
         and 1 <= id.seq <= MAX_SEQ
-        and (reference.hlc is None or reference.hlc >= 0)
+        and (reference.order_key is None or reference.order_key >= 0)
     )

@@ -126,7 +126,7 @@ class DeletionHeaders:
         body = request.body
         if isinstance(body, Deletable):
             secret = self._secrets.current_deletion_secret(request.sender)
-            key = derive_deletion_key(secret, entry_id, entry.hlc)
+            key = derive_deletion_key(secret, entry_id, entry.order_key)
             return self._lock(entry, lock_of(key))
         if not isinstance(body, Edit | Redaction):
             return entry
@@ -157,7 +157,7 @@ class DeletionHeaders:
         """
         target = self._signed_id(reference)
         for secret in self._secrets.deletion_secrets(request.sender, target.author):
-            key = derive_deletion_key(secret, target, reference.hlc or 0)
+            key = derive_deletion_key(secret, target, reference.order_key or 0)
             if request.target_lock in (None, lock_of(key)):
                 return key
         return None
@@ -233,7 +233,7 @@ def check_target(body: Body) -> None:
 
     The key that erases a message cannot be derived without that timestamp.
     """
-    if isinstance(body, Edit | Redaction) and body.target.hlc is None:
+    if isinstance(body, Edit | Redaction) and body.target.order_key is None:
         raise UsageError(
             f"cannot {body.kind} message {body.target.id}: the reference to it"
             " lacks the message's timestamp"

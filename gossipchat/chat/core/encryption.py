@@ -119,7 +119,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     """The ID of the statement that made the key's creator a member of the room. In a
     room snapshot, it is the ID of the statement that invited the recipient."""
     envelope: Envelope
-    hlc: Unsigned = 0
+    order_key: Unsigned = 0
     """The order key at which a key was created."""
     audience: Annotated[bytes, Meta(max_length=32)] = b""
     """For a key, the ``RoomRoster.audience`` for which it was created."""
@@ -135,14 +135,14 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
     @property
     def tag(self) -> bytes:
         """The hash with which messages refer to the key."""
-        fields = (self.room, self.by, self.envelope.sum, self.hlc)
+        fields = (self.room, self.by, self.envelope.sum, self.order_key)
         return sha256(msgpack.encode(fields)).digest()[:TAG_BYTES]
 
     def creator(self, publisher: AuthorKey) -> AuthorKey:
         """Return the device that created the key, given the author of its entry."""
         return AuthorKey(self.copy_of or publisher)
 
-    def may_follow(self, person: PersonId, hlc: int) -> bool:
+    def may_follow(self, person: PersonId, order_key: int) -> bool:
         """
         Return whether the key's creator may have known of a person's invitation.
 
@@ -152,11 +152,11 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
 
         Args:
             person: The invitee.
-            hlc: The order key of the invitation.
+            order_key: The order key of the invitation.
         """
         is_complete = len(self.seen) < MAX_SEEN_CHANGES
         highest_unlisted = 0 if is_complete else min(self.seen.values())
-        return self.seen.get(person, highest_unlisted) >= hlc
+        return self.seen.get(person, highest_unlisted) >= order_key
 
     def as_copy(self, publisher: AuthorKey) -> RoomKey:
         """Return what a node needs to use the key, apart from the key itself."""
@@ -164,7 +164,7 @@ class RoomKey(Struct, frozen=True, omit_defaults=True):
             room=self.room,
             by=self.by,
             envelope=Envelope(sealed={}, sum=self.envelope.sum, box=b""),
-            hlc=self.hlc,
+            order_key=self.order_key,
             copy_of=self.creator(publisher),
             seen=self.seen,
         )

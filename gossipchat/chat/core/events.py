@@ -252,8 +252,8 @@ class RoomSource:
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
-    highest_hlc: int = 0
-    """The highest ``Persist.highest_hlc`` that has been stored."""
+    highest_order_key: int = 0
+    """The highest ``Persist.highest_order_key`` that has been stored."""
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     restricted_devices: tuple[AuthorKey, ...] = ()
@@ -581,7 +581,7 @@ class Persist(Struct, frozen=True):
     batches: tuple[StoredBatch, ...]
     is_local: bool
     arrived_ms: int
-    highest_hlc: int = 0
+    highest_order_key: int = 0
     """The value of the node's ``OrderClock``, from which a restart continues."""
     hidden_parents: frozenset[EntryId] = frozenset()
     """The parents that replies must not wait for, because the removal of their device
@@ -675,7 +675,7 @@ class KeyRecipient(Struct, frozen=True, kw_only=True):
         """Return whether to send the key of a stored record."""
         if kind == EntryKind.ROOM_SNAPSHOT:
             return room_key.envelope.sum in self.snapshots
-        if kind != EntryKind.ROOM_KEY or room_key.hlc < self.since:
+        if kind != EntryKind.ROOM_KEY or room_key.order_key < self.since:
             return False
         return not is_late or self.needs_late_key(room_key)
 

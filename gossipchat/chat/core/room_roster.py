@@ -116,7 +116,7 @@ class RoomTerms(Struct, frozen=True, kw_only=True, omit_defaults=True):
     remain valid after a removal.
     """
 
-    hlc: Unsigned = 0
+    order_key: Unsigned = 0
     """The signer's order key. The signer can forge it, so it proves nothing."""
     host: AccountHost | None = None
     """The node of a person who is not on a team's roster. With this, a room does not
@@ -560,7 +560,7 @@ class RoomRoster:
             for item in self.statements.values()
             if item.gives_role and device in signers.get(item.person, ())
         ]
-        return sorted(grants, key=lambda item: (item.terms.hlc, item.id))
+        return sorted(grants, key=lambda item: (item.terms.order_key, item.id))
 
     def _invitations_with_history(self, signer: AuthorKey) -> list[RoomStatement]:
         invitations = (
@@ -698,7 +698,9 @@ def _earliest_starts(grants: list[RoomStatement]) -> dict[PersonId, int]:
     for grant in grants:
         terms = grant.terms
         # Shared keys can be older than the membership of whoever shared them.
-        has_shared_keys = not terms.invitation and terms.history_start != terms.hlc
+        has_shared_keys = (
+            not terms.invitation and terms.history_start != terms.order_key
+        )
         start = 0 if has_shared_keys else terms.history_start
         starts[grant.person] = min(start, starts.get(grant.person, start))
     return starts

@@ -113,7 +113,7 @@ class ChatState:
         """The monotonic time of the event that is being handled."""
         self.wall_ms = 0
         """The wall time of that event."""
-        self.clock = OrderClock(stored.highest_hlc, step=author.clock_step)
+        self.clock = OrderClock(stored.highest_order_key, step=author.clock_step)
         self.timers: set[ChatTimer] = set()
         self.hidden = HiddenEntries(roster, self.local_key)
         self.rules = stored.rules

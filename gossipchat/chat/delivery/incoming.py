@@ -81,7 +81,7 @@ class IncomingBatch(Struct, frozen=True, kw_only=True):
     is_live: bool
     """Whether the batch was broadcast, rather than backfilled."""
     records: tuple[RoomRecord, ...]
-    first_hlc: int
+    first_order_key: int
 
 
 class _PartialBatch(Struct):
@@ -143,7 +143,7 @@ class BatchDecoder:
 
     def add(self, arrivals: Iterable[IncomingBatch]) -> None:
         """Queue batches that have arrived together, so that few messages are late."""
-        for incoming in sorted(arrivals, key=attrgetter("first_hlc")):
+        for incoming in sorted(arrivals, key=attrgetter("first_order_key")):
             self._queue.append(_PartialBatch(incoming, next_seq=incoming.batch.first))
 
     def step(self) -> tuple[list[StoredBatch], list[HandlingFailed]]:
@@ -241,7 +241,7 @@ class BatchDecoder:
             return None
         state = self._state
         # Backfill that arrives after its request has timed out looks live too.
-        is_new = incoming.is_live and state.clock.is_recent(entry.hlc)
+        is_new = incoming.is_live and state.clock.is_recent(entry.order_key)
         return message.with_displayed_time(state.wall_ms, is_new=is_new)
 
     def _decode_by_kind(
@@ -298,12 +298,12 @@ def receive_batch(
     Any keys of private rooms in the batch are added to ``rooms``.
     """
     for entry in batch.entries():
-        state.clock.adopt(entry.hlc)
+        state.clock.adopt(entry.order_key)
     return IncomingBatch(
         batch=batch,
         is_live=is_live,
         records=rooms.receive(records_in(batch)),
-        first_hlc=batch.entries()[0].hlc,
+        first_order_key=batch.entries()[0].order_key,
     )
 
 

@@ -295,8 +295,8 @@ class Moderation:
         claim = self.rules(room).registers.get(RuleKey(name="o", person=operator))
         if not is_guest or claim is None:
             return
-        claimed_hlc, _ = claim.position
-        if (body.target.hlc or 0) < claimed_hlc:
+        claimed_order_key, _ = claim.position
+        if (body.target.order_key or 0) < claimed_order_key:
             raise RefusedError(
                 "as a guest, you cannot hide messages that were sent before you became"
                 f" an operator of {room.name}"

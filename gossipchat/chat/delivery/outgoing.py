@@ -331,7 +331,7 @@ class LocalFeed:
     def _finish(self, pending: Pending, position: int) -> list[ReadyEntry]:
         """Turn a queued item into entries, which start at ``position`` in the batch."""
         parent = _parent_of(pending)
-        if parent is not None and parent.hlc is None:
+        if parent is not None and parent.order_key is None:
             raise UsageError(
                 f"cannot reply to {parent.id}: the reference to it lacks the"
                 " message's order key"
@@ -404,7 +404,7 @@ class LocalFeed:
         message: Entry | None = None
         for seq, item in enumerate(ready, start=writer.next_seq):
             entry = Entry(
-                hlc=state.clock.tick(above=_key_to_exceed(item)),
+                order_key=state.clock.tick(above=_key_to_exceed(item)),
                 wall_ms=state.wall_ms,
                 kind=item.draft.kind.value,
                 body=item.draft.body,
@@ -442,7 +442,7 @@ def _key_to_exceed(item: ReadyEntry) -> int:
     request = item.content
     if isinstance(request, SendRequest) and isinstance(request.body, Amendment):
         target = request.body.target
-    return 0 if target is None else target.hlc or 0
+    return 0 if target is None else target.order_key or 0
 
 
 def _parent_of(pending: Pending) -> Reference | None:
@@ -496,7 +496,7 @@ def _message_for(
 ) -> ChatMessage:
     message = ChatMessage(
         id=id,
-        hlc=entry.hlc,
+        order_key=entry.order_key,
         wall_ms=entry.wall_ms,
         conversation=request.conversation,
         sender=request.sender,

@@ -56,7 +56,7 @@ class _Hint(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The plaintext of a typing hint. Exactly one of the last three fields is set."""
 
     person: PersonId
-    hlc: int
+    order_key: int
     """An order key, by which the recipient recognizes a replayed hint."""
     public_room: str | None = None
     private_room: bytes | None = None
@@ -117,9 +117,9 @@ class TypingHints:
         Notify clients of a typing hint, if it is new and from the typist's device.
         """
         hint = self._decrypt(sender, datagram.box)
-        if hint is None or hint.hlc <= self._last_hint_key.get(sender, 0):
+        if hint is None or hint.order_key <= self._last_hint_key.get(sender, 0):
             return []
-        self._last_hint_key.put(sender, hint.hlc)
+        self._last_hint_key.put(sender, hint.order_key)
         is_known = hint.person in self._people
         if not is_known or sender not in self._people.devices_of(hint.person):
             return []
@@ -168,7 +168,7 @@ class TypingHints:
         return self._people.encryption_keys_of(*people)
 
     def _hint_for(self, person: PersonId, conversation: Conversation) -> _Hint:
-        hint = _Hint(person=person, hlc=self._state.clock.tick())
+        hint = _Hint(person=person, order_key=self._state.clock.tick())
         match conversation:
             case PublicRoom():
                 return replace(hint, public_room=conversation.name)

@@ -150,12 +150,14 @@ class Judge:
 
     def _is_topic_restricted(self, room: PublicRoom, topic: ChatMessage) -> bool:
         modes = self._topic_modes(room)
-        earlier = bisect(modes, (topic.hlc, topic.id), key=lambda mode: mode.position)
+        earlier = bisect(
+            modes, (topic.order_key, topic.id), key=lambda mode: mode.position
+        )
         return earlier > 0 and modes[earlier - 1].is_set
 
     def _read_topic_modes(self, room: PublicRoom) -> list[_TopicMode]:
         modes = [
-            _TopicMode(position=(message.hlc, message.id), is_set=change.is_set)
+            _TopicMode(position=(message.order_key, message.id), is_set=change.is_set)
             for message in self._log.rule_changes(room)
             for change in topic_mode_changes(message.body)
         ]

@@ -42,7 +42,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     """
 
     id: EntryId
-    hlc: int
+    order_key: int
     """The order key, which references to this message also carry."""
     wall_ms: int
     """The displayed time: the sender's wall time, or the time of arrival if that is
@@ -124,7 +124,7 @@ class ChatMessage(Struct, frozen=True, kw_only=True):
     @property
     def position(self) -> SortPosition:
         """The message's position in the order that all nodes share."""
-        return SortPosition(hlc=self.hlc, id=self.id)
+        return SortPosition(order_key=self.order_key, id=self.id)
 
     @property
     def people(self) -> set[PersonId]:

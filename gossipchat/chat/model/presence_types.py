@@ -40,7 +40,7 @@ class Profile(Struct, frozen=True, kw_only=True, omit_defaults=True):
     state: SessionState | None = None
     """None if the person has gone offline."""
     since_ms: Annotated[int, Meta(ge=0, le=2**53)] = 0
-    since_hlc: Annotated[int, Meta(ge=0)] = 0
+    since_order_key: Annotated[int, Meta(ge=0)] = 0
     """The order key at which the person came online. Earlier kicks do not apply."""
     reason: str | None = None
     """The reason that the person gave when they last left a room or went offline."""
@@ -59,7 +59,7 @@ class Presence(SessionState, frozen=True, kw_only=True):
     """The person's reachable device that has been online the longest."""
     since_ms: int = 0
     """The time at which the person came online, according to their node's clock."""
-    since_hlc: int = 0
+    since_order_key: int = 0
     """The order key at which the person came online."""
     reachable: bool = True
     """Whether this node considers the person's node alive."""

@@ -79,7 +79,7 @@ class RoomReader(Struct, frozen=True, kw_only=True, omit_defaults=True):
 class InvitedRules(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The topic and rules that came with a local person's invitation."""
 
-    hlc: int = 0
+    order_key: int = 0
     """The order key of the invitation."""
     topic: str = ""
     rules: tuple[ModeChange, ...] = ()
@@ -91,7 +91,7 @@ class Continuation(Struct, frozen=True, kw_only=True):
     room: bytes
     """The ID of the stranded room."""
     founder: PersonId
-    hlc: int
+    order_key: int
     """The order key at which the new room was created."""
     is_confirmed: bool = False
     """Whether this node has seen that the founder was a member of the stranded room."""

@@ -312,7 +312,7 @@ class RoomRules:
         self,
         operators: Iterable[PersonId],
         snapshot_changes: Iterable[ModeChange],
-        hlc: int,
+        order_key: int,
     ) -> RoomRules:
         """
         Return a copy for a private room, where modes do not control who can join.
@@ -320,7 +320,7 @@ class RoomRules:
         Args:
             operators: The room's operators, from its member list.
             snapshot_changes: The rules that were sent with this node's invitation.
-            hlc: The order key of that invitation.
+            order_key: The order key of that invitation.
         """
         rules = RoomRules()
         rules.created_ms = self.created_ms
@@ -332,10 +332,10 @@ class RoomRules:
         implied = [ModeChange(mode=mode, is_set=True) for mode in "ins"]
         implied += [ModeChange(mode="o", is_set=True, person=id) for id in operators]
         for change in implied:
-            rules._registers[RuleKey.of(change)] = _initial_register(change, hlc)
+            rules._registers[RuleKey.of(change)] = _initial_register(change, order_key)
         for change in snapshot_changes:
             if change.mode in PRIVATE_ROOM_MODES and is_well_formed(change):
-                rules.write(RuleKey.of(change), _initial_register(change, hlc))
+                rules.write(RuleKey.of(change), _initial_register(change, order_key))
         return rules
 
     def as_changes(self) -> list[ModeChange]:
@@ -420,7 +420,7 @@ class Rules:
             return
         for change in _writes_of(message.body, room):
             register = Register(
-                position=(message.hlc, message.id),
+                position=(message.order_key, message.id),
                 is_set=change.is_set,
                 value=change.value,
                 person=change.person,
@@ -499,14 +499,14 @@ def _writes_of(body: RuleChange, room: Room) -> Iterator[ModeChange]:
                 yield ModeChange(mode=name, is_set=False, person=body.person)
 
 
-def _initial_register(change: ModeChange, hlc: int) -> Register:
+def _initial_register(change: ModeChange, order_key: int) -> Register:
     """
     Build the ``Register`` for a rule that came with a private room's invitation.
 
-    ``hlc`` is the invitation's order key, so any later change overrides the rule.
+    ``order_key`` is the invitation's order key, so any later change overrides the rule.
     """
     return Register(
-        position=(hlc, _NO_ENTRY),
+        position=(order_key, _NO_ENTRY),
         is_set=change.is_set,
         value=change.value,
         person=change.person,

@@ -125,12 +125,14 @@ class LocalRegisters:
         self._published[epoch] = {
             account: profile for account, profile in profiles.items() if profile.state
         }
-        hlc = self._state.clock.tick()
+        order_key = self._state.clock.tick()
         wall_ms = clamp_wall_ms(self._state.wall_ms)
         # A batch cannot be empty, so an empty register holds an entry without a body.
         bodies = [msgpack.encode(profile) for profile in profiles.values()] or [b""]
         entries = [
-            Entry(hlc=hlc, wall_ms=wall_ms, kind=EntryKind.PRESENCE, body=body)
+            Entry(
+                order_key=order_key, wall_ms=wall_ms, kind=EntryKind.PRESENCE, body=body
+            )
             for body in bodies
         ]
         return Publish(self._writer(epoch).compose(entries))

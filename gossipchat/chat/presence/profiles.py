@@ -92,7 +92,7 @@ def combine_devices(devices: Collection[Presence]) -> Presence | None:
         away=state.away,
         modes=state.modes,
         since_ms=ordered[0].since_ms,
-        since_hlc=min(device.since_hlc for device in devices),
+        since_order_key=min(device.since_order_key for device in devices),
     )
 
 

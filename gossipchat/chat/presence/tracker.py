@@ -170,7 +170,7 @@ class PresenceTable:
         updated = {account: Profile(account=account) for account in previous}
         if batch is not None:
             # A kick must sort after the arrival of the person whom it removes.
-            self._state.clock.adopt(batch.entries()[-1].hlc)
+            self._state.clock.adopt(batch.entries()[-1].order_key)
             node.registers[feed.epoch] = profiles_in(batch)
             updated |= node.registers[feed.epoch]
         # A person who came back can be in two registers until both updates arrive.
@@ -183,7 +183,7 @@ class PresenceTable:
     def _online_from_now(self, profile: Profile) -> Profile:
         state = self._state
         since_ms = clamp_wall_ms(state.wall_ms)
-        return replace(profile, since_ms=since_ms, since_hlc=state.clock.tick())
+        return replace(profile, since_ms=since_ms, since_order_key=state.clock.tick())
 
     def _refresh_node(self, key: AuthorKey) -> list[Effect]:
         """
@@ -254,13 +254,13 @@ class PresenceTable:
         return effects + self._registers.close()
 
     def kick(
-        self, person: PersonId, room: RoomName, reason: str, hlc: int
+        self, person: PersonId, room: RoomName, reason: str, order_key: int
     ) -> list[Effect]:
         """
         Apply a kick by removing a local person from a public room.
 
         The kick is ignored if the person is on another node, or came online after the
-        kick, whose order key is ``hlc``.
+        kick, whose order key is ``order_key``.
         """
         account = self._people.local_account(person)
         if account is None:
@@ -268,7 +268,7 @@ class PresenceTable:
         profile = self._local_profile(account)
         if profile.state is None or room not in profile.rooms:
             return []
-        if hlc < profile.since_hlc:
+        if order_key < profile.since_order_key:
             return []  # This is an old kick that was delivered again.
         # Other nodes should see the kick, with its author, before the person leaves.
         self._registers.postpone()
@@ -416,6 +416,6 @@ class PresenceTable:
             modes=state.modes,
             username=state.username,
             since_ms=profile.since_ms,
-            since_hlc=profile.since_hlc,
+            since_order_key=profile.since_order_key,
             reachable=node.expires_at == inf,
         )

@@ -171,9 +171,11 @@ class KnownRoom:
     def latest_changes(self) -> dict[PersonId, int]:
         """Return the value of ``RoomKey.seen`` for a new key."""
         latest: dict[PersonId, int] = {}
-        changes = ((item.terms.hlc, item.person) for item in self.statements.values())
-        for hlc, person in sorted(changes, reverse=True):
-            latest.setdefault(person, hlc)
+        changes = (
+            (item.terms.order_key, item.person) for item in self.statements.values()
+        )
+        for order_key, person in sorted(changes, reverse=True):
+            latest.setdefault(person, order_key)
         return dict(islice(latest.items(), MAX_SEEN_CHANGES))
 
     def add_key(self, record: RoomRecord, room_key: RoomKey) -> None:
@@ -253,7 +255,9 @@ class KnownRoom:
             terms = grant.terms
             if grant.grant.role is TeamRank.OWNER and terms.continues:
                 return Continuation(
-                    room=terms.continues, founder=grant.person, hlc=terms.hlc
+                    room=terms.continues,
+                    founder=grant.person,
+                    order_key=terms.order_key,
                 )
         return None
 
@@ -281,7 +285,7 @@ class KnownRoom:
         """Return the topic and rules sent with the earliest local invitation."""
         invitation = min(
             (self._invitation_of(self.roster.members[id]) for id in local_members),
-            key=lambda grant: (grant.terms.hlc, grant.id),
+            key=lambda grant: (grant.terms.order_key, grant.id),
         )
         snapshots = [
             self.opened_snapshots[record]
@@ -291,7 +295,7 @@ class KnownRoom:
         ]
         rules = chain.from_iterable(snapshot.rules for snapshot in snapshots)
         return InvitedRules(
-            hlc=invitation.terms.hlc,
+            order_key=invitation.terms.order_key,
             topic=max((snapshot.topic for snapshot in snapshots), default=""),
             rules=tuple(islice(rules, MAX_SNAPSHOT_RULES)),
         )
@@ -313,7 +317,10 @@ class KnownRoom:
         decision = self.roster.decisions.get(void.person)
         if decision is None:
             return True
-        return decision.grant.role is None and decision.terms.hlc < void.terms.hlc
+        return (
+            decision.grant.role is None
+            and decision.terms.order_key < void.terms.order_key
+        )
 
     def _is_void_removal(self, void: RoomStatement) -> bool:
         """Return whether an invalidated statement would have removed a member."""
@@ -325,7 +332,7 @@ class KnownRoom:
     def _seniority(self, person: PersonId) -> tuple[bool, int, PersonId]:
         """Return a sort key that puts the founder first, then the earliest invited."""
         grant = self.roster.members[person]
-        invited_at = self._invitation_of(grant).terms.hlc
+        invited_at = self._invitation_of(grant).terms.order_key
         return grant.grant.role is not TeamRank.OWNER, invited_at, person
 
     def _describe_first(self, void: Iterable[RoomStatement]) -> tuple[RoomMember, ...]:

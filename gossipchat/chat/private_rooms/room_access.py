@@ -150,7 +150,12 @@ class RoomAccess:
         if old is None or not old.is_stranded:
             return None
         candidates = [
-            (reader.state is not RoomState.JOINED, new.continues.hlc, new.id, new.name)
+            (
+                reader.state is not RoomState.JOINED,
+                new.continues.order_key,
+                new.id,
+                new.name,
+            )
             for new in self._rooms.by_name.values()
             if new.continues and self._rooms.predecessor_of(new) is old
             if (reader := new.readers.get(person)) and reader.is_member
@@ -172,7 +177,7 @@ class RoomAccess:
             if old is None or old.name in seen or person not in old.readers:
                 return
             seen.add(old.name)
-            yield PrivateRoom(old.name), new.continues.hlc
+            yield PrivateRoom(old.name), new.continues.order_key
             new = old
 
     # --- Rules and the topic ----------------------------------------------------------
@@ -184,7 +189,7 @@ class RoomAccess:
         operators = [member.person for member in members if member.is_operator]
         invited = self._invited_rules(room)
         return self._state.rules.for_room(room.name).for_private_room(
-            operators, invited.rules, invited.hlc
+            operators, invited.rules, invited.order_key
         )
 
     def has_rules(self, room: PrivateRoom) -> bool:
@@ -196,7 +201,7 @@ class RoomAccess:
     def snapshot_topic(self, room: PrivateRoom) -> tuple[int, str]:
         """Return the order key and text of the topic in our invitation."""
         invited = self._invited_rules(room)
-        return (invited.hlc, invited.topic) if invited.topic else (0, "")
+        return (invited.order_key, invited.topic) if invited.topic else (0, "")
 
     def _invited_rules(self, room: PrivateRoom) -> InvitedRules:
         """
@@ -207,5 +212,5 @@ class RoomAccess:
         """
         summary = self._rooms.by_name.get(room.name)
         invited = InvitedRules() if summary is None else summary.invited_rules
-        is_plausible = invited.hlc <= self._state.clock.value
-        return invited if is_plausible else replace(invited, hlc=0)
+        is_plausible = invited.order_key <= self._state.clock.value
+        return invited if is_plausible else replace(invited, order_key=0)

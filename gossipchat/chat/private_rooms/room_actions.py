@@ -151,7 +151,7 @@ class RoomActions:
             room=known.id,
             by=grant.id,
             envelope=envelope,
-            hlc=self._state.clock.tick(),
+            order_key=self._state.clock.tick(),
             audience=known.roster.audience,
             seen=known.latest_changes(),
         )
@@ -309,7 +309,7 @@ class RoomActions:
             root_keys=frozenset([self._local_key]),
         )
         terms = RoomTerms(
-            hlc=self._state.clock.value,
+            order_key=self._state.clock.value,
             host=self._host_of(creator),
             nonce=nonce,
             continues=request.continues,
@@ -682,7 +682,7 @@ class RoomActions:
                 f"you have reached the limit on membership changes in {known.name};"
                 " move to a new room"
             )
-        terms = replace(terms, hlc=self._state.clock.value)
+        terms = replace(terms, order_key=self._state.clock.value)
         ratified = self._grants_to_ratify(known, signer, person)
         rest = batched(ratified[RATIFIED_PER_STATEMENT:], RATIFIED_PER_STATEMENT)
         body = _removal_body(known, signer, person)
@@ -770,7 +770,7 @@ class RoomActions:
         """
         terms = replace(
             self._continued_terms(known, grant),
-            hlc=self._state.clock.value,
+            order_key=self._state.clock.value,
             is_leave=True,
         )
         body = RosterGrant(

@@ -172,7 +172,7 @@ class UserDirectory:
             Whether the topic is current.
         """
         room = message.conversation
-        position = (message.hlc, message.id)
+        position = (message.order_key, message.id)
         if position < self._topic_positions.get(room, position):
             return False
         if room in self._subscribers:
@@ -187,7 +187,7 @@ class UserDirectory:
         was removed from the team. An older topic can then take its place.
         """
         room = message.conversation
-        if self._topic_positions.get(room) == (message.hlc, message.id):
+        if self._topic_positions.get(room) == (message.order_key, message.id):
             del self._topic_positions[room]
 
     # --- Local clients and their subscriptions ----------------------------------------

@@ -242,7 +242,7 @@ class MessageRelay:
         directory = self._directory
         if not directory.is_member(room, kicked):
             return
-        if message.hlc < directory.users[kicked].since_hlc:
+        if message.order_key < directory.users[kicked].since_order_key:
             # The kick is from an earlier session, so the user's node ignores it too.
             return
         rendered = render_message(directory, message)

@@ -127,7 +127,7 @@ def _latest_missed(
     """
     until = max(missed.until, call.network.delivery.arrival_at_start)
     by_position = {
-        (message.hlc, message.id): message
+        (message.order_key, message.id): message
         for message in candidates
         if missed.after < message.n <= until
         and message.kind in TEXT_KINDS

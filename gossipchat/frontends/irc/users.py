@@ -41,7 +41,7 @@ class User(Struct, frozen=True, kw_only=True):
     away: str | None = None
     modes: str = ""
     since_ms: int = 0
-    since_hlc: int = 0
+    since_order_key: int = 0
     reason: str | None = None
     """The reason for the PART or QUIT that led to this snapshot."""
 
@@ -109,7 +109,7 @@ def describe_user(
         away=presence.away,
         modes=presence.modes,
         since_ms=presence.since_ms,
-        since_hlc=presence.since_hlc,
+        since_order_key=presence.since_order_key,
         reason=presence.reason,
     )
 

@@ -329,7 +329,7 @@ class FileService:
             # To save memory, retain only the fields that the access checks need.
             summary = ChatMessage(
                 id=message.id,
-                hlc=message.hlc,
+                order_key=message.order_key,
                 wall_ms=message.wall_ms,
                 conversation=message.conversation,
                 sender=message.sender,

@@ -68,7 +68,7 @@ class Access:
     def can_see(self, message: ChatMessage) -> bool:
         """Return whether the person may read a message."""
         conversation = message.conversation
-        return self.can_read(conversation) and message.hlc >= self.start_of(
+        return self.can_read(conversation) and message.order_key >= self.start_of(
             conversation
         )
 
@@ -78,7 +78,7 @@ class Access:
         """
         if message.parent is None or message.reply_to is None:
             return message
-        if (message.reply_to.hlc or 0) >= self.start_of(message.conversation):
+        if (message.reply_to.order_key or 0) >= self.start_of(message.conversation):
             return message
         return replace(message, parent=ReplyParent(state=ParentState.UNAVAILABLE))
 
@@ -147,14 +147,20 @@ class Access:
         if not isinstance(conversation, PrivateRoom):
             return []
         return [
-            PartialRoom(room=room, first_hlc=self.start_of(room), end_hlc=end_hlc)
-            for room, end_hlc in self._rooms.earlier_rooms(self.person, conversation)
+            PartialRoom(
+                room=room,
+                first_order_key=self.start_of(room),
+                end_order_key=end_order_key,
+            )
+            for room, end_order_key in self._rooms.earlier_rooms(
+                self.person, conversation
+            )
         ]
 
     def _readable_part(self, conversation: Conversation) -> ConversationScope:
         start = self.start_of(conversation)
         if start and isinstance(conversation, PrivateRoom):
-            return PartialRoom(room=conversation, first_hlc=start)
+            return PartialRoom(room=conversation, first_order_key=start)
         return conversation
 
     def name_of(self, conversation: Conversation) -> str:

@@ -462,11 +462,11 @@ def _closed_at(
     Returns None if the person has not closed it. Arrival numbers are local to a node,
     so if it was closed on another device, the number is derived from an order key.
     """
-    if bookmark.closed_at is not None or bookmark.closed_hlc is None:
+    if bookmark.closed_at is not None or bookmark.closed_order_key is None:
         return bookmark.closed_at
-    later = first_arrival_after(reader, summary.conversation, bookmark.closed_hlc)
+    later = first_arrival_after(reader, summary.conversation, bookmark.closed_order_key)
     closed_at = summary.newest if later is None else later - 1
-    last_shown = arrival_of(reader, summary.conversation, bookmark.closed_hlc)
+    last_shown = arrival_of(reader, summary.conversation, bookmark.closed_order_key)
     if last_shown is not None and max(unread.mentions, default=0) > last_shown:
         # A late message is new too, although it sorts before the closing.
         return min(closed_at, last_shown)

@@ -62,7 +62,7 @@ from gossipchat.node.people.preferences import (
     Preferences,
     is_usable_time,
 )
-from gossipchat.store.read_positions import newest_hlc
+from gossipchat.store.read_positions import newest_order_key
 from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Deletable, Reader
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
@@ -669,7 +669,7 @@ class PersonView:
         }
         if not any(starts.values()):
             return page
-        visible = (each for each in page if each.hlc >= starts[each.conversation])
+        visible = (each for each in page if each.order_key >= starts[each.conversation])
         return list(map(self.limit_quote, visible))
 
     async def _require_message(self, target: EntryId) -> ChatMessage:
@@ -835,7 +835,7 @@ class PersonView:
         """Mark a conversation as joined in the person's conversation list."""
         self._access.require(conversation)
         bookmark = self._preferences.bookmark(conversation)
-        opened = replace(bookmark, is_open=True, closed_at=None, closed_hlc=None)
+        opened = replace(bookmark, is_open=True, closed_at=None, closed_order_key=None)
         await self._set_bookmark(conversation, opened)
 
     @deferred
@@ -844,9 +844,13 @@ class PersonView:
         Hide a conversation until the person gets a new mention or direct message in it.
         """
         newest, _ = await self._last_message(conversation)
-        hlc = await self._read(lambda reader: newest_hlc(reader, conversation))
+        order_key = await self._read(
+            lambda reader: newest_order_key(reader, conversation)
+        )
         bookmark = self._preferences.bookmark(conversation)
-        closed = replace(bookmark, is_open=False, closed_at=newest, closed_hlc=hlc)
+        closed = replace(
+            bookmark, is_open=False, closed_at=newest, closed_order_key=order_key
+        )
         await self._set_bookmark(conversation, closed)
 
     @deferred
@@ -1000,7 +1004,7 @@ def _reject_attachment(body: SendableBody) -> None:
 
 
 def _reference_to(message: ChatMessage) -> Reference:
-    return Reference(id=message.id, hlc=message.hlc)
+    return Reference(id=message.id, order_key=message.order_key)
 
 
 def _check_room_for_reaction(message: ChatMessage, emoji: str) -> None:

@@ -140,7 +140,7 @@ class RoomService:
                 kinds=[MessageKind.TOPIC],
             )
         )
-        candidates = [(message.hlc, message.text) for message in latest]
+        candidates = [(message.order_key, message.text) for message in latest]
         if isinstance(room, PrivateRoom):
             candidates.append(self._access.snapshot_topic(room))
         _, topic = max(candidates, default=(0, ""))

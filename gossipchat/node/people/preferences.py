@@ -55,7 +55,7 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_open: bool = False
     closed_at: int | None = None
     """The arrival number of the last message when the conversation was closed."""
-    closed_hlc: int | None = None
+    closed_order_key: int | None = None
     """The order key of the last message when the conversation was closed. If it was
     closed on another device, this is set and ``closed_at`` is not."""
     read_marker: int = 0
@@ -237,14 +237,14 @@ class Preferences:
             del self.read_elsewhere[next(iter(self.read_elsewhere))]
         return positions != previous
 
-    def removal_key(self, device: str, hlc: int) -> int:
+    def removal_key(self, device: str, order_key: int) -> int:
         """
         Return the order key at which this node noticed that a device had been removed.
 
-        The first call for a device records ``hlc`` as that key.
+        The first call for a device records ``order_key`` as that key.
         """
         if device not in self._removal_keys:
-            self._removal_keys[device] = hlc
+            self._removal_keys[device] = order_key
             self._save_later()
         return self._removal_keys[device]
 

@@ -78,7 +78,7 @@ class _OpenState(Struct, frozen=True, array_like=True):
     """
 
     is_open: bool = False
-    closed_hlc: Annotated[int, Meta(ge=0)] | None = None
+    closed_order_key: Annotated[int, Meta(ge=0)] | None = None
 
 
 class SharedPreferences:
@@ -221,9 +221,9 @@ class SharedPreferences:
         bookmark = self._preferences.bookmark(target)
         if setting is _Setting.NOTIFY:
             return msgpack.encode(bookmark.notify) if bookmark.notify else _DEFAULT
-        if not bookmark.is_open and bookmark.closed_hlc is None:
+        if not bookmark.is_open and bookmark.closed_order_key is None:
             return _DEFAULT
-        return msgpack.encode(_OpenState(bookmark.is_open, bookmark.closed_hlc))
+        return msgpack.encode(_OpenState(bookmark.is_open, bookmark.closed_order_key))
 
     def _apply(self, setting: _Setting, target: MuteTarget, value: bytes) -> None:
         if setting is _Setting.MUTE or not isinstance(target, Conversation):
@@ -243,7 +243,7 @@ class SharedPreferences:
                 bookmark,
                 is_open=state.is_open,
                 closed_at=None,
-                closed_hlc=state.closed_hlc,
+                closed_order_key=state.closed_order_key,
             )
         self._preferences.set_bookmark(target, bookmark)
 

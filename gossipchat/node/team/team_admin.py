@@ -422,7 +422,7 @@ class TeamAdmin:
     def _latest_tip(self, device: AuthorKey) -> list[CutoffTip]:
         """Return the tip of a device's newest entry, as a list that may be empty."""
         feeds = self._member.peer.replication.feeds_by(device)
-        newest = sorted(feeds, key=lambda feed: feed.last_hlc)[-1:]
+        newest = sorted(feeds, key=lambda feed: feed.last_order_key)[-1:]
         return sorted(cutoff_tips(newest))[-1:]
 
     @contextmanager

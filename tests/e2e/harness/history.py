@@ -157,7 +157,7 @@ def stored_batch(
             TEXT.format(number),
             room=room,
             wall_ms=began_ms + number * SECOND_MS,
-            hlc=(began_ms + number * SECOND_MS) << 16,
+            order_key=(began_ms + number * SECOND_MS) << 16,
         )
         for number in numbers
     ]
@@ -197,7 +197,7 @@ class _Typist:
             person=device.linked_to, body=self._next_body(previous), room=room
         )
         entry = Entry(
-            hlc=(wall_ms << 16) + len(entries),
+            order_key=(wall_ms << 16) + len(entries),
             wall_ms=wall_ms,
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(payload),
@@ -222,7 +222,7 @@ class _Typist:
             words[-1] = f"`{words[-1]}`"
         reply_to = None
         if previous is not None and rng.random() < REPLY_SHARE:
-            reply_to = Reference(id=previous.id, hlc=previous.hlc)
+            reply_to = Reference(id=previous.id, order_key=previous.order_key)
         return Say(text=" ".join(words), reply_to=reply_to)
 
     def _invent_word(self) -> str:
@@ -232,7 +232,7 @@ class _Typist:
 def _name_entry(device: Device, wall_ms: int) -> Entry:
     statement = NameStatement(number=1, handle=device.handle)
     return Entry(
-        hlc=wall_ms << 16,
+        order_key=wall_ms << 16,
         wall_ms=wall_ms,
         kind=EntryKind.PERSON,
         body=statement.encode(),

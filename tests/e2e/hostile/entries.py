@@ -206,7 +206,9 @@ class Attacker:
         entries = self._entries(kind, count=entry_count, size=LARGE_BODY_BYTES)
         if shape is Shape.FUTURE:
             offset = 2 * 86_400_000 << COUNTER_BITS
-            entries = [replace(entry, hlc=entry.hlc + offset) for entry in entries]
+            entries = [
+                replace(entry, order_key=entry.order_key + offset) for entry in entries
+            ]
         if shape is Shape.DELETED:
             entries = self._with_deletions(entries)
         return self._author.compose(entries)
@@ -260,7 +262,9 @@ class Attacker:
 
     def _entry(self, kind: str, body: bytes) -> Entry:
         wall_ms = time.time_ns() // 1_000_000
-        return Entry(hlc=_current_hlc(), wall_ms=wall_ms, kind=kind, body=body)
+        return Entry(
+            order_key=_current_order_key(), wall_ms=wall_ms, kind=kind, body=body
+        )
 
     def _new_author(self, epoch: int | None = None) -> Author:
         return Author(self.signing_key, epoch or self.rng.getrandbits(60))
@@ -414,7 +418,7 @@ class Attacker:
             self.rng.choice([self.target.key, AuthorKey(self.rng.randbytes(32))]),
             self.rng.choice([TeamRank.MEMBER, TeamRank.ADMIN, None]),
             grant_fields={"admission": self.rng.getrandbits(30)},
-            hlc=_current_hlc(),
+            order_key=_current_order_key(),
             cutoffs={self.key: (tip,) * min(size // 37, 800)},
         )
         return entry_of(statement).body
@@ -540,7 +544,7 @@ def _snapshot_body(room: PrivateRoom, envelope: Envelope) -> bytes:
     return msgpack.encode(snapshot)
 
 
-def _current_hlc() -> int:
+def _current_order_key() -> int:
     return (time.time_ns() << COUNTER_BITS) // 1_000_000
 
 

@@ -214,7 +214,7 @@ def react_to_latest_message(node: SimulatedNode) -> None:
         -1
     ]
     reaction = f"{node.name} to {latest.text}".replace(" ", "-")
-    body = Reaction(target=Reference(latest.id, latest.hlc), emoji=reaction)
+    body = Reaction(target=Reference(latest.id, latest.order_key), emoji=reaction)
     node.send(latest.conversation, body, request_id=reaction)
 
 

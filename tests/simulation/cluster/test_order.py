@@ -49,7 +49,7 @@ def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
         sender = rng.choice(cluster.running_nodes)
         assert cluster.run_until(partial(has_delivered, sender, parent), timeout=30)
         (shown,) = (each for each in sender.delivered if each.text == parent)
-        body = Say(text=reply, reply_to=Reference(shown.id, shown.hlc))
+        body = Say(text=reply, reply_to=Reference(shown.id, shown.order_key))
         sender.send(shown.conversation, body, request_id=reply)
         cluster.run(rng.uniform(0, 0.05))
     assert cluster.run_until(lambda: all_delivered(cluster, len(thread)), timeout=60)
@@ -77,7 +77,7 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
         sender = cluster.running_nodes[number // 2 % 2]
         assert cluster.run_until(partial(has_delivered, sender, parent_text), timeout=9)
         parent = sender.delivered[-1]
-        reply = Say(text=text, reply_to=Reference(parent.id, parent.hlc))
+        reply = Say(text=text, reply_to=Reference(parent.id, parent.order_key))
         sender.send(parent.conversation, reply, request_id=text)
     cluster.run(15)
 
@@ -125,7 +125,7 @@ def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> Non
     """Nodes must replicate entries from newer versions, even to late joiners."""
     cluster = start_cluster(2, size=3)
     author = Author(Ed25519PrivateKey.from_private_bytes(bytes(32)), 7)
-    entry = Entry(hlc=1 << 16, wall_ms=1, kind="poll", body=b"\xc1 not msgpack")
+    entry = Entry(order_key=1 << 16, wall_ms=1, kind="poll", body=b"\xc1 not msgpack")
     batch = author.compose([entry])
     stored = chat.StoredBatch(batch, messages=())
 

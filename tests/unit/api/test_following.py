@@ -132,7 +132,7 @@ def test_slow_reader_receives_every_message() -> None:
 
 LOBBY_MESSAGE = ChatMessage(
     id=EntryId(author=AuthorKey(bytes(32)), epoch=1, seq=1),
-    hlc=0,
+    order_key=0,
     wall_ms=0,
     conversation=PublicRoom(RoomName("#lobby")),
     sender=PersonId("0" * 32),

@@ -120,7 +120,7 @@ def test_forged_reply_to_another_conversation_shows_its_parent_as_missing() -> N
     bob = node.remote("bob").node
 
     for id in (secret.id, secret.id._replace(seq=999)):
-        body = Say(text="look", reply_to=Reference(id, secret.hlc))
+        body = Say(text="look", reply_to=Reference(id, secret.order_key))
         request = SendRequest(object(), bob.people.owner, lobby, body)
         bob.driver.request(request)
     node.clock.advance(5)

@@ -73,7 +73,7 @@ def say(
 
 
 def raw_entry(kind: str, body: bytes, wall_ms: int = WALL) -> Entry:
-    return Entry(hlc=wall_ms << 16, wall_ms=wall_ms, kind=kind, body=body)
+    return Entry(order_key=wall_ms << 16, wall_ms=wall_ms, kind=kind, body=body)
 
 
 def lobby_entry(body: SendableBody) -> Entry:
@@ -83,7 +83,7 @@ def lobby_entry(body: SendableBody) -> Entry:
 def next_batch(author: Author, text: str, *, wall_ms: int = WALL) -> Batch:
     """Build an author's next batch, with one message."""
     entry = Entry(
-        hlc=(wall_ms << 16) + author.next_seq,
+        order_key=(wall_ms << 16) + author.next_seq,
         wall_ms=wall_ms,
         kind=EntryKind.MESSAGE,
         body=encode(MessagePayload(body=Say(text=text), room=LOBBY)),

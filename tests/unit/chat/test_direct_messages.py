@@ -48,7 +48,7 @@ from tests.unit.chat.builders import (
 ANN_CIPHER, BOB_CIPHER, CARL_CIPHER = map(cipher_of, (ANN, BOB, CARL))
 ANN_KEY, BOB_KEY, CARL_KEY = map(key_of, (ANN, BOB, CARL))
 ANN_AND_BOB = DirectConversation.between(owner_of(ANN), owner_of(BOB))
-TARGET = Reference(EntryId(ANN_KEY, 7, 3), hlc=1)
+TARGET = Reference(EntryId(ANN_KEY, 7, 3), order_key=1)
 ROOM_ONLY_BODIES = (
     Topic(text="topic"),
     Hide(target=TARGET),
@@ -151,7 +151,9 @@ def test_direct_message_to_a_removed_account_is_rejected_unless_it_is_a_deletion
     ann.chat.people.remove(zoe.id)
 
     assert "has been removed" in ann.rejection("hi", with_zoe)
-    assert not ann.rejection(Redaction(target=Reference(sent.id, sent.hlc)), with_zoe)
+    assert not ann.rejection(
+        Redaction(target=Reference(sent.id, sent.order_key)), with_zoe
+    )
 
 
 def test_direct_message_is_refused_until_the_recipients_new_key_is_accepted() -> None:

@@ -79,8 +79,10 @@ def payload(**fields: object) -> bytes:
     return msgpack.encode(valid | fields)
 
 
-def reaction_to(author: bytes, epoch: int, seq: int, hlc: int) -> dict[str, object]:
-    return {"kind": "react", "emoji": "+", "target": [[author, epoch, seq], hlc]}
+def reaction_to(
+    author: bytes, epoch: int, seq: int, order_key: int
+) -> dict[str, object]:
+    return {"kind": "react", "emoji": "+", "target": [[author, epoch, seq], order_key]}
 
 
 @pytest.mark.parametrize("kind", [*EntryKind, "x-future"])
@@ -222,7 +224,7 @@ def test_message_from_the_future_is_shown_at_once_and_later_ones_sort_after_it(
     theirs, mine = ann.messages
     assert (theirs.wall_ms, theirs.claimed_ms) == (WALL, WALL + ahead_ms)
     assert (mine.wall_ms, mine.claimed_ms) == (WALL, None)
-    assert theirs.hlc < mine.hlc
+    assert theirs.order_key < mine.order_key
 
 
 @pytest.mark.parametrize(
@@ -234,7 +236,7 @@ def test_early_time_is_implausible_only_for_a_message_that_was_just_written(
     is_live: bool, key_ms: int, is_flagged: bool
 ) -> None:
     ann = FakeChatNode().start()
-    entry = replace(lobby_entry(Say(text="hi")), hlc=key_ms << 16)
+    entry = replace(lobby_entry(Say(text="hi")), order_key=key_ms << 16)
     batch = Author(BOB, 1).compose([replace(entry, wall_ms=WALL - HOUR_MS)])
 
     ann.feed(effects.BatchesArrived((batch,), frozenset([batch.tip] * is_live)))

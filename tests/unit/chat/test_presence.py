@@ -174,7 +174,7 @@ def bob() -> Node:
 
 
 def register_batch(author: Author, body: bytes) -> Batch:
-    entry = Entry(hlc=1, wall_ms=1, kind=EntryKind.PRESENCE, body=body)
+    entry = Entry(order_key=1, wall_ms=1, kind=EntryKind.PRESENCE, body=body)
     return author.compose([entry])
 
 
@@ -352,11 +352,11 @@ def test_kick_removes_a_person_from_a_room_unless_it_predates_their_session(
     ann: Node,
 ) -> None:
     ann.set_sessions(ann.owner, IN_LOBBY)
-    since = ann.updates[-1].since_hlc
-    ann.perform(ann.table.kick(ann.owner, LOBBY, "old", hlc=since - 1))
+    since = ann.updates[-1].since_order_key
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "old", order_key=since - 1))
     assert ann.kicks == []
 
-    ann.perform(ann.table.kick(ann.owner, LOBBY, "spam", hlc=since + 1))
+    ann.perform(ann.table.kick(ann.owner, LOBBY, "spam", order_key=since + 1))
     assert ann.kicks == [Kicked(ann.owner, LOBBY)]
     assert (ann.updates[-1].rooms, ann.updates[-1].reason) == ((), "spam")
 

@@ -33,7 +33,7 @@ PARENT_ID = EntryId(key_of(CARL), 1, 1)
 
 
 def reply_to(parent: ChatMessage) -> Say:
-    return Say(text="answer", reply_to=Reference(parent.id, parent.hlc))
+    return Say(text="answer", reply_to=Reference(parent.id, parent.order_key))
 
 
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 10**6 * HOUR_MS, 10**7 * HOUR_MS])
@@ -55,11 +55,11 @@ def test_reaction_sorts_after_a_key_above_the_ceiling_which_is_not_adopted() -> 
     ann.receive(next_batch(Author(BOB, 1), "bait", wall_ms=MAX_WALL_MS))
     (bait,) = ann.messages
 
-    ann.feed(say(Reaction(target=Reference(bait.id, bait.hlc), emoji="+")))
+    ann.feed(say(Reaction(target=Reference(bait.id, bait.order_key), emoji="+")))
     ann.feed(say("ordinary"))
 
     _, reaction, ordinary = ann.messages
-    assert ordinary.hlc < bait.hlc < reaction.hlc
+    assert ordinary.order_key < bait.order_key < reaction.order_key
 
 
 @pytest.mark.parametrize(

@@ -43,10 +43,10 @@ def test_two_starts_from_one_snapshot_give_their_messages_different_timestamps()
 ):
     """Another member's clock is an hour ahead, so wall time does not separate them."""
     ahead = (WALL + 3_600_000) << 16
-    nodes = [restarted_node(epoch, highest_hlc=ahead) for epoch in (8, 9)]
+    nodes = [restarted_node(epoch, highest_order_key=ahead) for epoch in (8, 9)]
     for node in nodes:
         node.feed(say("hello"))
 
     (first,), (second,) = (node.messages for node in nodes)
     assert first.id == second.id
-    assert first.hlc != second.hlc
+    assert first.order_key != second.order_key

@@ -57,12 +57,14 @@ def modes(command: str) -> ModeChanges:
     return parse_mode_changes(command, PEOPLE, NO_RULES)
 
 
-def message(hlc: int, body: RuleChange, author: AuthorKey = AUTHOR) -> ChatMessage:
+def message(
+    order_key: int, body: RuleChange, author: AuthorKey = AUTHOR
+) -> ChatMessage:
     """Build a rule change in the lobby with the given hybrid timestamp."""
     return ChatMessage(
-        id=EntryId(author=author, epoch=1, seq=hlc),
-        hlc=hlc,
-        wall_ms=hlc * 1000,
+        id=EntryId(author=author, epoch=1, seq=order_key),
+        order_key=order_key,
+        wall_ms=order_key * 1000,
         conversation=LOBBY,
         sender=ANN,
         body=body,
@@ -70,7 +72,7 @@ def message(hlc: int, body: RuleChange, author: AuthorKey = AUTHOR) -> ChatMessa
 
 
 def rules_after(*bodies: RuleChange) -> RoomRules:
-    messages = [message(hlc, body) for hlc, body in enumerate(bodies, 1)]
+    messages = [message(order_key, body) for order_key, body in enumerate(bodies, 1)]
     return Rules(messages).for_room(LOBBY.name)
 
 
@@ -117,7 +119,7 @@ def test_room_rules_are_the_same_for_any_arrival_order(
     bodies: list[RuleChange], rng: Random
 ) -> None:
     """Order independence lets the two sides of a partition merge their rules."""
-    messages = [message(hlc, body) for hlc, body in enumerate(bodies, 1)]
+    messages = [message(order_key, body) for order_key, body in enumerate(bodies, 1)]
     rng.shuffle(messages)
 
     shuffled = Rules(messages).for_room(LOBBY.name)

@@ -21,7 +21,7 @@ from gossipchat.types import AuthorKey, EntryId
 def result_for(query: str, text: str) -> Spans:
     message = ChatMessage(
         id=EntryId(author=AuthorKey(bytes(32)), epoch=1, seq=1),
-        hlc=0,
+        order_key=0,
         wall_ms=0,
         conversation=parse_room("#lobby"),
         sender=PersonId("a" * 32),

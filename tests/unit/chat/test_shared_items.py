@@ -48,7 +48,7 @@ def device(team: TeamBuilder, name: str) -> tuple[People, NodeCipher]:
 
 
 def read(team: TeamBuilder, reader: str, author: str, body: bytes) -> list[SharedItem]:
-    entry = Entry(hlc=1, wall_ms=NOW_MS, kind="handover", body=body)
+    entry = Entry(order_key=1, wall_ms=NOW_MS, kind="handover", body=body)
     held = read_handover(*device(team, reader), team.device(author), entry, CEILING)
     return [each.item for each in held]
 

@@ -28,9 +28,9 @@ PRIVATE_KEY = Ed25519PrivateKey.from_private_bytes(bytes(range(32)))
 FEED = Author(PRIVATE_KEY, epoch=0xFEDCBA9876543210).feed
 AUTHOR = FEED.author
 
-ENTRY = Entry(hlc=5, wall_ms=6, kind="say", body=b"hi")
+ENTRY = Entry(order_key=5, wall_ms=6, kind="say", body=b"hi")
 FIELDS: dict[str, object] = {
-    "hlc": 5,
+    "order_key": 5,
     "wall_ms": 6,
     "kind": "say",
     "target": None,
@@ -66,7 +66,7 @@ def encode_by_hand(
 
 def test_entry_encoding_matches_the_documented_format() -> None:
     entry = Entry(
-        hlc=0x0102030405060708,
+        order_key=0x0102030405060708,
         wall_ms=0x0102030405,
         kind="say",
         body=b"hi",
@@ -81,7 +81,7 @@ def test_entry_encoding_matches_the_documented_format() -> None:
 
 
 def test_entry_with_the_largest_field_values_round_trips() -> None:
-    entry = Entry(hlc=2**64 - 1, wall_ms=MAX_WALL_MS, kind="a-9z" * 8, body=b"")
+    entry = Entry(order_key=2**64 - 1, wall_ms=MAX_WALL_MS, kind="a-9z" * 8, body=b"")
 
     assert Entry.decode(entry.encode()) == entry
 
@@ -93,7 +93,7 @@ def entry_ids(*seqs: int) -> list[list[object]]:
 @pytest.mark.parametrize(
     ("field", "invalid_values"),
     [
-        ("hlc", [-1, True, 1.0]),
+        ("order_key", [-1, True, 1.0]),
         ("wall_ms", [-1, MAX_WALL_MS + 1]),
         ("kind", ["", "Say", "säy", "say\n", "s" * 33, b"say"]),
         ("target", [[], *entry_ids(0), [AUTHOR[:31], 0, 1]]),

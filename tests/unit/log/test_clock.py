@@ -12,13 +12,13 @@ from gossipchat.log.clock import (
     OrderClock,
     displayed_time,
 )
-from gossipchat.log.entry import MAX_HLC
+from gossipchat.log.entry import MAX_ORDER_KEY
 
 NOW_MS = 1_790_000_000_000
 DAY_MS = 86_400_000
 YEAR_MS = 365 * DAY_MS
 
-keys = st.integers(0, MAX_HLC)
+keys = st.integers(0, MAX_ORDER_KEY)
 wall_times = st.integers(-(2**62), 2**62)
 
 
@@ -38,7 +38,7 @@ def test_keys_increase_and_stay_far_from_overflow_whatever_clocks_and_peers_say(
         clock.advance(now, wall_ms)
         clock.adopt(seen)
         key = clock.tick()
-        assert previous < key < MAX_HLC // 2
+        assert previous < key < MAX_ORDER_KEY // 2
         assert seen < key or seen > clock.ceiling
         previous = key
 
@@ -81,7 +81,7 @@ def test_keys_that_were_pushed_to_the_ceiling_are_soon_adopted_by_a_slow_node() 
     assert ten_seconds_slow.tick() > key
 
 
-@given(st.integers(0, MAX_HLC - 1))
+@given(st.integers(0, MAX_ORDER_KEY - 1))
 def test_key_exceeds_its_target_without_adopting_one_above_the_ceiling(
     target: int,
 ) -> None:
@@ -92,7 +92,7 @@ def test_key_exceeds_its_target_without_adopting_one_above_the_ceiling(
 
 
 def test_key_for_a_change_to_the_highest_possible_key_does_not_overflow() -> None:
-    assert clock_at(NOW_MS).tick(above=MAX_HLC) == MAX_HLC
+    assert clock_at(NOW_MS).tick(above=MAX_ORDER_KEY) == MAX_ORDER_KEY
 
 
 @pytest.mark.parametrize(

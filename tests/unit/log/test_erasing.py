@@ -20,7 +20,7 @@ KEYS = {lock_of(KEY): KEY}
 SALT = b"s" * 16
 PASSWORD = b"hunter2"
 
-PERMANENT = Entry(hlc=5, wall_ms=6, kind="say", body=b"hello")
+PERMANENT = Entry(order_key=5, wall_ms=6, kind="say", body=b"hello")
 ERASABLE = replace(PERMANENT, body=PASSWORD, lock=lock_of(KEY), salt=SALT)
 TARGET = EntryId(*Author(PRIVATE_KEY, epoch=1).feed, seq=1)
 
@@ -125,7 +125,7 @@ def test_deletion_key_survives_a_restart_and_is_unique_to_one_message() -> None:
     restarted = Author(PRIVATE_KEY, epoch=2)
     stranger = Author(Ed25519PrivateKey.generate(), epoch=1)
     secret = author.deletion_secret()
-    key = derive_deletion_key(secret, TARGET, hlc=5)
+    key = derive_deletion_key(secret, TARGET, order_key=5)
 
     assert restarted.deletion_secret() == secret
     assert secret not in (
@@ -134,8 +134,8 @@ def test_deletion_key_survives_a_restart_and_is_unique_to_one_message() -> None:
         author.deletion_secret(generation=1),
     )
     assert key not in (
-        derive_deletion_key(stranger.deletion_secret(), TARGET, hlc=5),
-        derive_deletion_key(secret, TARGET, hlc=6),
-        derive_deletion_key(secret, TARGET._replace(seq=2), hlc=5),
-        derive_deletion_key(secret, TARGET._replace(epoch=2), hlc=5),
+        derive_deletion_key(stranger.deletion_secret(), TARGET, order_key=5),
+        derive_deletion_key(secret, TARGET, order_key=6),
+        derive_deletion_key(secret, TARGET._replace(seq=2), order_key=5),
+        derive_deletion_key(secret, TARGET._replace(epoch=2), order_key=5),
     )

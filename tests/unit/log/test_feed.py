@@ -73,7 +73,10 @@ def test_rolled_back_and_invalid_batches_leave_the_feed_unchanged(
 
     for batch in (from_another_feed, next_batch(writer), next_batch(writer)):
         writer.roll_back(batch)
-    entries = [Entry(hlc=hlc, wall_ms=0, kind="say", body=b"") for hlc in timestamps]
+    entries = [
+        Entry(order_key=order_key, wall_ms=0, kind="say", body=b"")
+        for order_key in timestamps
+    ]
     with pytest.raises(UsageError):
         writer.compose(entries)
 

@@ -32,7 +32,7 @@ from tests.unit.node.builders import outcome
 
 LOBBY = PublicRoom(room_name("#lobby"))
 SOMEONE = PersonId("a" * 32)
-SOMETHING = Reference(id=Author(identity_of("bob"), 1).feed.entry(5), hlc=1)
+SOMETHING = Reference(id=Author(identity_of("bob"), 1).feed.entry(5), order_key=1)
 HUGE = "x" * 20_000
 
 
@@ -40,7 +40,7 @@ def crafted(node: FakeNode, *bodies: SendableBody, epoch: int = 50) -> Batch:
     """Sign a feed of Mallory's that has the given bodies."""
     entries = [
         Entry(
-            hlc=(node.wall_ms << 16) + 1000 + index,
+            order_key=(node.wall_ms << 16) + 1000 + index,
             wall_ms=node.wall_ms,
             kind=EntryKind.MESSAGE,
             body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
@@ -57,7 +57,7 @@ def test_edit_or_deletion_of_another_nodes_message_reaches_no_client(
     """An IRC client removes any message that the server names in a REDACT line."""
     node = FakeNode()
     victim = node.receive_message("#lobby", "bob", "hello")
-    target = Reference(id=victim.id, hlc=victim.hlc)
+    target = Reference(id=victim.id, order_key=victim.order_key)
     body = Edit(target=target, text="forged") if is_edit else Redaction(target=target)
 
     node.receive_batch(crafted(node, body))
@@ -121,7 +121,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
         (entry,) = batch.entries()
         message = ChatMessage(
             id=batch.feed.entry(1),
-            hlc=entry.hlc,
+            order_key=entry.order_key,
             wall_ms=entry.wall_ms,
             conversation=LOBBY,
             sender=node.people.person_on(key_of("mallory"), OWNER),
@@ -132,7 +132,7 @@ def node_with_an_ambiguous_target() -> tuple[FakeNode, Reference]:
             number=branch, batches=(stored,), is_local=False, arrived_ms=node.wall_ms
         )
         node.store.persist(write, lambda _: None)
-    return node, Reference(id=signed.entry(1), hlc=entry.hlc)
+    return node, Reference(id=signed.entry(1), order_key=entry.order_key)
 
 
 def test_reaction_to_an_id_shared_by_forked_messages_does_not_end_the_stream() -> None:

@@ -66,7 +66,7 @@ def test_account_cannot_erase_the_message_of_another_account_on_its_node(
 
     assert_refused(cara.delete(message_id))
     assert_refused(
-        cara.send(LOBBY, Redaction(target=Reference(message_id, message.hlc)))
+        cara.send(LOBBY, Redaction(target=Reference(message_id, message.order_key)))
     )
 
     assert not is_erased(node, message_id)

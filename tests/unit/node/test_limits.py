@@ -35,7 +35,7 @@ class Team(SharedNode):
         now = self.node.wall_ms
         for group in batched(contents, 256):
             entries = [
-                Entry(hlc=now << 16, wall_ms=now, kind=kind, body=body)
+                Entry(order_key=now << 16, wall_ms=now, kind=kind, body=body)
                 for kind, body in group
             ]
             self.node.receive_batch(self.other.compose(entries))

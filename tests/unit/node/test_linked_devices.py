@@ -67,8 +67,8 @@ def keys_known_to(device: Device, sender: Device, id: EntryId) -> list[bytes]:
     """
     handovers = device.peer.chat.handovers
     secrets = handovers.deletion_secrets(device.people.owner, sender.key)
-    hlc = sender.entry(id).hlc
-    return [derive_deletion_key(secret, id, hlc) for secret in secrets]
+    order_key = sender.entry(id).order_key
+    return [derive_deletion_key(secret, id, order_key) for secret in secrets]
 
 
 def test_restarting_devices_writes_nothing_to_the_log(team: Devices) -> None:
@@ -295,9 +295,9 @@ def test_edit_of_someone_elses_message_is_ignored_even_if_its_device_was_unknown
     phone = team.link("phone", unaware=[laptop])
     message = phone.say(LOBBY, "first")
     original = phone.entry(message)
-    edit = Edit(target=Reference(message, original.hlc), text="forged")
+    edit = Edit(target=Reference(message, original.order_key), text="forged")
     forged = Entry(
-        hlc=original.hlc + 1,
+        order_key=original.order_key + 1,
         wall_ms=original.wall_ms,
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=edit, room=LOBBY.name)),
@@ -362,9 +362,9 @@ def test_removed_device_cannot_erase_messages_even_through_an_accomplice(
     (key,) = keys_known_to(stolen, laptop, earlier)
     original = laptop.entry(earlier)
     assert lock_of(key) == original.lock
-    body = Redaction(target=Reference(earlier, original.hlc))
+    body = Redaction(target=Reference(earlier, original.order_key))
     forged = Entry(
-        hlc=original.hlc + 1,
+        order_key=original.order_key + 1,
         wall_ms=original.wall_ms,
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
@@ -395,9 +395,9 @@ def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
         team.team.unlink("again", by="bert", tips=tips)
     laptop.learn_roster()
     original = laptop.entry(message)
-    body = Redaction(target=Reference(message, original.hlc))
+    body = Redaction(target=Reference(message, original.order_key))
     forged = Entry(
-        hlc=original.hlc + 1,
+        order_key=original.order_key + 1,
         wall_ms=original.wall_ms,
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(MessagePayload(body=body, room=LOBBY.name)),
@@ -407,7 +407,11 @@ def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     edit = Edit(target=body.target, text="forged")
     payload = msgpack.encode(MessagePayload(body=edit, room=LOBBY.name))
     edited = replace(
-        forged, hlc=original.hlc + 2, body=payload, target=None, deletes=None
+        forged,
+        order_key=original.order_key + 2,
+        body=payload,
+        target=None,
+        deletes=None,
     )
     batch = Author(team.team.identities[bert.name], 0).compose([forged, edited])
 

@@ -20,7 +20,7 @@ from gossipchat.chat.model.entries import (
 from gossipchat.identity.person import OWNER, AccountId, PersonId, PersonKind
 from gossipchat.identity.statements import MAX_STATEMENT_NUMBER, NameStatement
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import MAX_HLC, Entry
+from gossipchat.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.log.feed import Author
 from gossipchat.types import Reference, room_name
 from tests.attachments import send_file
@@ -156,8 +156,10 @@ class Vandal:
         writer = writer or rng.choice(self._writers)
         wall_ms = self._node.wall_ms + rng.choice([0, 0, 0, -YEAR_MS, 50 * YEAR_MS])
         plausible = (wall_ms << 16) + rng.getrandbits(16)
-        hlc = MAX_HLC - rng.getrandbits(16) if rng.random() < 0.05 else plausible
-        entry = Entry(hlc=hlc, wall_ms=wall_ms, kind=kind, body=body)
+        order_key = (
+            MAX_ORDER_KEY - rng.getrandbits(16) if rng.random() < 0.05 else plausible
+        )
+        entry = Entry(order_key=order_key, wall_ms=wall_ms, kind=kind, body=body)
         self.forged.append(writer.compose([entry]))
         self._fork_points.append(copy(writer))
 
@@ -180,7 +182,7 @@ class Vandal:
         message = self._rng.choice(self._rng.choice([own, messages]))
         is_elsewhere = self._rng.random() < 0.2
         room = self._rng.choice(ROOMS) if is_elsewhere else message.conversation.id
-        return room, Reference(message.id, message.hlc)
+        return room, Reference(message.id, message.order_key)
 
     def _authority(self) -> bytes:
         """Return the claim of authority that suits Carl's role, or a false one."""

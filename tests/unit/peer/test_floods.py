@@ -162,7 +162,7 @@ def flooder_key(number: int) -> Ed25519PrivateKey:
 
 def signed(writer: Author, *contents: Body) -> FrameReceived:
     entries = [
-        Entry(hlc=WALL_MS << 16, wall_ms=WALL_MS, kind=kind, body=body)
+        Entry(order_key=WALL_MS << 16, wall_ms=WALL_MS, kind=kind, body=body)
         for kind, body in contents
     ]
     return FrameReceived(LINK, Batches((writer.compose(entries).encoded,)))
@@ -182,7 +182,7 @@ def some_person() -> PersonId:
 
 
 def some_target() -> Reference:
-    return Reference(EntryId(AuthorKey(os.urandom(32)), 1, 1), hlc=1)
+    return Reference(EntryId(AuthorKey(os.urandom(32)), 1, 1), order_key=1)
 
 
 def mode_changes(text: str) -> bodies.ModeChanges:
@@ -222,7 +222,7 @@ def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
             if isinstance(body, bodies.Edit | bodies.Redaction):
                 # These are void unless they refer to the author's own message.
                 own = EntryId(writer.feed.author, epoch=step, seq=index + 1)
-                body = replace(body, target=Reference(own, hlc=1))
+                body = replace(body, target=Reference(own, order_key=1))
             payload = MessagePayload(body=body, room=wide(unique, 64))
             entries.append((entry_kind, msgpack.encode(payload)))
         yield signed(writer, *entries)

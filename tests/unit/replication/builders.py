@@ -61,7 +61,10 @@ def next_batch(writer: Author, entries: int = 1, size: int = 20) -> Batch:
     """Append a batch to an author's feed. ``size`` is the length of each body."""
     body = bytes(size)
     return writer.compose(
-        [Entry(hlc=hlc, wall_ms=0, kind="say", body=body) for hlc in range(entries)]
+        [
+            Entry(order_key=order_key, wall_ms=0, kind="say", body=body)
+            for order_key in range(entries)
+        ]
     )
 
 
@@ -221,5 +224,5 @@ def _strip_tips(frame: Frame) -> Frame:
     if not isinstance(frame, Have):
         return frame
     return replace(
-        frame, feeds=tuple(replace(item, tip=b"", hlc=0) for item in frame.feeds)
+        frame, feeds=tuple(replace(item, tip=b"", order_key=0) for item in frame.feeds)
     )

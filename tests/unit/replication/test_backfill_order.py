@@ -26,22 +26,25 @@ SMALL_WINDOW: dict[str, Any] = {
 """Settings that scale the window down to about 50 entries, to match the histories."""
 
 
-def write(number: int, hlcs: Iterable[int]) -> list[Batch]:
+def write(number: int, order_keys: Iterable[int]) -> list[Batch]:
     """Sign one batch for each timestamp."""
     writer = author(number)
-    entries = (Entry(hlc=hlc, wall_ms=0, kind="say", body=b"") for hlc in hlcs)
+    entries = (
+        Entry(order_key=order_key, wall_ms=0, kind="say", body=b"")
+        for order_key in order_keys
+    )
     return [writer.compose([entry]) for entry in entries]
 
 
-def hlc_of(batch: Batch) -> int:
-    return batch.entries()[-1].hlc
+def order_key_of(batch: Batch) -> int:
+    return batch.entries()[-1].order_key
 
 
 def backfill(feeds: Sequence[list[Batch]]) -> list[Batch]:
     """Link a new node to one that has the feeds, and return the order of arrival."""
     disk: dict[FeedId, list[Batch]] = {batches[0].feed: batches for batches in feeds}
     stored = [
-        Feed(feed, map(Segment.of, batches), last_hlc=hlc_of(batches[-1]))
+        Feed(feed, map(Segment.of, batches), last_order_key=order_key_of(batches[-1]))
         for feed, batches in disk.items()
     ]
     old = ReplicationHarness(1, feeds=stored)
@@ -99,7 +102,9 @@ def test_history_of_authors_with_different_paces_arrives_roughly_by_age() -> Non
     arrived = backfill(feeds)
 
     for days in (5, 10, 30):
-        newer = [batch for batch in arrived if hlc_of(batch) >= TODAY - days * DAY]
+        newer = [
+            batch for batch in arrived if order_key_of(batch) >= TODAY - days * DAY
+        ]
         assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 
@@ -114,7 +119,7 @@ def test_history_arrives_roughly_by_age_after_the_order_key_has_jumped() -> None
 
     arrived = backfill(feeds)
 
-    newer = [batch for batch in arrived if hlc_of(batch) >= TODAY - 20 * DAY]
+    newer = [batch for batch in arrived if order_key_of(batch) >= TODAY - 20 * DAY]
     assert count_until_last_of(newer, arrived) < 2 * len(newer) + 50
 
 

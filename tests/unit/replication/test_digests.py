@@ -35,7 +35,7 @@ def node_with_feeds(
         tip = bytes([length]) * 32
         segment = Segment(first=1, last=length, prev=bytes(32), tip=tip)
         last_ms = (last_days or {}).get(feed_id, 0) * 86_400_000
-        feeds.append(Feed(feed_id, [segment], last_hlc=last_ms << COUNTER_BITS))
+        feeds.append(Feed(feed_id, [segment], last_order_key=last_ms << COUNTER_BITS))
     return ReplicationHarness(feeds=feeds)
 
 

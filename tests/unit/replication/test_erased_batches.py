@@ -13,7 +13,7 @@ from tests.unit.replication.builders import FEED, ReplicationHarness, author, ha
 
 KEY = b"k" * 16
 ENTRY = Entry(
-    hlc=1,
+    order_key=1,
     wall_ms=0,
     kind="message",
     body=b"the password is correct horse 42",

@@ -221,7 +221,9 @@ def test_newer_entries_of_a_branch_are_accepted_after_its_fork_point_has_expired
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
     node.handle(
-        FloorRaised(FEED, floor=5, tip=LEFT[4].tip, hlc=LEFT[4].entries()[-1].hlc)
+        FloorRaised(
+            FEED, floor=5, tip=LEFT[4].tip, order_key=LEFT[4].entries()[-1].order_key
+        )
     )
 
     accepted = deliver(node, LEFT, RIGHT, left(4, 8), right(4, 8))
@@ -233,7 +235,12 @@ def test_retention_in_one_fork_branch_does_not_hide_the_entries_of_another() -> 
     node = ReplicationHarness(1)
     deliver(node, LEFT, right(4, 4))
     node.handle(
-        FloorRaised(LEFT_ID, floor=8, tip=LEFT[-1].tip, hlc=LEFT[-1].entries()[-1].hlc)
+        FloorRaised(
+            LEFT_ID,
+            floor=8,
+            tip=LEFT[-1].tip,
+            order_key=LEFT[-1].entries()[-1].order_key,
+        )
     )
 
     accepted = deliver(node, left(6, 7), right(5, 6), LEFT, RIGHT)
@@ -246,7 +253,9 @@ def test_retention_also_deletes_entries_that_have_just_moved_to_a_fork_branch() 
     deliver(node, left(1, 5), left(6, 8), right(4, 4))
 
     node.handle(
-        FloorRaised(FEED, floor=5, tip=LEFT[4].tip, hlc=LEFT[4].entries()[-1].hlc)
+        FloorRaised(
+            FEED, floor=5, tip=LEFT[4].tip, order_key=LEFT[4].entries()[-1].order_key
+        )
     )
 
     assert layout(node) == {LEFT_ID: ((6, 8),), RIGHT_ID: ((4, 4),)}
@@ -257,7 +266,9 @@ def test_branch_that_a_neighbor_stores_under_another_id_is_fetched_only_once() -
     node = ReplicationHarness(1)
     deliver(node, left(1, 5), left(6, 8))
     node.handle(
-        FloorRaised(FEED, floor=5, tip=LEFT[4].tip, hlc=LEFT[4].entries()[-1].hlc)
+        FloorRaised(
+            FEED, floor=5, tip=LEFT[4].tip, order_key=LEFT[4].entries()[-1].order_key
+        )
     )
     item = FeedRanges.of(RIGHT_ID, ((4, 8),), tip=RIGHT_TIP, signed=FEED.epoch)
     node.receive(1, Have((item,)))

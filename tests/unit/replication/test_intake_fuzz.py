@@ -49,8 +49,8 @@ LINKS = (1, 2)
 def write_batch(rng: Random, writer: Author, entry_count: int) -> Batch:
     return writer.compose(
         [
-            Entry(hlc=hlc, wall_ms=0, kind="say", body=rng.randbytes(8))
-            for hlc in range(entry_count)
+            Entry(order_key=order_key, wall_ms=0, kind="say", body=rng.randbytes(8))
+            for order_key in range(entry_count)
         ]
     )
 
@@ -206,8 +206,8 @@ class Fuzzer:
             if batch.feed == last.feed and batch.last <= last.last
         ]
         self._stored = [batch for batch in self._stored if batch not in deleted]
-        highest_hlc = max(batch.entries()[-1].hlc for batch in deleted)
-        return events.FloorRaised(last.feed, last.last, last.tip, highest_hlc)
+        highest_order_key = max(batch.entries()[-1].order_key for batch in deleted)
+        return events.FloorRaised(last.feed, last.last, last.tip, highest_order_key)
 
     def _rename(self, old: FeedId, new: FeedId, part: Segment) -> None:
         moved = self._tips_in(part)

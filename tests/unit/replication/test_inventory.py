@@ -99,7 +99,12 @@ def test_entries_deleted_by_retention_are_neither_served_nor_fetched() -> None:
     """The node also advertises the floor to its neighbors."""
     node = node_with(BATCHES)
     node.handle(
-        FloorRaised(FEED, floor=3, tip=BATCHES[2].tip, hlc=BATCHES[2].entries()[-1].hlc)
+        FloorRaised(
+            FEED,
+            floor=3,
+            tip=BATCHES[2].tip,
+            order_key=BATCHES[2].entries()[-1].order_key,
+        )
     )
     assert node.drain_all() == [(1, Have((FeedRanges.of(FEED, ((4, 5),), floor=3),)))]
 
@@ -295,7 +300,12 @@ def test_batch_that_retention_deleted_from_its_branch_is_dropped_as_a_duplicate(
     node.handle(BatchesPersisted((ours, theirs)))
 
     node.handle(
-        FloorRaised(branch_id(ours), floor=2, tip=ours.tip, hlc=ours.entries()[-1].hlc)
+        FloorRaised(
+            branch_id(ours),
+            floor=2,
+            tip=ours.tip,
+            order_key=ours.entries()[-1].order_key,
+        )
     )
 
     assert Count("batches.duplicate") in node.receive_batches(1, ours)

@@ -93,7 +93,7 @@ def test_repeating_a_backfill_request_does_not_resend_the_urgent_want_frame() ->
 def test_waiting_user_gets_the_newest_gaps_urgently_but_not_all_of_them() -> None:
     node = ReplicationHarness(1)
     offers = [
-        FeedRanges.of(feed_of(number), ((1, 1000),), hlc=number)
+        FeedRanges.of(feed_of(number), ((1, 1000),), order_key=number)
         for number in range(1, 100)
     ]
     node.receive(1, Have(tuple(offers)))

@@ -73,13 +73,13 @@ def make_entry(
     account: str = OWNER,
     kind: str = "say",
     wall_ms: int = WALL,
-    hlc: int | None = None,
+    order_key: int | None = None,
     token: str | None = None,
     target: EntryId | Reference | None = None,
     body: SendableBody | None = None,
 ) -> Entry:
     """
-    Build a log entry for a chat message. The HLC defaults to the wall time.
+    Build a log entry for a chat message. The order key defaults to the wall time.
 
     ``room`` can be the ID of any conversation, because these entries are never
     encrypted. Unless ``body`` is given, it is built from the kind, text and target.
@@ -93,7 +93,7 @@ def make_entry(
         token=token,
     )
     return Entry(
-        hlc=wall_ms << 16 if hlc is None else hlc,
+        order_key=wall_ms << 16 if order_key is None else order_key,
         wall_ms=wall_ms,
         kind=EntryKind.MESSAGE,
         body=msgpack.encode(payload),

@@ -67,7 +67,7 @@ TICKS = count(1)
 
 def backdated(draft: EntryDraft) -> Entry:
     """Build an entry that is dated before all honest ones."""
-    return Entry(hlc=1, wall_ms=WALL, kind=draft.kind, body=draft.body)
+    return Entry(order_key=1, wall_ms=WALL, kind=draft.kind, body=draft.body)
 
 
 class Node:
@@ -346,7 +346,7 @@ class Node:
             case "hide" | "unhide":
                 (message,) = self.reader.select("text = :text", 1, text=text)
                 action_type = bodies.Hide if action == "hide" else bodies.Unhide
-                return action_type(target=Reference(message.id, message.hlc))
+                return action_type(target=Reference(message.id, message.order_key))
             case "archive" | "restore":
                 return bodies.Archive(is_archived=action == "archive")
         raise ValueError(f"unknown action {action!r}")

@@ -69,11 +69,11 @@ class Forger:
         self.author = Author(team.identities[name], EPOCH)
         self.batches: list[Batch] = []
 
-    def sign(self, *bodies: SendableBody, hlc: int = 1) -> Batch:
+    def sign(self, *bodies: SendableBody, order_key: int = 1) -> Batch:
         payloads = (MessagePayload(body=body, room=LOBBY.name) for body in bodies)
         entries = [
             Entry(
-                hlc=hlc,
+                order_key=order_key,
                 wall_ms=WALL,
                 kind=EntryKind.MESSAGE,
                 body=msgpack.encode(payload),
@@ -168,7 +168,7 @@ class History:
 
     def _sign(self, name: str, body: Action) -> int:
         """Sign an action with any timestamp, and return its position in the feed."""
-        self.forgers[name].sign(body, hlc=self._rng.randrange(1, 1000))
+        self.forgers[name].sign(body, order_key=self._rng.randrange(1, 1000))
         return len(self.forgers[name].batches)
 
     def _received_from(self, name: str) -> int:
@@ -300,7 +300,7 @@ def test_actions_of_an_ordinary_member_are_neither_applied_nor_delivered(
 
     bob.sign(ModeChanges(changes=(claim,), authority=authority))
     bob.sign(ban("*!*@*", authority))
-    bob.sign(Hide(target=Reference(first.id, first.hlc), authority=authority))
+    bob.sign(Hide(target=Reference(first.id, first.order_key), authority=authority))
     node.receive(bob.batches)
 
     assert not rules_of(node).registers
@@ -565,9 +565,9 @@ def test_member_can_archive_a_room_unless_it_is_restricted() -> None:
     assert rules_of(office["cat"]).is_archived
 
     office.play("ann mode +t; sync")
-    later = office["cat"].messages(MessageKind.MODE, LOBBY)[-1].hlc + 1
+    later = office["cat"].messages(MessageKind.MODE, LOBBY)[-1].order_key + 1
     forged = Archive(is_archived=False, authority=AS_MEMBER)
-    office["cat"].receive([Forger(office.team, "bob").sign(forged, hlc=later)])
+    office["cat"].receive([Forger(office.team, "bob").sign(forged, order_key=later)])
 
     assert rules_of(office["cat"]).is_archived
     with pytest.raises(RefusedError, match="not an operator"):
@@ -584,9 +584,9 @@ def test_members_topic_counts_only_while_the_topic_is_not_restricted(
 ) -> None:
     office = Office("bob topic early; sync; ann mode +to cat; sync; cat topic by cat")
     office.play("sync; boss mode -t; sync; bob topic late; sync")
-    locked_at = office["cat"].messages(MessageKind.MODE, LOBBY)[0].hlc
+    locked_at = office["cat"].messages(MessageKind.MODE, LOBBY)[0].order_key
     forged = Topic(text="forged", authority=authority)
-    batch = Forger(office.team, "bob").sign(forged, hlc=locked_at + 1)
+    batch = Forger(office.team, "bob").sign(forged, order_key=locked_at + 1)
     newcomer = office.nodes["new"] = Node("new", team=office.team)
 
     for node in (office["ann"], newcomer):

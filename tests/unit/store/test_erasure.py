@@ -85,7 +85,9 @@ class Sender:
 
 
 def last_of(batch: Batch) -> Reference:
-    return Reference(id=batch.feed.entry(batch.last), hlc=batch.entries()[-1].hlc)
+    return Reference(
+        id=batch.feed.entry(batch.last), order_key=batch.entries()[-1].order_key
+    )
 
 
 def erased_by(deletion: Batch, batch: Batch) -> Batch:
@@ -264,7 +266,7 @@ def test_node_that_never_received_a_deleted_message_shows_a_placeholder(
     placeholder = store.message(last_of(message).id)
     assert (placeholder.redacted, placeholder.body) == (True, Emote(text=""))
     assert (placeholder.conversation, placeholder.sender) == (LOBBY, ANN_ID)
-    assert placeholder.hlc == last_of(message).hlc
+    assert placeholder.order_key == last_of(message).order_key
     assert store.reader.message(last_of(reaction).id) is None
 
 
@@ -334,7 +336,7 @@ def test_only_the_author_can_erase_a_message(store: BlockingStore) -> None:
     message = Sender().send(SENSITIVE)
     target = last_of(message)
     bob = make_author(BOB)
-    guess = derive_deletion_key(bob.deletion_secret(), target.id, target.hlc or 0)
+    guess = derive_deletion_key(bob.deletion_secret(), target.id, target.order_key or 0)
     redaction = make_entry(body=Redaction(target=target), wall_ms=DUE)
     store.put(message)
 
@@ -378,7 +380,7 @@ def test_flood_of_deletions_counts_toward_its_authors_disk_usage(
     for _ in range(60):
         entries = [
             Entry(
-                hlc=WALL << 16,
+                order_key=WALL << 16,
                 wall_ms=WALL,
                 kind="unknown",
                 body=b"",

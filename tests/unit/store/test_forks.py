@@ -32,11 +32,11 @@ from tests.unit.store.builders import (
 AUTHOR = make_author()
 CLONE = make_author()
 FEED = AUTHOR.feed
-TRUNK = AUTHOR.compose([make_entry("trunk", hlc=1)])
-CLONE.compose([make_entry("trunk", hlc=1)])
-LEFT = AUTHOR.compose([make_entry("left", hlc=2)])
-RIGHT = CLONE.compose([make_entry("right", hlc=3)])
-LEFT_NEXT = AUTHOR.compose([make_entry("left next", hlc=4)])
+TRUNK = AUTHOR.compose([make_entry("trunk", order_key=1)])
+CLONE.compose([make_entry("trunk", order_key=1)])
+LEFT = AUTHOR.compose([make_entry("left", order_key=2)])
+RIGHT = CLONE.compose([make_entry("right", order_key=3)])
+LEFT_NEXT = AUTHOR.compose([make_entry("left next", order_key=4)])
 
 
 def branch_id(batch: Batch) -> FeedId:
@@ -93,7 +93,7 @@ def test_id_from_before_a_fork_resolves_until_it_becomes_ambiguous(
 
 def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
     """The reference has the ID from before the fork, which both messages share."""
-    reference = Reference(FEED.entry(2), hlc=3)
+    reference = Reference(FEED.entry(2), order_key=3)
     store.put(TRUNK, LEFT)
     store.write(
         make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
@@ -110,11 +110,11 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     move_to_branch(store, LEFT)
     store.put(RIGHT.with_feed(branch_id(RIGHT)))
 
-    assert reply() == (Reference(branch_id(RIGHT).entry(2), hlc=3), "ann: right")
+    assert reply() == (Reference(branch_id(RIGHT).entry(2), order_key=3), "ann: right")
 
 
 def test_reply_waits_for_the_branch_that_its_sender_saw(store: BlockingStore) -> None:
-    reply = Say(text="yes", reply_to=Reference(FEED.entry(2), hlc=3))
+    reply = Say(text="yes", reply_to=Reference(FEED.entry(2), order_key=3))
     store.put(TRUNK, LEFT)
     store.write(make_entry(body=reply), by=make_author(BOB))
 
@@ -155,14 +155,14 @@ def test_branch_can_be_merged_back_into_its_feed(store: BlockingStore) -> None:
 @pytest.mark.parametrize(
     "feed", [FEED, branch_id(LEFT), branch_id(RIGHT)], ids=["trunk", "left", "right"]
 )
-@pytest.mark.parametrize("hlc", [2, 3])
-def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_hlc(
-    store: BlockingStore, feed: FeedId, hlc: int
+@pytest.mark.parametrize("order_key", [2, 3])
+def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_order_key(
+    store: BlockingStore, feed: FeedId, order_key: int
 ) -> None:
     """
     The reference can use any branch's ID, and can arrive before or after the fork.
     """
-    reference = Reference(EntryId(*feed, 2), hlc)
+    reference = Reference(EntryId(*feed, 2), order_key)
     store.put(TRUNK, LEFT)
     store.write(
         make_entry("new", kind="edit", target=reference), by=make_author(epoch=8)
@@ -174,7 +174,11 @@ def test_reference_to_a_forked_message_is_resolved_by_sequence_number_and_hlc(
     messages = store.messages()
 
     (target,) = [message for message in messages if message.edited or message.reactions]
-    assert (target.hlc, target.text, len(target.reactions)) == (hlc, "new", 1)
+    assert (target.order_key, target.text, len(target.reactions)) == (
+        order_key,
+        "new",
+        1,
+    )
     target_ids = [message.target.id for message in messages if message.target]
     assert target_ids == [target.id] * 2
 

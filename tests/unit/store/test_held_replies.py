@@ -23,9 +23,9 @@ from tests.unit.store.builders import (
 
 def reply_to(parent: Batch, text: str, by: Author, room: str = "#lobby") -> Batch:
     """Sign a reply that has the same wall time as its parent."""
-    hlc = parent.entries()[-1].hlc
-    body = Say(text=text, reply_to=Reference(parent.feed.entry(parent.last), hlc))
-    return by.compose([make_entry(body=body, hlc=hlc + 1, room=room)])
+    order_key = parent.entries()[-1].order_key
+    body = Say(text=text, reply_to=Reference(parent.feed.entry(parent.last), order_key))
+    return by.compose([make_entry(body=body, order_key=order_key + 1, room=room)])
 
 
 def thread(length: int) -> list[Batch]:

@@ -39,7 +39,9 @@ def test_feed_is_continued_after_retention_has_deleted_all_of_it(
 ) -> None:
     old = store.write_earlier(make_entry(), is_local=True)
     assert store.trim(max_age=1)
-    assert store.restart().feeds[old.feed].floor_hlc == old.entries()[-1].hlc
+    assert (
+        store.restart().feeds[old.feed].floor_order_key == old.entries()[-1].order_key
+    )
 
     new = store.write("hello", by=resumed(store), is_local=True)
 

@@ -58,11 +58,11 @@ def entry_number(number: int, age: int) -> Entry:
     if number == 1:
         return make_entry("the topic", kind="topic", wall_ms=wall_ms)
     text = f"common word{number}"
-    oldest_hlc = (wall_ms - number * MESSAGE_INTERVAL_MS) << 16
+    oldest_order_key = (wall_ms - number * MESSAGE_INTERVAL_MS) << 16
     bodies = [
         Say(text=f"@bob {text}", mentions={"bob": BOB_ID}),
         Say(text=text, attachment=ATTACHMENT),
-        Say(text=text, reply_to=Reference(OLDEST_ID, oldest_hlc)),
+        Say(text=text, reply_to=Reference(OLDEST_ID, oldest_order_key)),
         Say(text=text),
     ]
     return make_entry(body=bodies[number % 4], wall_ms=wall_ms, token=f"t{number}")

@@ -36,7 +36,7 @@ from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from gossipchat.log.batch import Batch, sign_batch, verify_batch
 from gossipchat.log.chains import CutoffTip
-from gossipchat.log.entry import MAX_HLC, MAX_SEQ
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
 from gossipchat.store.actions import read_rules
@@ -590,7 +590,7 @@ def test_key_for_the_most_devices_that_a_room_can_have_fits_in_an_entry() -> Non
     _, envelope = cipher_of(ann.signing_key).make_envelope(room_key.room, devices, b"")
 
     assert len(envelope.sealed) == MAX_READERS
-    seen = {f"{number:032x}": MAX_HLC for number in range(MAX_SEEN_CHANGES)}
+    seen = {f"{number:032x}": MAX_ORDER_KEY for number in range(MAX_SEEN_CHANGES)}
     body = msgpack.encode(replace(room_key, envelope=envelope, seen=seen))
     assert verify_batch(ann.forge(draft._replace(body=body)))
 
@@ -764,7 +764,9 @@ def test_archived_room_refuses_messages_and_invitations_until_it_is_restored() -
 # --- Attacks by strangers, members and removed members with modified nodes ------------
 
 
-def invitation_with_ban(inviter: Node, invitee: Node, hlc: int) -> list[EntryDraft]:
+def invitation_with_ban(
+    inviter: Node, invitee: Node, order_key: int
+) -> list[EntryDraft]:
     """Build an invitation that carries a made-up topic and bans everyone."""
     room = inviter.view().id
     ban = ModeChange(mode="b", is_set=True, value="*!*@*")
@@ -774,7 +776,9 @@ def invitation_with_ban(inviter: Node, invitee: Node, hlc: int) -> list[EntryDra
         room, readers(invitee.signing_key), msgpack.encode(snapshot)
     )
     hashes = (sha256(envelope.box).digest(),)
-    invitation = inviter.statement(invitee, MEMBER, hlc=hlc, snapshots=hashes)
+    invitation = inviter.statement(
+        invitee, MEMBER, order_key=order_key, snapshots=hashes
+    )
     body = msgpack.encode(RoomKey(room=room, by=invitation.id, envelope=envelope))
     return [entry_of(invitation), EntryDraft(EntryKind.ROOM_SNAPSHOT, body)]
 
@@ -803,7 +807,7 @@ def test_reinviting_an_existing_member_cannot_change_their_copy_of_the_room_rule
 
 def test_rules_from_a_future_dated_invitation_can_be_changed() -> None:
     ann, bob, _, dan, _ = family("ann mode +o bob; sync")
-    dan.receive([bob.forge(*invitation_with_ban(bob, dan, MAX_HLC))])
+    dan.receive([bob.forge(*invitation_with_ban(bob, dan, MAX_ORDER_KEY))])
     sync(ann, dan)
     with pytest.raises(RefusedError, match="banned"):
         dan.perform("say", "hello")
@@ -833,18 +837,20 @@ def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
     hidden = bob.statement(puppet, MEMBER)
     cutoffs = {bob.key: (CutoffTip(1, 1, bytes(32)),) * 800}
 
-    def leave(node: Node, grant: RoomStatement, hlc: int) -> EntryDraft:
+    def leave(node: Node, grant: RoomStatement, order_key: int) -> EntryDraft:
         terms: dict[str, Any] = {"invitation": grant.invitation, "cutoffs": cutoffs}
         key = node.signing_key
         return entry_of(
-            sign_under(key, grant, node.key, None, hlc=hlc, is_leave=True, **terms)
+            sign_under(
+                key, grant, node.key, None, order_key=order_key, is_leave=True, **terms
+            )
         )
 
     ann.receive([bob.forge(entry_of(hidden), bob.change(bob, MEMBER))])
-    for hlc in range(30):
-        ann.receive([puppet.forge(leave(puppet, hidden, hlc))])
+    for order_key in range(30):
+        ann.receive([puppet.forge(leave(puppet, hidden, order_key))])
         if leaves_first:
-            ann.receive([bob.forge(leave(bob, own_grant, hlc))])
+            ann.receive([bob.forge(leave(bob, own_grant, order_key))])
     if ann.access.known(ROOM).roster.role_of(bob.owner) is not None:
         ann.perform("kick", "bob")
 
@@ -998,13 +1004,13 @@ def count_executed_lines(work: Callable[[], object]) -> int:
 
 def roles_and_removals(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
     return [
-        ann.change(bob, role, hlc=number, grant_fields={"admission": number})
+        ann.change(bob, role, order_key=number, grant_fields={"admission": number})
         for role in (ADMIN, None)
     ]
 
 
 def keys_and_cutoffs(ann: Node, bob: Node, number: int) -> list[EntryDraft]:
-    grant = ann.statement(ann, MEMBER, hlc=number)
+    grant = ann.statement(ann, MEMBER, order_key=number)
     id = ann.author.feed.entry(ann.author.next_seq)
     draft = ann.chat.room_actions.new_key(ROOM, ann.owner, id)
     key = replace(msgpack.decode(draft.body, type=RoomKey), by=grant.id)

@@ -11,7 +11,7 @@ from msgspec import msgpack
 from gossipchat.chat.core.shared_items import MAX_VALUE_BYTES
 from gossipchat.effects import Rename
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import MAX_HLC, MAX_SEQ, MAX_WALL_MS
+from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ, MAX_WALL_MS
 from gossipchat.log.feed import Segment, branch_of
 from gossipchat.store.read_positions import (
     FEEDS_PER_PAGE,
@@ -89,7 +89,7 @@ def test_backfilled_messages_are_unread_until_they_are_read(devices: Devices) ->
 
 def test_message_with_a_huge_key_does_not_cover_later_ones(devices: Devices) -> None:
     writer = make_author()
-    read = writer.compose([make_entry("read", hlc=MAX_HLC)])
+    read = writer.compose([make_entry("read", order_key=MAX_ORDER_KEY)])
     devices.laptop.put(read)
     devices.read_on_laptop()
 
@@ -105,9 +105,9 @@ def test_position_covers_only_the_branch_that_was_read(
 ) -> None:
     """A device is restored from a snapshot, and reuses a sequence number."""
     writer = make_author()
-    trunk = writer.compose([make_entry("trunk", hlc=1)])
-    restored = copy.copy(writer).compose([make_entry("restored", hlc=3)])
-    original = writer.compose([make_entry("original", hlc=2)])
+    trunk = writer.compose([make_entry("trunk", order_key=1)])
+    restored = copy.copy(writer).compose([make_entry("restored", order_key=3)])
+    original = writer.compose([make_entry("original", order_key=2)])
     devices.laptop.put(trunk, original)
     devices.read_on_laptop()
 
@@ -137,12 +137,14 @@ def test_position_stays_small_and_exact_while_feeds_come_and_go(
     for start in range(0, 1001, 10):
         active = writers[start : start + 400]
         speakers = [*active[-10:], *rng.sample(active, 6)] if start else active
-        batches = [each.compose([make_entry(hlc=next(keys))]) for each in speakers]
+        batches = [
+            each.compose([make_entry(order_key=next(keys))]) for each in speakers
+        ]
         devices.laptop.put(*batches)
         everything += batches
         rewritten.append(devices.read_on_laptop())
         if start == 700:
-            late = make_entry("late", hlc=next(keys))
+            late = make_entry("late", order_key=next(keys))
             everything.append(make_author(epoch=9999).compose([late]))
 
     devices.phone.put(*everything)
@@ -156,8 +158,10 @@ def test_position_stays_small_and_exact_while_feeds_come_and_go(
 
 
 def test_largest_page_fits_into_a_shared_item() -> None:
-    largest = FeedPosition(last=MAX_SEQ, hlc=MAX_HLC, gap=(MAX_SEQ, MAX_SEQ))
+    largest = FeedPosition(
+        last=MAX_SEQ, order_key=MAX_ORDER_KEY, gap=(MAX_SEQ, MAX_SEQ)
+    )
     feeds = {number.to_bytes(10): largest for number in range(FEEDS_PER_PAGE)}
-    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_HLC, feeds)
+    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_ORDER_KEY, feeds)
 
     assert len(msgpack.encode(page)) <= MAX_VALUE_BYTES

@@ -129,14 +129,14 @@ def test_queries_for_one_person_exclude_other_peoples_conversations(
 def test_message_is_late_if_it_sorts_before_a_shown_one_whatever_its_time(
     store: BlockingStore,
 ) -> None:
-    store.write(make_entry("shown", hlc=50))
+    store.write(make_entry("shown", order_key=50))
     store.restart()
 
     store.write(
-        make_entry("late", hlc=40, wall_ms=WALL + 5),
-        make_entry("other room", hlc=41, room="#other"),
-        make_entry("slow clock", hlc=70, wall_ms=1000),
-        make_entry("late in the same write", hlc=60),
+        make_entry("late", order_key=40, wall_ms=WALL + 5),
+        make_entry("other room", order_key=41, room="#other"),
+        make_entry("slow clock", order_key=70, wall_ms=1000),
+        make_entry("late in the same write", order_key=60),
         by=make_author(epoch=2),
     )
 
@@ -155,7 +155,7 @@ def test_date_divides_the_history_in_one_place_despite_a_wrong_clock_and_key_jum
     texts.insert(position, "wrong")
     store.write(
         *(
-            make_entry(text, wall_ms=WALL + offset, hlc=1000**index)
+            make_entry(text, wall_ms=WALL + offset, order_key=1000**index)
             for index, (text, offset) in enumerate(zip(texts, offsets, strict=True))
         )
     )
@@ -211,7 +211,7 @@ def all_messages(
         kind = pick([*HISTORY_KINDS, "react"])
         times = [pick([2**63, pick(range(2**60)) << 4]) for _ in range(pick([1, 4]))]
         store.write(
-            *(make_entry(f"{t}", room=room, kind=kind, hlc=t) for t in times),
+            *(make_entry(f"{t}", room=room, kind=kind, order_key=t) for t in times),
             by=pick(authors),
         )
         count += len(times)
@@ -247,7 +247,7 @@ def test_history_pages_are_slices_of_the_display_order(
 ) -> None:
     """Pages neither overlap nor skip messages, even if many have the same time."""
     messages = [message for message in all_messages if message.conversation == LOBBY]
-    messages.sort(key=lambda message: (message.hlc, message.id))
+    messages.sort(key=lambda message: (message.order_key, message.id))
     assert messages == sorted(messages, key=lambda message: message.sort_key)
     for kinds in (None, HISTORY_KINDS):
         expected = [
@@ -266,10 +266,10 @@ def test_history_cursor_works_even_if_its_message_is_not_stored(
     store: BlockingStore,
 ) -> None:
     """Retention can delete the message that a client uses as its paging cursor."""
-    batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 4)]
+    batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 4)]
     store.put(batches[0], batches[2])
     first, last = store.messages()
-    missing = SortPosition(hlc=2, id=FIRST_ID._replace(seq=2))
+    missing = SortPosition(order_key=2, id=FIRST_ID._replace(seq=2))
     gaps = [Gap(FIRST_ID.feed, 2, 2)]
     page = partial(store.reader.history, LOBBY, limit=5, from_oldest=False, kinds=None)
 
@@ -282,7 +282,7 @@ def test_history_cursor_works_even_if_its_message_is_not_stored(
 def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
     store: BlockingStore,
 ) -> None:
-    batches = [store.ann.compose([make_entry(hlc=seq)]) for seq in range(1, 8)]
+    batches = [store.ann.compose([make_entry(order_key=seq)]) for seq in range(1, 8)]
     store.put(batches[0], *batches[2:5], batches[6])
     gaps = [Gap(FIRST_ID.feed, *ends) for ends in ((2, 2), (6, 6), (8, 2**63 - 1))]
     messages = store.messages()
@@ -292,7 +292,7 @@ def test_only_the_history_gaps_that_overlap_a_page_are_returned_for_it(
     assert gaps_in(messages[3:4], None, 1, gaps, after=messages[2].id) == gaps[1:2]
 
     unfetched = FIRST_ID.feed._replace(epoch=99)
-    ended_earlier = Gap(unfetched, 1, 9, max_hlc=messages[-2].hlc - 1)
+    ended_earlier = Gap(unfetched, 1, 9, max_order_key=messages[-2].order_key - 1)
     assert gaps_in(messages[-2:], None, 2, [ended_earlier]) == []
     assert gaps_in(messages, None, 5, [ended_earlier]) == [ended_earlier]
 
@@ -379,7 +379,11 @@ def test_disk_usage_includes_the_wal(store: BlockingStore) -> None:
 
 def amendment(kind: str, text: str, delay_ms: int, account: str = "") -> Entry:
     return make_entry(
-        text, kind=kind, account=account, hlc=(WALL + delay_ms) << 16, target=FIRST_ID
+        text,
+        kind=kind,
+        account=account,
+        order_key=(WALL + delay_ms) << 16,
+        target=FIRST_ID,
     )
 
 
@@ -536,7 +540,10 @@ def test_search_returns_the_newest_matches_in_chronological_order(
 ) -> None:
     for start in range(0, 3 * INDEX_STEP, 250):
         store.write(
-            *(make_entry(f"a {n}", hlc=9999 - n) for n in range(start, start + 250))
+            *(
+                make_entry(f"a {n}", order_key=9999 - n)
+                for n in range(start, start + 250)
+            )
         )
     store.write(make_entry("a", room=GARDEN.id))
     for _ in range(2):
@@ -551,11 +558,17 @@ def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
     """The newest messages arrive first, and one old shard has a recent message too."""
     bob = make_author(BOB)
     for times in [(70, 80, 90), (10, 20, 85), (40, 50, 60), (1, 2, 3)]:
-        store.write(*(make_entry(f"word {hlc}", hlc=hlc) for hlc in times))
+        store.write(
+            *(
+                make_entry(f"word {order_key}", order_key=order_key)
+                for order_key in times
+            )
+        )
         store.start_next_shard()
-    store.write(make_entry("word 5", hlc=5, room=GARDEN.id), by=bob)
+    store.write(make_entry("word 5", order_key=5, room=GARDEN.id), by=bob)
     everything = [
-        f"word {hlc}" for hlc in (1, 2, 3, 5, 10, 20, 40, 50, 60, 70, 80, 85, 90)
+        f"word {order_key}"
+        for order_key in (1, 2, 3, 5, 10, 20, 40, 50, 60, 70, 80, 85, 90)
     ]
 
     for _ in range(2):
@@ -569,7 +582,7 @@ def test_search_finds_the_newest_matches_whichever_shards_they_arrived_in(
 
 
 def test_search_looks_past_matches_that_have_been_edited(store: BlockingStore) -> None:
-    store.write(*(make_entry(f"old {seq}", hlc=seq) for seq in range(1, 11)))
+    store.write(*(make_entry(f"old {seq}", order_key=seq) for seq in range(1, 11)))
     for seq in range(3, 11):
         store.write(make_entry("new", kind="edit", target=FIRST_ID._replace(seq=seq)))
 
@@ -581,9 +594,9 @@ def test_search_is_refused_instead_of_cut_short_after_too_many_edited_matches(
     store: BlockingStore,
 ) -> None:
     editor = make_author(epoch=8)
-    store.write(make_entry("old and unedited", hlc=1))
+    store.write(make_entry("old and unedited", order_key=1))
     for group in batched(range(2, MAX_CANDIDATES + 2), 250):
-        store.write(*(make_entry("old", hlc=seq) for seq in group))
+        store.write(*(make_entry("old", order_key=seq) for seq in group))
         targets = (FIRST_ID._replace(seq=seq) for seq in group)
         store.write(
             *(make_entry("new", kind="edit", target=target) for target in targets),

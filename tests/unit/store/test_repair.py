@@ -53,7 +53,10 @@ CORRUPTION_MISSED_AT_STARTUP = {
 def batches(store: BlockingStore) -> list[Batch]:
     """Store 300 batches, which fill many pages."""
     text = "hello " + "x" * 399
-    batches = [store.ann.compose([make_entry(text, hlc=hlc)]) for hlc in range(300)]
+    batches = [
+        store.ann.compose([make_entry(text, order_key=order_key)])
+        for order_key in range(300)
+    ]
     store.put(*batches)
     return batches
 

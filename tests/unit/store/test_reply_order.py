@@ -18,7 +18,7 @@ PATIENT = replace(CONFIG, reply_wait=3600)
 def answer(node: Node, room: Room) -> None:
     """Reply to the latest message in a room."""
     parent = node.messages(MessageKind.SAY, room)[-1]
-    body = Say(text="answer", reply_to=Reference(parent.id, parent.hlc))
+    body = Say(text="answer", reply_to=Reference(parent.id, parent.order_key))
     node.feed(events.SendRequest(object(), node.owner, room, body))
 
 

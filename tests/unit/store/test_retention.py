@@ -77,7 +77,7 @@ def test_age_limit_deletes_old_messages_and_their_index_entries(
         feed=store.ann.feed,
         floor=596,
         tip=batches[-3].tip,
-        hlc=batches[-3].entries()[-1].hlc,
+        order_key=batches[-3].entries()[-1].order_key,
     )
     store.wait_for_index()
 
@@ -214,7 +214,9 @@ def test_batch_without_messages_expires(
     store.write(Entry(WALL << 16, WALL, "x-unknown", b""))
 
     assert store.trim(max_age=DAY) == [
-        FloorRaised(feed=old.feed, floor=1, tip=old.tip, hlc=old.entries()[-1].hlc)
+        FloorRaised(
+            feed=old.feed, floor=1, tip=old.tip, order_key=old.entries()[-1].order_key
+        )
     ]
 
 

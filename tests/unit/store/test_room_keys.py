@@ -355,7 +355,9 @@ def test_copies_of_keys_for_invented_devices_cannot_fill_a_room() -> None:
     ann = office["ann"]
     invent_former_devices(team, "bob", 180)
     ann.follow(team)
-    grants = [ann.change(office["bob"], TeamRank.MEMBER, hlc=n) for n in range(120)]
+    grants = [
+        ann.change(office["bob"], TeamRank.MEMBER, order_key=n) for n in range(120)
+    ]
     forger = Author(ann.signing_key, next(TICKS))
     ann.receive([forger.compose(list(map(backdated, grants)))])
     room = ann.access.known(ROOM)

@@ -56,7 +56,7 @@ def make_script(seed: int) -> list[Step]:
         ]
         batch = rng.choice(authors).compose(entries)
         request = persist_request_with(batch, is_withheld=rng.random() < 0.2)
-        steps.append(replace(request, highest_hlc=rng.getrandbits(64)))
+        steps.append(replace(request, highest_order_key=rng.getrandbits(64)))
     for index in range(6):
         name = NodeName(f"n{index % 4}")
         address = Address("::1", index)
@@ -87,7 +87,7 @@ def have_same_contents(disk: SimulatedDisk, store: BlockingStore) -> bool:
         and store_segments == disk_segments
         and {member.name: member for member in state.members} == disk.members
         and state.counters == disk.counters
-        and state.highest_hlc == disk.highest_hlc
+        and state.highest_order_key == disk.highest_order_key
         and state.has_due_messages == bool(disk.due_messages)
     )
 

@@ -124,10 +124,12 @@ def test_highest_order_key_of_the_node_survives_a_restart_whatever_the_time(
     store: BlockingStore,
 ) -> None:
     for key in (9, 5):
-        request = persist_request_with(store.ann.compose([make_entry(hlc=2**64 - 1)]))
-        store.persist(replace(request, highest_hlc=key))
+        request = persist_request_with(
+            store.ann.compose([make_entry(order_key=2**64 - 1)])
+        )
+        store.persist(replace(request, highest_order_key=key))
 
-    assert store.restart(wall_ms=0).highest_hlc == 9
+    assert store.restart(wall_ms=0).highest_order_key == 9
 
 
 def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:

@@ -254,7 +254,7 @@ def test_withheld_message_is_revealed_once_with_a_new_arrival_number(
     """
     withheld_id = EntryId(*store.ann.feed, 2)
     batch = store.ann.compose(
-        [make_entry("now", hlc=1), make_entry("later", room="#other")]
+        [make_entry("now", order_key=1), make_entry("later", room="#other")]
     )
     store.persist(persist_request_with(batch, is_withheld=True))
 

@@ -132,7 +132,9 @@ def random_entry(rng: Random, store: BlockingStore) -> Entry:
         ]
     )
     assert body is None or isinstance(body, Say | Edit)
-    return make_entry(kind="hide", body=body, target=target, account=account, hlc=seq)
+    return make_entry(
+        kind="hide", body=body, target=target, account=account, order_key=seq
+    )
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -65,7 +65,7 @@ def test_frame_encodings_match_the_documented_format() -> None:
     feed = FeedId(KEY, epoch=7)
     feeds = (
         FeedRanges.of(feed, ((2, 5), (9, 9)), floor=1),
-        FeedRanges.of(feed, (), tip=HASH[:8], signed=3, hlc=6),
+        FeedRanges.of(feed, (), tip=HASH[:8], signed=3, order_key=6),
     )
     raw_feeds = [
         [KEY, 7, 1, [2, 5, 9, 9], b"", None, 0],

@@ -65,7 +65,7 @@ def test_one_message_expands_to_a_bounded_number_of_irc_lines_and_bytes(
 ) -> None:
     text = piece * (size // len(piece.encode()))
     tags = f"+a={'x' * tag_size};joints={','.join(map(str, offsets))}"
-    target = Reference(id=TEMPLATE.id, hlc=TEMPLATE.hlc)
+    target = Reference(id=TEMPLATE.id, order_key=TEMPLATE.order_key)
     bodies: dict[str, Say | Emote | Edit] = {
         "say": Say(text=text),
         "emote": Emote(text=text),
