@@ -29,10 +29,10 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, execute, fail, succeed
 from twisted.python.failure import Failure
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Emote, Notice, Say, SendableBody, Topic
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import Conversation, parse_room
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage

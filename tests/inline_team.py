@@ -17,10 +17,10 @@ from typing import Any, cast
 from msgspec import msgpack
 
 from gossipchat import effects
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.evaluation import TeamRoster

@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat import effects
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events
 from gossipchat.chat.core.deletions import erasable_devices, hide_erased
 from gossipchat.chat.core.encryption import NodeCipher
@@ -34,7 +35,6 @@ from gossipchat.chat.devices.discarding import Hiding
 from gossipchat.chat.devices.handovers import Handovers
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Kick
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import PrivateRoom, Room
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,

@@ -21,10 +21,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
 from gossipchat.admission.events import DialSeed, SeedNotReached
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.message import ChatMessage

@@ -4,9 +4,9 @@ from collections.abc import Callable, Hashable, Sequence
 from math import inf
 from typing import NamedTuple, Protocol
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.discarded import HiddenEntries
 from gossipchat.chat.core.events import Effect, StoredChat
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.effects import StartTimer
 from gossipchat.identity.encryption_keys import SignedEncryptionKey

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from gossipchat.chat.model.config import ChatConfig
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
 from gossipchat.log.batch import sign_batch, verify_batch
 from gossipchat.log.entry import Entry

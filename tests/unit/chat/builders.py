@@ -8,11 +8,11 @@ from typing import Any, TypeVar
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.msgpack import encode
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Effect, Event, Persist, SendRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage

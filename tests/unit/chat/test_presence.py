@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.msgpack import encode
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.events import Effect, StoredChat
 from gossipchat.chat.core.state import ChatState, ChatTimer
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.chat.model.presence_types import (

@@ -15,9 +15,9 @@ from typing import Any, TypeVar, cast
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.effects import MemberIdentified, Publish, Started

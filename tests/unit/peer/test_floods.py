@@ -25,11 +25,11 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat
 from gossipchat.chat.core.encryption import RoomKey
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model import bodies
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
     EntryKind,

@@ -18,13 +18,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 
 from gossipchat import effects
+from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events
 from gossipchat.chat.core.room_roster import RoomStatement
 from gossipchat.chat.delivery.outgoing import MAX_HOLD_AFTER_START
 from gossipchat.chat.devices.handovers import SEND_DELAY
 from gossipchat.chat.machine import HOLD_CHECK_INTERVAL, Chat
 from gossipchat.chat.model import bodies
-from gossipchat.chat.model.config import ChatConfig
 from gossipchat.chat.model.conversation import PrivateRoom, Room
 from gossipchat.chat.model.entries import (
     AuthorIntroduction,
