@@ -27,7 +27,6 @@ from twisted.python import usage
 from gossipchat import __version__
 from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.net.config import ProxyConfig
 from gossipchat.node.config.serf_config import parse_serf_config
 from gossipchat.node.config.settings import (
@@ -39,13 +38,14 @@ from gossipchat.node.config.settings import (
 )
 from gossipchat.node.daemon import pid_file
 from gossipchat.node.datadir.data_dir import read_json
-from gossipchat.platforms import (
+from gossipchat.system.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.system.platforms import (
     IS_WINDOWS,
     MAX_SOCKET_PATH_BYTES,
     raise_descriptor_limit,
     use_utf8_output,
 )
-from gossipchat.signals import catch_signals
+from gossipchat.system.signals import catch_signals
 from gossipchat.types import Address, log_level, split_host_port
 
 if TYPE_CHECKING:

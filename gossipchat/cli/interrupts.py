@@ -5,7 +5,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from gossipchat.platforms import TERMINATION_SIGNALS, set_signals_blocked
+from gossipchat.system.platforms import TERMINATION_SIGNALS, set_signals_blocked
 
 
 @contextmanager

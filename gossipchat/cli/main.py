@@ -10,8 +10,8 @@ import sys
 from collections.abc import Sequence
 
 from gossipchat.cli.interrupts import defer_interrupts
-from gossipchat.platforms import is_broken_pipe, use_utf8_output
-from gossipchat.signals import catch_signals
+from gossipchat.system.platforms import is_broken_pipe, use_utf8_output
+from gossipchat.system.signals import catch_signals
 
 EXIT_SUCCESS = 0
 EXIT_FAILURE = 1

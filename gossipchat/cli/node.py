@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from gossipchat.errors import RefusedError, UsageError
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 
 
 def run_node(args: Sequence[str]) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import RateLimitError, RefusedError
-from gossipchat.platforms import SelectableInput, wait_for_io
+from gossipchat.system.platforms import SelectableInput, wait_for_io
 from gossipchat.types import is_blank
 
 MAX_IN_FLIGHT = 256

@@ -16,7 +16,7 @@ from gossipchat.api import schema
 from gossipchat.cli.output import print_line
 from gossipchat.client.connection import Client, command_for, connect
 from gossipchat.errors import NodeNotRunningError, RefusedError
-from gossipchat.platforms import URL_OPENER, has_display, open_private
+from gossipchat.system.platforms import URL_OPENER, has_display, open_private
 from gossipchat.tui.background_node import BackgroundNode
 
 OPENER_TIMEOUT = 2.0

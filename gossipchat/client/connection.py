@@ -39,8 +39,8 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.locks import DATA_DIR_LOCK, is_locked
-from gossipchat.platforms import (
+from gossipchat.system.locks import DATA_DIR_LOCK, is_locked
+from gossipchat.system.platforms import (
     API_FILE_NAME,
     IS_WINDOWS,
     MAX_SOCKET_PATH_BYTES,

@@ -27,7 +27,7 @@ from typing import BinaryIO
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
-from gossipchat.platforms import is_broken_pipe, move_file
+from gossipchat.system.platforms import is_broken_pipe, move_file
 from gossipchat.types import is_invisible
 
 READ_BYTES = 1024 * 1024

@@ -14,7 +14,7 @@ import os
 from typing import TextIO
 
 from gossipchat.client.formatting import wrap_text
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 
 DISABLE_AUTOWRAP = "\x1b[?7l"
 ENABLE_AUTOWRAP = "\x1b[?7h"

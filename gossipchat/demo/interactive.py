@@ -23,7 +23,7 @@ from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
 from gossipchat.demo.tour import TourError, TourRunner, tour_steps
 from gossipchat.demo.web import DemoWebServer
 from gossipchat.errors import GossipChatError
-from gossipchat.platforms import TERMINATION_SIGNALS
+from gossipchat.system.platforms import TERMINATION_SIGNALS
 
 MAX_TIMELINE_ENTRIES = 100
 

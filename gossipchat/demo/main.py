@@ -14,7 +14,7 @@ from gossipchat.demo.experiment import Experiment, format_entry
 from gossipchat.demo.nodes import DemoCluster
 from gossipchat.demo.tour import TourRunner, tour_steps
 from gossipchat.errors import UsageError
-from gossipchat.platforms import TERMINATION_SIGNALS
+from gossipchat.system.platforms import TERMINATION_SIGNALS
 
 POLL_INTERVAL = 0.05
 """Maximum number of seconds between checks of the tour's progress."""

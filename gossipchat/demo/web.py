@@ -38,7 +38,7 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
-from gossipchat.platforms import URL_OPENER, has_display
+from gossipchat.system.platforms import URL_OPENER, has_display
 
 MAX_MESSAGES = 12
 MAX_TIMELINE_ENTRIES = 4

@@ -28,7 +28,7 @@ from twisted.internet.interfaces import (
 from twisted.internet.protocol import Factory, Protocol
 from zope.interface import implementer
 
-from gossipchat.platforms import MAX_WATCHED_SOCKETS
+from gossipchat.system.platforms import MAX_WATCHED_SOCKETS
 from gossipchat.types import BoundedDict
 
 T = TypeVar("T")

@@ -39,7 +39,7 @@ from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
 from gossipchat.frontends.admission import exceeds_socket_share
 from gossipchat.node.api import ChatNode, StoreError, listening_reactor, wall_ms
-from gossipchat.platforms import MAX_WATCHED_SOCKETS, open_private
+from gossipchat.system.platforms import MAX_WATCHED_SOCKETS, open_private
 
 MAX_CONNECTIONS = 128
 """Maximum number of regular connections. The limit leaves file descriptors available

@@ -36,7 +36,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.net.addresses import NetworkInterface, interfaces_for, udp_socket
 from gossipchat.net.connections import NetContext
 from gossipchat.net.transport import UdpPort
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.keyring import KeyRing
 

@@ -13,7 +13,7 @@ from typing import Any
 from twisted.internet import tcp
 from twisted.protocols.tls import TLSMemoryBIOFactory
 
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 
 
 def listening_reactor(reactor: Any) -> Any:

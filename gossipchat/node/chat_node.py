@@ -43,10 +43,10 @@ from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
-from gossipchat.platforms import cpu_architecture
 from gossipchat.replication.events import BatchesErased
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
+from gossipchat.system.platforms import cpu_architecture
 from gossipchat.types import hash_arguments
 
 T = TypeVar("T")

@@ -24,8 +24,8 @@ from struct import Struct, unpack_from
 from threading import Lock
 from typing import NamedTuple
 
-from gossipchat.platforms import read_at, sync_file, write_at
 from gossipchat.store.database import connect, fetch_value
+from gossipchat.system.platforms import read_at, sync_file, write_at
 
 PAGES_PER_READ = 512
 """Number of pages that are read at once. Each system call releases the GIL, and

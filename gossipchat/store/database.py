@@ -18,9 +18,9 @@ from gossipchat.errors import (
     unsupported_data_error,
 )
 from gossipchat.log.batch import PREV_OFFSET
-from gossipchat.platforms import restrict_to_owner, sync_directory
 from gossipchat.store.accounting import INDEX_BYTES_PER_TEXT_BYTE, accounting_schema
 from gossipchat.store.migrations import FIRST_VERSION, MIGRATIONS, migrate
+from gossipchat.system.platforms import restrict_to_owner, sync_directory
 from gossipchat.types import AuthorKey, Reference
 
 APPLICATION_ID = 0x67636874

@@ -37,7 +37,7 @@ from gossipchat.files.format import (
     read_block,
 )
 from gossipchat.files.reference import CHUNK_BYTES, MAX_BLOCK_BYTES, FileRef
-from gossipchat.platforms import (
+from gossipchat.system.platforms import (
     allow_long_paths,
     free_bytes,
     move_file,

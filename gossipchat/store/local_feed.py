@@ -21,8 +21,8 @@ from msgspec import msgpack
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Feed, FeedEnd
-from gossipchat.platforms import sync_directory
 from gossipchat.store.database import fetch_value, get_mark, set_mark, to_signed
+from gossipchat.system.platforms import sync_directory
 from gossipchat.types import FeedId
 
 MARKER_SUFFIX = ".marker"

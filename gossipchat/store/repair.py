@@ -27,7 +27,6 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.private_rooms.tracker import RECORD_KINDS
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
-from gossipchat.platforms import move_file
 from gossipchat.store import tables
 from gossipchat.store.actions import ACTION_COLUMNS
 from gossipchat.store.database import (
@@ -42,6 +41,7 @@ from gossipchat.store.database import (
 )
 from gossipchat.store.erasure import read_deletions, write_deletions
 from gossipchat.store.room_records import read_room_records
+from gossipchat.system.platforms import move_file
 from gossipchat.types import AuthorKey
 
 SALVAGE_STEP_BYTES = 32 * 1024

@@ -39,7 +39,6 @@ from gossipchat.errors import (
     UsageError,
 )
 from gossipchat.membership.events import PersistMember
-from gossipchat.platforms import free_bytes
 from gossipchat.replication.events import AuthorsPaused, BatchesErased, FloorRaised
 from gossipchat.store import database, local_feed, repair, revocations, search, startup
 from gossipchat.store.accounting import DiskBudget
@@ -65,6 +64,7 @@ from gossipchat.store.tables import (
     trim_members,
     write_fact,
 )
+from gossipchat.system.platforms import free_bytes
 from gossipchat.types import AuthorKey
 
 T = TypeVar("T")

@@ -18,7 +18,11 @@ from gossipchat.errors import (
     RefusedError,
     UsageError,
 )
-from gossipchat.platforms import DETACHED, create_private_directory, open_unless_symlink
+from gossipchat.system.platforms import (
+    DETACHED,
+    create_private_directory,
+    open_unless_symlink,
+)
 from gossipchat.types import hash_arguments
 
 STARTUP_TIMEOUT = 30.0

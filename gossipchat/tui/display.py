@@ -25,7 +25,7 @@ from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, 
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.errors import GossipChatError, NodeNotRunningError, NodeStoppedError
-from gossipchat.platforms import single_key_input
+from gossipchat.system.platforms import single_key_input
 from gossipchat.tui.drafts import Draft
 from gossipchat.tui.full_screen import KEY_ACTIONS, FullScreenSession, Panel
 from gossipchat.tui.message_rows import Row, RowStyle, TextStyle

@@ -11,7 +11,7 @@ from types import FrameType
 from gossipchat.client.connection import Client, connect
 from gossipchat.client.terminal import is_dumb_terminal
 from gossipchat.errors import NodeNotRunningError
-from gossipchat.platforms import IS_WINDOWS, TERMINATION_SIGNALS
+from gossipchat.system.platforms import IS_WINDOWS, TERMINATION_SIGNALS
 from gossipchat.tui.background_node import BackgroundNode, require_started_with
 from gossipchat.tui.unsent import UnsentText
 

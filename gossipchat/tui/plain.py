@@ -28,7 +28,7 @@ from gossipchat.client.terminal import (
     without_autowrap,
 )
 from gossipchat.errors import NodeNotRunningError, NodeStoppedError, RefusedError
-from gossipchat.platforms import SelectableInput, single_key_input, wait_for_io
+from gossipchat.system.platforms import SelectableInput, single_key_input, wait_for_io
 from gossipchat.tui.notices import notice
 from gossipchat.tui.plain_session import PlainSession
 from gossipchat.tui.session import (

@@ -24,7 +24,7 @@ from gossipchat.client.files import (
     upload_file,
 )
 from gossipchat.errors import GossipChatError, RefusedError, UsageError
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 from gossipchat.tui.notices import ErrorNotice, notice
 
 TRANSFER_POLL_INTERVAL = 0.2

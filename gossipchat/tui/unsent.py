@@ -15,7 +15,7 @@ from pathlib import Path
 
 from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import write_line
-from gossipchat.platforms import open_private
+from gossipchat.system.platforms import open_private
 
 FILE_NAME = "unsent.txt"
 

@@ -22,9 +22,8 @@ LAYERS = (
     ("membership", "replication", "chat", "team"),
     ("routing", "admission"),
     ("peer",),
-    ("win32",),
-    ("platforms",),
-    ("store", "locks", "signals"),
+    ("system",),
+    ("store",),
     ("net",),
     ("node",),
     ("api",),
@@ -50,6 +49,8 @@ SHARED_BY_SERVERS = (
     "gossipchat.frontends.tls",
 )
 """The limits on anonymous clients, which every server for clients applies."""
+
+PLATFORMS = "gossipchat.system.platforms"
 
 SCHEMA = "gossipchat.api.schema"
 
@@ -78,7 +79,7 @@ RESTRICTED_IMPORTS = {
     "client": (
         "gossipchat.api.handshake",
         "gossipchat.api.protocol",
-        "gossipchat.locks",
+        "gossipchat.system.locks",
         *API_TYPES,
     ),
     "tui": ("gossipchat.client", "gossipchat.api.slash.lookalikes", *API_TYPES),
@@ -98,7 +99,7 @@ RESTRICTED_IMPORTS = {
         "gossipchat.demo",
         # `gossipchat node` runs the twistd plugin.
         "gossipchat.tap",
-        "gossipchat.signals",
+        "gossipchat.system.signals",
         # `gossipchat account` edits a file, so it works while the node is stopped.
         "gossipchat.node.people.preferences.Accounts",
     ),
@@ -225,7 +226,7 @@ def _may_import(source: Source, name: str) -> bool:
     if any(is_within(name, module) for module in (own_package, *SHARED)):
         return True
     if source.component in RESTRICTED_IMPORTS:
-        allowed = (*RESTRICTED_IMPORTS[source.component], "gossipchat.platforms")
+        allowed = (*RESTRICTED_IMPORTS[source.component], PLATFORMS)
         return any(is_within(name, module) for module in allowed)
     imported = component_of(name)
     return imported in LAYER_OF and LAYER_OF[imported] < LAYER_OF[source.component]

@@ -25,7 +25,7 @@ from gossipchat.frontends.metrics import (
 from gossipchat.frontends.tls import load_tls_options
 from gossipchat.frontends.web.server import WEB_LIMITS, WebFrontend
 from gossipchat.net.addresses import source_address_for
-from gossipchat.platforms import raise_descriptor_limit
+from gossipchat.system.platforms import raise_descriptor_limit
 from tests.fakes import FakeNode
 from tests.unit.frontends.web.clients import WebSocketClient, fetch
 

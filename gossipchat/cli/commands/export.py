@@ -18,7 +18,7 @@ from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
 from gossipchat.client.formatting import escape_controls
 from gossipchat.errors import RefusedError
-from gossipchat.platforms import move_file
+from gossipchat.system.platforms import move_file
 
 
 @click.command()

@@ -16,7 +16,11 @@ from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import keys_table
 from gossipchat.errors import RefusedError
-from gossipchat.platforms import create_private_directory, open_private, sync_file
+from gossipchat.system.platforms import (
+    create_private_directory,
+    open_private,
+    sync_file,
+)
 from gossipchat.types import escape_invisible
 
 KEY_BYTES = 32

@@ -15,7 +15,7 @@ from gossipchat.cli.completion import NodeOptionsCommand
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.cli.parameters import data_option
 from gossipchat.errors import RefusedError
-from gossipchat.platforms import IS_WINDOWS
+from gossipchat.system.platforms import IS_WINDOWS
 
 node_options_argument = click.argument(
     "node_options", nargs=-1, type=click.UNPROCESSED, metavar="[NODE OPTIONS]..."

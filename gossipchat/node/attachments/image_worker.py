@@ -17,7 +17,7 @@ from typing import Any
 
 from PIL import ExifTags, Image, ImageOps, ImageSequence
 
-from gossipchat.platforms import limit_process
+from gossipchat.system.platforms import limit_process
 
 MAX_SECONDS = 60
 MAX_MEMORY_BYTES = 2 << 30

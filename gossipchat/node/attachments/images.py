@@ -18,7 +18,7 @@ from msgspec import Meta, Struct
 from gossipchat.chat.model.attachments import MAX_IMAGE_PIXELS, MAX_THUMBNAIL_BYTES
 from gossipchat.errors import RefusedError
 from gossipchat.files.reference import CHUNK_BYTES, MAX_FILE_BYTES
-from gossipchat.platforms import TIMEOUT_STATUS
+from gossipchat.system.platforms import TIMEOUT_STATUS
 
 MAX_IMAGE_BYTES = 128 << 20
 """Size of the largest image that is decoded."""

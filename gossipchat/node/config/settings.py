@@ -19,8 +19,8 @@ from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.identity.handles import validate_handle
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
 from gossipchat.net.config import ProxyConfig
-from gossipchat.platforms import API_FILE_NAME, IS_WINDOWS
 from gossipchat.routing.events import Reachable
+from gossipchat.system.platforms import API_FILE_NAME, IS_WINDOWS
 from gossipchat.types import DEFAULT_PORT, escape_invisible
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104

@@ -9,7 +9,7 @@ from the signal on SIGTERM. A node makes simpler promises to users and scripts:
   also prints its startup warnings, since the user does not see its log. If the output
   is a terminal, a sign-in link for the web UI follows.
 - On the first signal it leaves the cluster and exits with status 0. On the second
-  signal it exits immediately. See ``gossipchat.signals``.
+  signal it exits immediately. See ``gossipchat.system.signals``.
 """
 
 import atexit
@@ -28,8 +28,8 @@ from typing import Any
 from twisted.logger import Logger
 
 from gossipchat.node.daemon.pid_file import lock_pid_file
-from gossipchat.platforms import has_terminal, restart_process
-from gossipchat.signals import (
+from gossipchat.system.platforms import has_terminal, restart_process
+from gossipchat.system.signals import (
     STOP_SIGNALS,
     block_harmless_signals,
     catch_signals,

@@ -21,11 +21,11 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
 from gossipchat.errors import StoreError, UsageError
-from gossipchat.locks import DATA_DIR_LOCK, try_lock
 from gossipchat.membership import events
 from gossipchat.membership.remembered import MAX_MEMBERS, worth_remembering
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.platforms import (
+from gossipchat.system.locks import DATA_DIR_LOCK, try_lock
+from gossipchat.system.platforms import (
     create_private_directory,
     describe_exposure,
     move_file,

@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 
 from gossipchat.errors import StoreError
-from gossipchat.platforms import move_file, sync_directory
+from gossipchat.system.platforms import move_file, sync_directory
 
 FORMER_DIRECTORY = "former"
 

@@ -19,7 +19,7 @@ from msgspec import Struct, msgpack
 from gossipchat.errors import StoreError, unsupported_data_error
 from gossipchat.node.config.settings import TEAM_DIRECTORY
 from gossipchat.node.datadir.data_dir import replace_file
-from gossipchat.platforms import move_file, sync_directory
+from gossipchat.system.platforms import move_file, sync_directory
 from gossipchat.team.stored import StoredTeam, TeamRevision
 
 STATE_FILE = "state.msgpack"

@@ -37,9 +37,9 @@ from gossipchat.membership.events import (
     Status,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
-from gossipchat.platforms import IS_WINDOWS
 from gossipchat.replication.events import ForkSeen
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.system.platforms import IS_WINDOWS
 from gossipchat.types import LOG_LEVELS, Address, AuthorKey, NodeName
 
 log = Logger("gossipchat")

@@ -41,9 +41,9 @@ from gossipchat.node.async_utils import deferred
 from gossipchat.node.datadir.data_dir import KeyringManager
 from gossipchat.node.runtime.team_worker import TeamWorker
 from gossipchat.peer import Effect, Event, Peer
-from gossipchat.platforms import suspend_aware_clock
 from gossipchat.replication import events as replication
 from gossipchat.routing.events import SendIfRoom
+from gossipchat.system.platforms import suspend_aware_clock
 from gossipchat.team import events as team_events
 from gossipchat.types import DurationHistogram
 

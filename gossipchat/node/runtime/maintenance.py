@@ -19,12 +19,12 @@ from gossipchat.membership.events import PersistCounter
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import call_in_worker
 from gossipchat.peer import Event
-from gossipchat.platforms import open_unless_symlink
 from gossipchat.replication.allowance import UPTIME_COUNTER
 from gossipchat.replication.events import CorruptionFound, Salvaged, UptimeCounted
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.repair import salvage
 from gossipchat.store.store import Store
+from gossipchat.system.platforms import open_unless_symlink
 from gossipchat.types import EntryId, FeedId
 
 log = Logger("gossipchat")

@@ -92,7 +92,6 @@ from gossipchat.node.runtime.driver import Driver
 from gossipchat.node.runtime.seeds import AdvertisedAddress, Seeds, watch_bound_address
 from gossipchat.node.runtime.team_worker import TeamWorker
 from gossipchat.peer import Event
-from gossipchat.platforms import shell_command
 from gossipchat.replication.allowance import (
     UPTIME_COUNTER,
     RefusedAuthor,
@@ -103,6 +102,7 @@ from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
 from gossipchat.store.reader import Reader
 from gossipchat.store.startup import StoredState
+from gossipchat.system.platforms import shell_command
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address, AuthorKey, NodeName, split_host_port

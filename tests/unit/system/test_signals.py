@@ -9,7 +9,7 @@ PRELUDE = """
 import os
 from signal import *
 
-from gossipchat.signals import catch_signals
+from gossipchat.system.signals import catch_signals
 
 
 def open_terminal():

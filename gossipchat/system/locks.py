@@ -3,7 +3,7 @@
 import time
 from pathlib import Path
 
-from gossipchat.platforms import IS_WINDOWS, try_lock_file, unlock_file
+from gossipchat.system.platforms import IS_WINDOWS, try_lock_file, unlock_file
 
 DATA_DIR_LOCK = "lock"
 """The file that a node locks in its data directory."""

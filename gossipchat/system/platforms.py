@@ -94,7 +94,7 @@ def create_private_directory(path: Path) -> None:
     """
     with suppress(FileExistsError):
         if sys.platform == "win32":
-            from gossipchat import win32
+            from gossipchat.system import win32
 
             # Older versions of Python ignore the mode here.
             if not path.exists():
@@ -114,7 +114,7 @@ def describe_exposure(path: Path) -> str | None:
     reported.
     """
     if sys.platform == "win32":
-        from gossipchat import win32
+        from gossipchat.system import win32
 
         accounts = win32.other_accounts_with_access(path)
         if not accounts:
@@ -483,7 +483,7 @@ def is_broken_pipe(exc: OSError) -> bool:
     # Windows reports a broken pipe as EINVAL, like many unrelated errors, so the pipes
     # have to be tested.
     if sys.platform == "win32" and exc.errno == errno.EINVAL and exc.filename is None:
-        from gossipchat import win32
+        from gossipchat.system import win32
 
         return any(win32.is_pipe_closed(descriptor) for descriptor in (1, 2))
     return isinstance(exc, BrokenPipeError)
@@ -554,7 +554,7 @@ def restart_process() -> NoReturn:
     if sys.platform == "win32":
         import subprocess
 
-        from gossipchat import win32
+        from gossipchat.system import win32
 
         # Like exec, release every file. The C runtime allows 8,192 descriptors.
         os.closerange(3, 8192)
@@ -575,7 +575,7 @@ def limit_process(*, seconds: int, memory_bytes: int) -> Iterator[None]:
     if sys.platform == "win32":
         import threading
 
-        from gossipchat import win32
+        from gossipchat.system import win32
 
         with suppress(OSError):
             win32.limit_memory(memory_bytes)

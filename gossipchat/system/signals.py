@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from functools import cache
 
-from gossipchat.platforms import has_terminal, set_signals_blocked
+from gossipchat.system.platforms import has_terminal, set_signals_blocked
 
 if sys.platform == "win32":
     STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)

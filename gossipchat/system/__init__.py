@@ -1,0 +1,1 @@
+"""Operating system facilities: platform differences, file locks and signals."""
