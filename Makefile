@@ -38,13 +38,13 @@ unexport PYTHONDONTWRITEBYTECODE
 
 BIN := .venv/bin
 # Some tests need privileges to partition networks and to mount small file systems.
-PYTEST := scripts/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
+PYTEST := tools/as-root $(BIN)/python -m pytest -q -n $(WORKERS) --dist loadgroup \
 	--no-fold-skipped
 # The main suite has the fast tests and a selection of the tests on real processes.
 MAIN_SUITE := (daily or not (processes or full))
 BENCH := $(BIN)/python bench
 # Real members run in network namespaces if possible, and otherwise on loopback.
-REAL := scripts/with-namespaces $(BENCH)
+REAL := tools/with-namespaces $(BENCH)
 HAS_NPM := $(shell command -v npm)
 SERF := $(if $(shell command -v serf),--with serf)
 
@@ -81,7 +81,7 @@ optional-windows: .venv/made
 		echo "== no Python for Windows: skipping the tests under Wine =="
 
 test-all: .venv/tested
-	scripts/test-all $(PYTEST_ARGS)
+	tools/test-all $(PYTEST_ARGS)
 
 lint: .venv/linted lint-web
 	$(BIN)/python -m ruff check .
@@ -89,11 +89,11 @@ lint: .venv/linted lint-web
 	$(BIN)/python -m mypy
 	$(BIN)/python -m mypy --platform darwin --cache-dir .mypy_cache/darwin gossipchat
 	$(BIN)/python -m mypy --platform win32 --cache-dir .mypy_cache/win32 gossipchat
-	scripts/lint-examples
+	tools/lint-examples
 
 lint-web: .venv/tested node_modules/installed
 	node_modules/.bin/biome ci --error-on-warnings --colors=off
-	$(BIN)/python scripts/web-api-types
+	$(BIN)/python tools/web-api-types
 	node_modules/.bin/tsc
 
 optional-web-tools: $(if $(HAS_NPM),node_modules/installed)
@@ -111,7 +111,7 @@ soak: .venv/tested
 	@$(PYTEST) -m soak $(PYTEST_ARGS)
 
 chaos: .venv/tested
-	$(BIN)/python scripts/chaos --seeds $(SEEDS)
+	$(BIN)/python tools/chaos --seeds $(SEEDS)
 
 bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
@@ -175,36 +175,36 @@ clean:
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 
 .venv/made:
-	scripts/venv .venv $(PYTHON)
+	tools/venv .venv $(PYTHON)
 	@printf %s "$(CURDIR)" > .venv/made-in
 	@touch $@
 
 # Install the same versions of the dependencies that the tests run with.
-.venv/installed: .venv/made setup.py pyproject.toml gossipchat/VERSION requirements/test.txt
-	$(BIN)/python -m pip install -q -c requirements/test.txt -e .
-	$(BIN)/python -m pip install -q -c requirements/test.txt --only-binary :all: google-re2 \
+.venv/installed: .venv/made setup.py pyproject.toml gossipchat/VERSION tools/requirements/test.txt
+	$(BIN)/python -m pip install -q -c tools/requirements/test.txt -e .
+	$(BIN)/python -m pip install -q -c tools/requirements/test.txt --only-binary :all: google-re2 \
 		|| echo "google-re2 has no wheel for this system: query filters will be limited."
 	@touch $@
 
 # The wheels are kept so that the packaging tests can install offline.
-.venv/tested: .venv/installed requirements/test.txt
-	$(BIN)/python -m pip wheel -q -w .venv/wheels -r requirements/test.txt
-	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r requirements/test.txt
+.venv/tested: .venv/installed tools/requirements/test.txt
+	$(BIN)/python -m pip wheel -q -w .venv/wheels -r tools/requirements/test.txt
+	$(BIN)/python -m pip install -q --no-index -f .venv/wheels -r tools/requirements/test.txt
 	@touch $@
 
 # Dask is large and only one test imports it, so it is not byte-compiled.
-.venv/fully-tested: .venv/tested requirements/dask.txt requirements/serfclient.txt
-	$(BIN)/python -m pip install -q --no-compile -r requirements/dask.txt
+.venv/fully-tested: .venv/tested tools/requirements/dask.txt tools/requirements/serfclient.txt
+	$(BIN)/python -m pip install -q --no-compile -r tools/requirements/dask.txt
 	$(BIN)/python -m pip install -q --upgrade --no-deps --target .venv/serfclient \
-		-r requirements/serfclient.txt
+		-r tools/requirements/serfclient.txt
 	@touch $@
 
-.venv/linted: .venv/tested requirements/lint.txt
-	$(BIN)/python -m pip install -q -r requirements/lint.txt
+.venv/linted: .venv/tested tools/requirements/lint.txt
+	$(BIN)/python -m pip install -q -r tools/requirements/lint.txt
 	@touch $@
 
-.venv/documented: .venv/installed requirements/docs.txt
-	$(BIN)/python -m pip install -q -c requirements/test.txt -r requirements/docs.txt
+.venv/documented: .venv/installed tools/requirements/docs.txt
+	$(BIN)/python -m pip install -q -c tools/requirements/test.txt -r tools/requirements/docs.txt
 	@touch $@
 
 node_modules/installed: package.json package-lock.json
@@ -213,14 +213,14 @@ node_modules/installed: package.json package-lock.json
 	@touch $@
 
 # Optional IRC clients from npm. Without them, the tests use only Debian's clients.
-.venv/irc-clients/installed: .venv/made requirements/irc-clients.json
-	mkdir -p $(@D) && cp requirements/irc-clients.json $(@D)/package.json
+.venv/irc-clients/installed: .venv/made tools/requirements/irc-clients.json
+	mkdir -p $(@D) && cp tools/requirements/irc-clients.json $(@D)/package.json
 	cd $(@D) && npm install --loglevel=error --ignore-scripts --omit=optional --no-audit
 	@touch $@
 
-.venv/windows/ready: .venv/made scripts/setup-windows requirements/test.txt
-	scripts/setup-windows $(@D) $(BIN)/python
+.venv/windows/ready: .venv/made tools/setup-windows tools/requirements/test.txt
+	tools/setup-windows $(@D) $(BIN)/python
 
-.venv/benched: .venv/fully-tested requirements/bench.txt
-	$(BIN)/python -m pip install -q -r requirements/bench.txt
+.venv/benched: .venv/fully-tested tools/requirements/bench.txt
+	$(BIN)/python -m pip install -q -r tools/requirements/bench.txt
 	@touch $@

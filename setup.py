@@ -18,7 +18,7 @@ class InstallManPage(install_data):
         """Build the page, then install it as a data file."""
         page = Path(self.get_finalized_command("build").build_base) / "gossipchat.1"
         generator = subprocess.run(  # noqa: S603
-            [sys.executable, HERE / "scripts" / "man_page.py"],
+            [sys.executable, HERE / "tools" / "man_page.py"],
             check=True,
             capture_output=True,
         )

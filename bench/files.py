@@ -14,7 +14,7 @@ about two minutes. The scp runs are left out if sshd is not installed. They use 
 of their own, inside a namespace and with temporary keys.
 
 Example:
-    scripts/with-namespaces .venv/bin/python bench/files.py --mib 256
+    tools/with-namespaces .venv/bin/python bench/files.py --mib 256
 """
 
 import os
@@ -35,10 +35,10 @@ from bench.harness.namespaces import SKIPPED_EXIT_STATUS
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import percentile
 from gossipchat.client.files import upload_file
-from tests.e2e.harness import NodeProcess, pause
-from tests.e2e.harness.namespaces import INTERFACE
-from tests.e2e.harness.nat import NatLab, nat_unavailable_reason
-from tests.e2e.harness.remote_team import count_reports, deliver
+from testbed.lab import NodeProcess, pause
+from testbed.lab.namespaces import INTERFACE
+from testbed.lab.nat import NatLab, nat_unavailable_reason
+from testbed.lab.remote_team import count_reports, deliver
 
 MIB = 1 << 20
 

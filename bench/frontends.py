@@ -34,10 +34,10 @@ from bench.harness.results import markdown_table, save_results
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, State, encode
 from gossipchat.wire.packets import PacketCodec
-from tests.e2e.harness import Lab, NodeProcess, child_pids
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.history import TEXT, write_history
-from tests.e2e.harness.terminal import Tmux
+from testbed.lab import Lab, NodeProcess, child_pids
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.history import TEXT, write_history
+from testbed.lab.terminal import Tmux
 from tests.interop.fake_member import FakeMember
 
 Report = dict[str, object]

@@ -23,7 +23,7 @@ affect them. This requires root, ip, nft and conntrack, and takes about four min
 The scenarios that need serf or tinyproxy are left out if those are not installed.
 
 Example:
-    scripts/with-namespaces .venv/bin/python bench/nat.py
+    tools/with-namespaces .venv/bin/python bench/nat.py
 """
 
 import math
@@ -45,9 +45,9 @@ from bench.harness import options
 from bench.harness.cleanup import exit_on_termination_signals
 from bench.harness.namespaces import SKIPPED_EXIT_STATUS
 from bench.harness.results import markdown_table, save_results
-from tests.e2e.harness import NodeProcess, pause
-from tests.e2e.harness.nat import NatLab, nat_unavailable_reason
-from tests.e2e.harness.remote_team import (
+from testbed.lab import NodeProcess, pause
+from testbed.lab.nat import NatLab, nat_unavailable_reason
+from testbed.lab.remote_team import (
     TIMEOUT,
     RemoteTeam,
     Uplink,

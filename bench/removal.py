@@ -12,7 +12,7 @@ Times are found by polling the nodes in turn, so they are upper bounds that incl
 to one round of polling. This requires root, ip and nft, and takes about five minutes.
 
 Example:
-    scripts/with-namespaces .venv/bin/python bench/removal.py
+    tools/with-namespaces .venv/bin/python bench/removal.py
 """
 
 import math
@@ -28,12 +28,12 @@ from bench.harness.cleanup import exit_on_termination_signals
 from bench.harness.namespaces import SKIPPED_EXIT_STATUS
 from bench.harness.results import format_finite, markdown_table, save_results
 from gossipchat.team.keys import OLD_KEY_LIFETIME
-from tests.e2e.harness import NodeProcess, pause
-from tests.e2e.harness.namespaces import NamespaceLab, namespaces_unavailable_reason
-from tests.e2e.harness.output import Row
-from tests.e2e.harness.remote_team import count_reports
-from tests.e2e.harness.teams import key_of, remove, wait_for_common_key
-from tests.teams import TeamBuilder
+from testbed.lab import NodeProcess, pause
+from testbed.lab.namespaces import NamespaceLab, namespaces_unavailable_reason
+from testbed.lab.output import Row
+from testbed.lab.remote_team import count_reports
+from testbed.lab.teams import key_of, remove, wait_for_common_key
+from testbed.team_builder import TeamBuilder
 
 SETTLE_TIME = 5.0
 """Seconds for which a team is left alone before a trial."""

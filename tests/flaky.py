@@ -123,7 +123,7 @@ def run_tests(command: Sequence[str]) -> Outcome:
 def retry_tests(tests: Sequence[str]) -> Outcome:
     """Run the given tests one at a time, regardless of their markers."""
     return run_tests(
-        ["scripts/as-root", sys.executable, "-m", "pytest", "-q", "-m", "", *tests]
+        ["tools/as-root", sys.executable, "-m", "pytest", "-q", "-m", "", *tests]
     )
 
 

@@ -37,8 +37,8 @@ from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
 from testbed.simulator.encryption import encryption_key_for
+from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
-from tests.teams import TeamBuilder
 from tests.unit.api.builders import InMemoryClient
 
 TICK = 0.05

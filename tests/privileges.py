@@ -1,4 +1,4 @@
-"""Skip tests that need more privileges than ``scripts/as-root`` could provide."""
+"""Skip tests that need more privileges than ``tools/as-root`` could provide."""
 
 import os
 from pathlib import Path

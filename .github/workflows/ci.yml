@@ -35,6 +35,7 @@ jobs:
         with:
           name: docs
           path: build/docs
+          include-hidden-files: true  # Two pages come from .github.
 
   wheel:
     name: Build the wheel
@@ -47,7 +48,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: "3.11"
-      - run: python -m pip install -c requirements/test.txt build
+      - run: python -m pip install -c tools/requirements/test.txt build
       - run: python -m build
       - uses: actions/upload-artifact@v4
         with:
@@ -79,7 +80,7 @@ jobs:
           name: dist
           path: dist
       - name: Install the wheel that was built on Linux
-        run: python -m pip install -r requirements/test.txt dist/*.whl
+        run: python -m pip install -r tools/requirements/test.txt dist/*.whl
       - name: Check the installed commands
         run: gossipchat version && twistd gossipchat --help
       - name: Add the loopback addresses that macOS lacks

@@ -8,7 +8,7 @@ from bench.harness.systems import REPOSITORY_ROOT, System
 WRITE_HISTORY_SCRIPT = """
 import pathlib, sys
 try:
-    from tests.e2e.harness.history import write_history
+    from testbed.lab.history import write_history
 except ModuleNotFoundError:  # Commit e9a3bb0 and earlier.
     from tests.processes.lab.past import write_past as write_history
 write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
@@ -18,7 +18,7 @@ write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 WRITE_TEAM_SCRIPT = """
 import pathlib, runpy, sys
 from gossipchat.log.feed import Author
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 generator = runpy.run_path(sys.argv[1])
 member_dir, newcomer_dir = map(pathlib.Path, sys.argv[2:4])
@@ -66,7 +66,7 @@ def write_team(
     checkout's generator runs with the other version's package, so that all versions
     get the same messages, each in its own format.
     """
-    generator = REPOSITORY_ROOT / "tests" / "e2e" / "harness" / "history.py"
+    generator = REPOSITORY_ROOT / "testbed" / "lab" / "history.py"
     command = [version.executable("python"), "-c", WRITE_TEAM_SCRIPT, str(generator)]
     command += map(str, (member_dir, newcomer_dir, people, messages, per_day, end_ms))
     subprocess.run(command, cwd=version.checkout, check=True)

@@ -119,7 +119,7 @@ def supported_scenarios(
     if skipped:
         print(
             f"skipped: {', '.join(map(str, skipped))} (network namespaces require root"
-            " or user namespaces; try scripts/with-namespaces COMMAND)",
+            " or user namespaces; try tools/with-namespaces COMMAND)",
             file=sys.stderr,
         )
     if len(skipped) == len(scenarios):

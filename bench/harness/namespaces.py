@@ -37,7 +37,7 @@ from bench.harness.interfaces import (
 )
 from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
 from bench.harness.packet_filter import PacketFilter, nft
-from tests.e2e.harness.routers import Router
+from testbed.lab.routers import Router
 
 SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
 """The exit status of a benchmark that cannot run any of the requested scenarios."""
@@ -249,7 +249,7 @@ class NamespaceNetwork:
 def namespaces_unavailable_reason() -> str | None:
     """Return why network namespaces cannot be used, or None if they can."""
     if os.geteuid() != 0:
-        return "not running as root; try scripts/with-namespaces COMMAND"
+        return "not running as root; try tools/with-namespaces COMMAND"
     for tool in ("ip", "nft", "unshare"):
         if not shutil.which(tool):
             return f"{tool} is not installed"

@@ -22,8 +22,21 @@ extensions = [
 ]
 
 root_doc = "docs/site/index"
-include_patterns = ["*.md", "docs/**", "bench/README.md", "bench/results/*.md"]
-exclude_patterns = [".*", "build", "node_modules"]
+include_patterns = [
+    "*.md",
+    ".github/*.md",
+    "docs/**",
+    "bench/README.md",
+    "bench/results/*.md",
+]
+exclude_patterns = [
+    ".git",
+    ".hypothesis",
+    ".venv*",
+    ".*_cache",
+    "build",
+    "node_modules",
+]
 
 # Generate the same anchors as GitHub, so that links to headings work in both places.
 myst_heading_anchors = 6

@@ -35,6 +35,7 @@ from gossipchat.log.chains import TipsByDevice
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, EntryId, RoomName
+from testbed.team_builder import TeamBuilder
 from tests.aging.devices import (
     LINGER_SECONDS,
     Device,
@@ -45,7 +46,6 @@ from tests.aging.devices import (
 from tests.aging.ledger import Ledger, PrivateRoomRecord
 from tests.attachments import send_file
 from tests.inline_chat import InlineExecutor
-from tests.teams import TeamBuilder
 
 DAYS_PER_YEAR = 250
 """Working days."""

@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.invites import invite
 from tests.aging.ledger import Ledger
 from tests.aging.real_nodes import new_fast_directory, read_everything, start_nodes
 from tests.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
 from tests.compat.contents import download
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.invites import invite
 
 pytestmark = pytest.mark.processes
 

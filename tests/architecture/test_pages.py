@@ -12,7 +12,8 @@ from tests.architecture.settings_page import render_settings_page
 
 PACKAGE = ROOT / "gossipchat"
 DOCS = ROOT / "docs"
-PAGES = sorted([*ROOT.glob("*.md"), *DOCS.rglob("*.md"), ROOT / "bench" / "README.md"])
+PAGE_PATTERNS = ("*.md", ".github/*.md", "docs/**/*.md", "bench/README.md")
+PAGES = sorted(page for pattern in PAGE_PATTERNS for page in ROOT.glob(pattern))
 
 
 def read(page: Path) -> str:

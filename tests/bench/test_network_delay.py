@@ -13,7 +13,7 @@ from bench.harness.delay_relay import MAX_QUEUED_FRAMES, DelayModel, Direction, 
 from bench.harness.interfaces import delay_unavailable_reason
 from bench.harness.namespaces import NamespaceNetwork
 from bench.harness.network_config import NetworkConfig
-from tests.e2e.harness.namespaces import namespaces_unavailable_reason
+from testbed.lab.namespaces import namespaces_unavailable_reason
 
 DELAY_MS = 20.0
 JITTER_MS = 10.0

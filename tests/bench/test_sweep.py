@@ -36,7 +36,7 @@ def test_sweep_on_a_dask_cluster_gives_the_same_results_as_a_local_sweep(
     tmp_path: Path,
 ) -> None:
     """The test starts a real scheduler and two worker processes on 127.0.0.1."""
-    pytest.importorskip("distributed", reason="install requirements/dask.txt")
+    pytest.importorskip("distributed", reason="install tools/requirements/dask.txt")
     script = tmp_path / "compare_sweeps.py"
     script.write_text(SCRIPT, encoding="utf-8")
     environment = {

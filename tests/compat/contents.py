@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from hashlib import sha256
 
-from tests.e2e.harness import NodeProcess, Row
+from testbed.lab import NodeProcess, Row
 
 # These are the fields that depend only on stored data, and not on who is online.
 MESSAGE_FIELDS = (

@@ -18,12 +18,12 @@ import msgspec
 import gossipchat
 from gossipchat.node.datadir.team_files import read_team
 from gossipchat.wire import frames
+from testbed.lab import Lab, NodeProcess, Row, pause
 from tests.compat import scenario
 from tests.compat.captures import Capture, describe, missing_types, objects_in
 from tests.compat.contents import read_contents
 from tests.compat.releases import FIXTURES, Release
 from tests.compat.samples import build_samples
-from tests.e2e.harness import Lab, NodeProcess, Row, pause
 
 WIRETAP = Path(__file__).with_name("wiretap")
 

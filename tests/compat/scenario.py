@@ -11,12 +11,12 @@ from PIL import Image
 
 from gossipchat.errors import RefusedError
 from gossipchat.wire.keyring import format_key
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
+from testbed.lab.invites import found_team, start_alone
+from testbed.lab.irc import PASSWORD, Irc, connect_as_owner, sasl
+from testbed.lab.teams import wait_for_common_key
 from tests.compat.contents import upload
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, sign_in_link
-from tests.e2e.harness.invites import found_team, start_alone
-from tests.e2e.harness.irc import PASSWORD, Irc, connect_as_owner, sasl
-from tests.e2e.harness.teams import wait_for_common_key
 from tests.unit.frontends.web.clients import WebSocketClient
 
 TEAM = ("anna", "desktop", "bert")

@@ -15,16 +15,16 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.migrations import MIGRATIONS, migrate
 from gossipchat.team.join_code import JoinCode
 from gossipchat.types import Address
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.disks import fill, small_disk
+from testbed.lab.invites import start_alone
+from testbed.lab.irc import Irc, sasl
+from testbed.lab.processes import skewed_clock_prefix
 from tests.compat import later_features
 from tests.compat.contents import read_contents, read_files, read_messages
 from tests.compat.releases import FIXTURES, RELEASES, Release, project, unpack
 from tests.compat.scenario import FRONTENDS
 from tests.compat.versions import build_later_version, use_version
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.disks import fill, small_disk
-from tests.e2e.harness.invites import start_alone
-from tests.e2e.harness.irc import Irc, sasl
-from tests.e2e.harness.processes import skewed_clock_prefix
 from tests.unit.frontends.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes

@@ -11,6 +11,10 @@ from random import Random
 
 import pytest
 
+from testbed.lab import NodeProcess
+from testbed.lab.invites import found_team, invite
+from testbed.lab.nat import NatLab
+from testbed.lab.teams import key_of, wait_for_common_key
 from tests.compat.contents import download, upload
 from tests.compat.later_features import POLL_ROOM
 from tests.compat.versions import (
@@ -20,10 +24,6 @@ from tests.compat.versions import (
     export_revision,
     use_version,
 )
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.invites import found_team, invite
-from tests.e2e.harness.nat import NatLab
-from tests.e2e.harness.teams import key_of, wait_for_common_key
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 
 import gossipchat
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 PACKAGE = Path(gossipchat.__file__).parent
 

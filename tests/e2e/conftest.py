@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.namespaces import NamespaceLab, namespaces_unavailable_reason
-from tests.e2e.harness.nat import NatLab, nat_unavailable_reason
+from testbed.lab import Lab
+from testbed.lab.namespaces import NamespaceLab, namespaces_unavailable_reason
+from testbed.lab.nat import NatLab, nat_unavailable_reason
 
 
 @pytest.fixture

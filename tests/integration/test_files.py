@@ -14,10 +14,10 @@ from gossipchat.node.attachments.file_service import FileState, FileStatus
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId
+from testbed.team_builder import TeamBuilder
 from tests.attachments import read_file, send_file, stored_files
 from tests.integration.nodes import LOBBY, NodeTestCase, say, wait_until_all_alive
 from tests.integration.support import wait_until
-from tests.teams import TeamBuilder
 
 CONTENT = Random(1).randbytes(3 * CHUNK_BYTES + 5)
 

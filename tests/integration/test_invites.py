@@ -29,6 +29,7 @@ from gossipchat.team.join_messages import (
 )
 from gossipchat.team.joiner import inquire
 from gossipchat.wire.frames import InviteDelivery, InviteQuery
+from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import (
     NodeTestCase,
     say,
@@ -36,7 +37,6 @@ from tests.integration.nodes import (
     wait_until_all_alive,
 )
 from tests.integration.support import wait_until
-from tests.teams import TeamBuilder
 
 
 def join(node: ChatNode, code: JoinCode, handle: str | None = None) -> Deferred[str]:

@@ -25,10 +25,10 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.retention import Retention
 from gossipchat.team.inviter import IssuedInvite
 from gossipchat.wire.keyring import format_keyring_file
+from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
 from tests.integration.support import reactor, wait_until
 from tests.integration.test_invites import join
-from tests.teams import TeamBuilder
 
 DATABASE = "gossipchat.db"
 CREDENTIALS = "credentials.json"

@@ -7,9 +7,9 @@ from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.store import database
 from gossipchat.team.events import AddStatementsRequest
+from testbed.team_builder import TeamBuilder
 from tests.integration.nodes import NodeTestCase, say, wait_for_history
 from tests.integration.support import wait_until
-from tests.teams import TeamBuilder
 
 
 def now_ms() -> int:

@@ -16,7 +16,7 @@ from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import Ack, Message, NodeState, Ping, PushPull, Vsn
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
-from tests.e2e.harness import DEFAULT_TIMEOUT, loopback_host
+from testbed.lab import DEFAULT_TIMEOUT, loopback_host
 
 RECEIVE_BUFFER_BYTES = 1 << 20
 """Size of the UDP receive buffer. A burst of 256 acks with piggybacked gossip overflows

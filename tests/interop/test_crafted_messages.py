@@ -17,8 +17,8 @@ from gossipchat.wire.keyring import KeyRing, parse_key
 from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
 from gossipchat.wire.packets import COMPOUND, join_parts
 from gossipchat.wire.serf import UserEventMessage, encode_serf
-from tests.e2e.harness import Lab, MemberProcess
-from tests.e2e.harness.serf import (
+from testbed.lab import Lab, MemberProcess
+from testbed.lab.serf import (
     SerfAgent,
     random_key,
     start_agent_and_node,

@@ -10,8 +10,8 @@ from functools import partial
 
 import pytest
 
-from tests.e2e.harness import Lab, MemberProcess
-from tests.e2e.harness.serf import (
+from testbed.lab import Lab, MemberProcess
+from testbed.lab.serf import (
     PUSH_PULL_TIMEOUT,
     SerfAgent,
     random_key,

@@ -5,14 +5,14 @@ from typing import Literal
 
 import pytest
 
-from tests.e2e.conftest import assert_clean, noter
-from tests.e2e.harness import Lab, MemberProcess
-from tests.e2e.harness.namespaces import (
+from testbed.lab import Lab, MemberProcess
+from testbed.lab.namespaces import (
     ip,
     namespaces_unavailable_reason,
     random_namespace_name,
 )
-from tests.e2e.harness.serf import SerfAgent, start_agent_and_node, wait_until_converged
+from testbed.lab.serf import SerfAgent, start_agent_and_node, wait_until_converged
+from tests.e2e.conftest import assert_clean, noter
 
 pytestmark = pytest.mark.processes
 

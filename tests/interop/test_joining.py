@@ -7,8 +7,8 @@ from random import SystemRandom
 import pytest
 
 from gossipchat.wire.memberlist import PushPull
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.serf import (
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.serf import (
     PUSH_PULL_TIMEOUT,
     SerfAgent,
     random_key,

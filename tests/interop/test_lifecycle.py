@@ -12,11 +12,11 @@ import subprocess
 
 import pytest
 
-from tests.e2e.harness import Lab, MemberProcess, NodeProcess, loopback_host
-from tests.e2e.harness.lab import NO_FRONTENDS
-from tests.e2e.harness.node import TWISTD_FOREGROUND
-from tests.e2e.harness.processes import open_fifo_for_writing
-from tests.e2e.harness.serf import SerfAgent, random_key, wait_until_converged
+from testbed.lab import Lab, MemberProcess, NodeProcess, loopback_host
+from testbed.lab.lab import NO_FRONTENDS
+from testbed.lab.node import TWISTD_FOREGROUND
+from testbed.lab.processes import open_fifo_for_writing
+from testbed.lab.serf import SerfAgent, random_key, wait_until_converged
 
 pytestmark = pytest.mark.processes
 

@@ -5,9 +5,9 @@ from itertools import cycle
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.serf import (
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.serf import (
     SerfAgent,
     random_key,
     start_agent_and_node,

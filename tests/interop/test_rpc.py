@@ -18,9 +18,9 @@ from typing import Any
 import msgpack
 import pytest
 
-from tests.e2e.harness import Lab, MemberProcess, NodeProcess, loopback_host
-from tests.e2e.harness.output import CommandResult
-from tests.e2e.harness.serf import SerfAgent, random_key, wait_until_converged
+from testbed.lab import Lab, MemberProcess, NodeProcess, loopback_host
+from testbed.lab.output import CommandResult
+from testbed.lab.serf import SerfAgent, random_key, wait_until_converged
 
 pytestmark = pytest.mark.processes
 

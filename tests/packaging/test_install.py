@@ -16,8 +16,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.processes import command_line_of
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.processes import command_line_of
 
 pytestmark = pytest.mark.full
 
@@ -162,7 +162,7 @@ def test_sdist_contains_the_files_that_packagers_need_and_installs(
     with tarfile.open(sdist) as archive:
         # Strip the top-level directory, whose name includes the version.
         paths = {path.partition("/")[2] for path in archive.getnames()}
-    required = {"LICENSE", "README.md", "Makefile", "scripts/venv", "tests/conftest.py"}
+    required = {"LICENSE", "README.md", "Makefile", "tools/venv", "tests/conftest.py"}
     assert required <= paths
 
     sandbox.install(sdist)

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 
 def test_launch_agent_is_a_valid_plist_that_is_named_after_its_label() -> None:
     """``tests/e2e/usage/test_macos.py`` runs the agent's command."""
-    (path,) = (ROOT / "launchd").iterdir()
+    (path,) = (ROOT / "deploy/launchd").iterdir()
 
     agent = plistlib.loads(path.read_bytes())
 
@@ -20,7 +20,7 @@ def test_launch_agent_is_a_valid_plist_that_is_named_after_its_label() -> None:
 
 
 def test_scheduled_task_is_well_formed_and_runs_the_node_command() -> None:
-    task = ElementTree.parse(ROOT / "task-scheduler/gossipchat.xml")  # noqa: S314
+    task = ElementTree.parse(ROOT / "deploy/task-scheduler/gossipchat.xml")  # noqa: S314
     arguments = task.findtext("{*}Actions/{*}Exec/{*}Arguments", default="")
 
     command = [sys.executable, *shlex.split(arguments), "--help"]

@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.processes import BIN
-from tests.e2e.harness.waiting import DEFAULT_TIMEOUT
+from testbed.lab import Lab
+from testbed.lab.processes import BIN
+from testbed.lab.waiting import DEFAULT_TIMEOUT
 
 pytestmark = pytest.mark.full
 
-UNIT_DIR = Path(__file__).parents[2] / "systemd"
+UNIT_DIR = Path(__file__).parents[2] / "deploy" / "systemd"
 UNIT_NAME = "gossipchat.service"
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.harness import NO_FRONTENDS, Lab, NodeProcess, child_pids, is_running
-from tests.e2e.harness.terminal import PtyProcess
+from testbed.lab import NO_FRONTENDS, Lab, NodeProcess, child_pids, is_running
+from testbed.lab.terminal import PtyProcess
 
 pytestmark = pytest.mark.processes
 

@@ -6,11 +6,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.browser import Browser, open_browsers
-from tests.e2e.harness.irc import Irc, connect_as_owner
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
-from tests.e2e.harness.terminal import Tmux
+from testbed.lab import NodeProcess
+from testbed.lab.browser import Browser, open_browsers
+from testbed.lab.irc import Irc, connect_as_owner
+from testbed.lab.namespaces import OPEN, NamespaceLab
+from testbed.lab.terminal import Tmux
 from tests.e2e.web.chat_page import badges
 
 pytestmark = [

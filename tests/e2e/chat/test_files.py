@@ -13,11 +13,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, sign_in_link
-from tests.e2e.harness.irc import Irc, add_account, connect_as_owner
-from tests.e2e.harness.terminal import Tmux
-from tests.teams import TeamBuilder
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, sign_in_link
+from testbed.lab.irc import Irc, add_account, connect_as_owner
+from testbed.lab.terminal import Tmux
+from testbed.team_builder import TeamBuilder
 from tests.unit.frontends.web.clients import WebSocketClient
 
 pytestmark = pytest.mark.processes

@@ -3,10 +3,10 @@
 import pytest
 
 from gossipchat.errors import RefusedError
-from tests.e2e.harness import Lab
-from tests.e2e.harness.invites import invite
-from tests.e2e.harness.teams import remove
-from tests.teams import TeamBuilder
+from testbed.lab import Lab
+from testbed.lab.invites import invite
+from testbed.lab.teams import remove
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

@@ -5,9 +5,9 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.terminal import Tmux
-from tests.teams import TeamBuilder
+from testbed.lab import Lab
+from testbed.lab.terminal import Tmux
+from testbed.team_builder import TeamBuilder
 
 pytestmark = [
     pytest.mark.processes,

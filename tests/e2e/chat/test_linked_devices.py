@@ -5,11 +5,11 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.invites import found_team, invite
-from tests.e2e.harness.irc import Irc, connect_as_owner
-from tests.e2e.harness.nat import NatLab
-from tests.e2e.harness.terminal import Tmux
+from testbed.lab import NodeProcess
+from testbed.lab.invites import found_team, invite
+from testbed.lab.irc import Irc, connect_as_owner
+from testbed.lab.nat import NatLab
+from testbed.lab.terminal import Tmux
 
 pytestmark = [
     pytest.mark.processes,

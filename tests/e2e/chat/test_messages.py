@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.errors import RateLimitError
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 

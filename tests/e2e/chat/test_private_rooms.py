@@ -8,14 +8,14 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
-from tests.e2e.harness.controls import click, close_dialogs
-from tests.e2e.harness.irc import Irc, connect_as_owner, sasl
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
-from tests.e2e.harness.teams import remove
-from tests.e2e.harness.terminal import Tmux
-from tests.teams import TeamBuilder
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.controls import click, close_dialogs
+from testbed.lab.irc import Irc, connect_as_owner, sasl
+from testbed.lab.namespaces import OPEN, NamespaceLab
+from testbed.lab.teams import remove
+from testbed.lab.terminal import Tmux
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

@@ -6,10 +6,10 @@ from contextlib import ExitStack, closing
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.irc import WITH_GUESTS, Irc
-from tests.e2e.harness.terminal import PtyProcess, Tmux
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.irc import WITH_GUESTS, Irc
+from testbed.lab.terminal import PtyProcess, Tmux
 from tests.e2e.web.chat_page import message_action, open_conversation
 
 pytestmark = [

@@ -6,8 +6,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.terminal import PtyProcess, Tmux
+from testbed.lab import Lab
+from testbed.lab.terminal import PtyProcess, Tmux
 
 pytestmark = [
     pytest.mark.processes,

@@ -10,7 +10,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

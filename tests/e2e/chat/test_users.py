@@ -3,7 +3,7 @@
 import pytest
 
 from gossipchat.errors import RefusedError
-from tests.e2e.harness import Lab, NodeProcess, Row
+from testbed.lab import Lab, NodeProcess, Row
 
 pytestmark = pytest.mark.processes
 

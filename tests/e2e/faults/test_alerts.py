@@ -24,9 +24,9 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.metrics import MetricsFrontend
 from gossipchat.node.api import NodeStatus
-from tests.e2e.harness import Lab, NodeProcess, pause
-from tests.e2e.harness.disks import fill, small_disk
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from testbed.lab import Lab, NodeProcess, pause
+from testbed.lab.disks import fill, small_disk
+from testbed.lab.namespaces import OPEN, NamespaceLab
 from tests.fakes import FakeNode
 
 pytestmark = [

@@ -13,6 +13,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Ack, Ping
+from testbed.lab import Lab, NodeProcess
 from tests.e2e.faults.attackers import (
     SybilMembers,
     connect_during_flood,
@@ -20,7 +21,6 @@ from tests.e2e.faults.attackers import (
     in_background,
 )
 from tests.e2e.faults.malformed_input import datagrams, streams
-from tests.e2e.harness import Lab, NodeProcess
 from tests.interop.fake_member import FakeMember
 
 pytestmark = pytest.mark.processes

@@ -4,8 +4,8 @@ import time
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.processes import set_clock_offset, skewed_clock_prefix
+from testbed.lab import Lab
+from testbed.lab.processes import set_clock_offset, skewed_clock_prefix
 
 pytestmark = pytest.mark.processes
 

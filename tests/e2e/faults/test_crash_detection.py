@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 

@@ -12,11 +12,11 @@ from gossipchat.files.reference import FileRef
 from gossipchat.net.connections import team_key
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import frames
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.nat import NatLab
-from tests.e2e.harness.remote_team import RemoteTeam, Uplink, deliver, wait_for_message
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.nat import NatLab
+from testbed.lab.remote_team import RemoteTeam, Uplink, deliver, wait_for_message
+from testbed.team_builder import TeamBuilder
 from tests.e2e.hostile.link import LinkClosedError, RawLink
-from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

@@ -4,8 +4,8 @@ import sqlite3
 
 import pytest
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
+from testbed.lab import NodeProcess
+from testbed.lab.namespaces import OPEN, NamespaceLab
 
 pytestmark = pytest.mark.processes
 

@@ -4,9 +4,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.node import NodeProcess
-from tests.teams import TeamBuilder
+from testbed.lab import Lab
+from testbed.lab.node import NodeProcess
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

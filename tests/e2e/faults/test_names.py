@@ -7,8 +7,8 @@ import pytest
 
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Dead
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.serf import SerfAgent, random_key
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.serf import SerfAgent, random_key
 from tests.e2e.usage.test_library import Program
 from tests.interop.fake_member import FakeMember
 

@@ -8,9 +8,9 @@ from operator import methodcaller
 
 import pytest
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.nat import PROXY_PASSWORD, NatLab
-from tests.e2e.harness.remote_team import (
+from testbed.lab import NodeProcess
+from testbed.lab.nat import PROXY_PASSWORD, NatLab
+from testbed.lab.remote_team import (
     TIMEOUT,
     RemoteTeam,
     Uplink,

@@ -8,18 +8,18 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.errors import KeyMismatchError
 from gossipchat.wire import frames
 from gossipchat.wire.memberlist import PushPull
-from tests.e2e.harness import NO_FRONTENDS, Lab, NodeProcess
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
-from tests.e2e.harness.remote_team import count_reports, deliver
-from tests.e2e.harness.teams import (
+from testbed.lab import NO_FRONTENDS, Lab, NodeProcess
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
+from testbed.lab.remote_team import count_reports, deliver
+from testbed.lab.teams import (
     key_of,
     remove,
     wait_for_common_key,
     wait_for_exactly,
 )
+from testbed.team_builder import TeamBuilder
 from tests.e2e.hostile.removed import RemovedDevice
-from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

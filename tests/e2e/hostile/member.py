@@ -11,7 +11,7 @@ from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import OUR_VSN, Ack, Ping
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import encode_tags
-from tests.e2e.harness import NodeProcess
+from testbed.lab import NodeProcess
 from tests.e2e.hostile import frames as hostile_frames
 from tests.e2e.hostile.entries import Attacker, Target
 from tests.e2e.hostile.link import LinkClosedError, RawLink

@@ -16,7 +16,7 @@ from gossipchat.wire import frames
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, encode
 from gossipchat.wire.serf import encode_tags
-from tests.e2e.harness import NodeProcess
+from testbed.lab import NodeProcess
 from tests.e2e.hostile.link import LinkClosedError, RawLink
 from tests.interop.fake_member import FakeMember
 

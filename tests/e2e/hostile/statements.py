@@ -16,10 +16,10 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.net.connections import team_key
 from gossipchat.types import NodeName
 from gossipchat.wire import frames
+from testbed.lab import NodeProcess
 from testbed.simulator.encryption import encryption_key_for
-from tests.e2e.harness import NodeProcess
+from testbed.team_builder import TeamBuilder
 from tests.e2e.hostile.link import RawLink
-from tests.teams import TeamBuilder
 
 
 class HostileSigner:

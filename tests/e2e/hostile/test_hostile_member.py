@@ -22,9 +22,9 @@ from gossipchat.log.batch import Batch
 from gossipchat.node.datadir.data_dir import read_encryption_key
 from gossipchat.types import EntryId, Reference
 from gossipchat.wire.keyring import format_key
+from testbed.lab import Follower, Lab, NodeProcess
+from testbed.lab.irc import WITH_GUESTS, irc_port
 from tests.e2e.faults.attackers import in_background
-from tests.e2e.harness import Follower, Lab, NodeProcess
-from tests.e2e.harness.irc import WITH_GUESTS, irc_port
 from tests.e2e.hostile.entries import (
     FLOODS,
     SHARED_ROOM,

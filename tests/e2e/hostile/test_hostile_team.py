@@ -10,13 +10,13 @@ import pytest
 from gossipchat.team.exchange import FIRST_ID, LAST_ID
 from gossipchat.team.keys import ClusterKey
 from gossipchat.wire import frames
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.teams import key_of, remove, wait_for_common_key
+from testbed.team_builder import TeamBuilder
 from tests.e2e.faults.attackers import in_background
 from tests.e2e.faults.test_alerts import http_request
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.teams import key_of, remove, wait_for_common_key
 from tests.e2e.hostile.link import LinkClosedError
 from tests.e2e.hostile.statements import HostileSigner
-from tests.teams import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

@@ -6,8 +6,8 @@ from base64 import b64decode
 
 import pytest
 
-from tests.e2e.harness import NO_FRONTENDS, Lab, NodeProcess, loopback_host
-from tests.e2e.harness.serf import (
+from testbed.lab import NO_FRONTENDS, Lab, NodeProcess, loopback_host
+from testbed.lab.serf import (
     PUSH_PULL_TIMEOUT,
     SerfAgent,
     random_key,

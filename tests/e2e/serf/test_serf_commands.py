@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.serf import SerfAgent, random_key, wait_until_converged
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.serf import SerfAgent, random_key, wait_until_converged
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("serf commands")]
 

@@ -1,4 +1,4 @@
-"""The command line of the soak test. Running it needs root, or ``scripts/as-root``."""
+"""The command line of the soak test. Running it needs root, or ``tools/as-root``."""
 
 import signal
 import sys
@@ -7,7 +7,7 @@ from random import SystemRandom
 
 import click
 
-from tests.e2e.harness.nat import nat_unavailable_reason
+from testbed.lab.nat import nat_unavailable_reason
 from tests.e2e.soak.checker import check, format_report
 from tests.e2e.soak.history import load_history
 from tests.e2e.soak.run import SoakOptions, run_soak

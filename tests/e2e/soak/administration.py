@@ -9,7 +9,7 @@ from typing import TypeVar
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import GossipChatError, RefusedError
-from tests.e2e.harness import pause
+from testbed.lab import pause
 from tests.e2e.soak.history import DevicesRemoved, RoomInvitation, RoomKick
 from tests.e2e.soak.team import HOMES, OWNER, PERMANENT_DEVICES, Device, SoakTeam
 

@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass
 from random import Random
 
-from tests.e2e.harness import pause, wait_until
-from tests.e2e.harness.disks import fill
-from tests.e2e.harness.processes import set_clock_offset
+from testbed.lab import pause, wait_until
+from testbed.lab.disks import fill
+from testbed.lab.processes import set_clock_offset
 from tests.e2e.soak.history import Fault, FaultKind
 from tests.e2e.soak.team import START_TIMEOUT, Device, SoakTeam
 

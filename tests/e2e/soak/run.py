@@ -20,8 +20,8 @@ from random import Random
 from msgspec.structs import replace
 
 from gossipchat.errors import GossipChatError
-from tests.e2e.harness import pause
-from tests.e2e.harness.nat import NatLab
+from testbed.lab import pause
+from testbed.lab.nat import NatLab
 from tests.e2e.soak.administration import Administration, ChangeFailedError
 from tests.e2e.soak.checker import check, is_safe, why_not_recovered
 from tests.e2e.soak.faults import FaultSchedule

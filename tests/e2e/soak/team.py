@@ -8,13 +8,13 @@ from pathlib import Path
 
 from gossipchat.client.connection import Client, connect
 from gossipchat.types import DEFAULT_PORT
-from tests.e2e.harness import NO_FRONTENDS, wait_until
-from tests.e2e.harness.disks import small_disk
-from tests.e2e.harness.invites import UnconfiguredNode
-from tests.e2e.harness.nat import NatLab
-from tests.e2e.harness.processes import skewed_clock_prefix
+from testbed.lab import NO_FRONTENDS, wait_until
+from testbed.lab.disks import small_disk
+from testbed.lab.invites import UnconfiguredNode
+from testbed.lab.nat import NatLab
+from testbed.lab.processes import skewed_clock_prefix
+from testbed.team_builder import TeamBuilder
 from tests.e2e.soak.history import DeviceAdded, Malfunction, Recorder
-from tests.teams import TeamBuilder
 
 HOMES = ("home1", "home2")
 

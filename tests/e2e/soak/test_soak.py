@@ -12,7 +12,7 @@ from random import SystemRandom
 
 import pytest
 
-from tests.e2e.harness.nat import nat_unavailable_reason
+from testbed.lab.nat import nat_unavailable_reason
 from tests.e2e.soak.checker import Violation, check, count_events, format_report
 from tests.e2e.soak.history import Event, load_history
 from tests.e2e.soak.planted_bugs import PLANTED_BUGS, plant

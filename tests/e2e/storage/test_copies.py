@@ -17,10 +17,10 @@ from gossipchat.log.feed import Author, FeedEnd
 from gossipchat.node.datadir.data_dir import read_identity
 from gossipchat.store.local_feed import renew_marker
 from gossipchat.types import EntryId
+from testbed.lab import Lab, NodeProcess, loopback_host
+from testbed.lab.invites import found_team, invite
+from testbed.lab.irc import Irc, sasl
 from tests.e2e.chat.test_private_rooms import ROOM, create_room, start_people
-from tests.e2e.harness import Lab, NodeProcess, loopback_host
-from tests.e2e.harness.invites import found_team, invite
-from tests.e2e.harness.irc import Irc, sasl
 from tests.unit.store.builders import make_entry, open_store
 
 pytestmark = pytest.mark.processes

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.errors import StoreError
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.disks import fill, small_disk
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.disks import fill, small_disk
 
 pytestmark = [
     pytest.mark.processes,

@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from gossipchat.log.batch import Batch, verify_batch
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.history import write_history
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.history import write_history
 
 pytestmark = pytest.mark.processes
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from gossipchat.errors import GossipChatError
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

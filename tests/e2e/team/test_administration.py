@@ -13,10 +13,10 @@ import pytest
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.datadir.auto_listen import ADVERTISE_FILE
 from gossipchat.node.datadir.recovery_key import RECOVERY_KEY_FILE, format_recovery_key
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.irc import WITH_GUESTS, irc_port
-from tests.e2e.harness.terminal import PtyProcess
-from tests.teams import TeamBuilder
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.irc import WITH_GUESTS, irc_port
+from testbed.lab.terminal import PtyProcess
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

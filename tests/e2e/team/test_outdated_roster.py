@@ -5,8 +5,8 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.teams import TeamBuilder
+from testbed.lab import Lab, NodeProcess
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 

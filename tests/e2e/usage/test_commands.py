@@ -8,7 +8,7 @@ import signal
 
 import pytest
 
-from tests.e2e.harness import TRACEBACK, Lab, NodeProcess
+from testbed.lab import TRACEBACK, Lab, NodeProcess
 
 pytestmark = [
     pytest.mark.processes,

@@ -12,9 +12,9 @@ from gossipchat.api import schema
 from gossipchat.client.connection import Client, connect
 from gossipchat.errors import NodeStartingError
 from gossipchat.tui.background_node import BackgroundNode
-from tests.e2e.harness import CommandResult, Lab
-from tests.e2e.harness.processes import is_running, open_fifo_for_writing
-from tests.e2e.harness.serf import random_key
+from testbed.lab import CommandResult, Lab
+from testbed.lab.processes import is_running, open_fifo_for_writing
+from testbed.lab.serf import random_key
 
 pytestmark = pytest.mark.processes
 

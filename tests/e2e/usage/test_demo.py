@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from tests.e2e.harness import Lab, child_pids, is_running
-from tests.e2e.harness.terminal import PtyProcess
+from testbed.lab import Lab, child_pids, is_running
+from testbed.lab.terminal import PtyProcess
 
 pytestmark = pytest.mark.processes
 

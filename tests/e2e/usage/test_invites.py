@@ -8,13 +8,13 @@ from contextlib import closing
 
 import pytest
 
-from tests.e2e.harness import NO_FRONTENDS, Lab, child_pids
-from tests.e2e.harness.invites import found_team, invite, start_alone
-from tests.e2e.harness.namespaces import INTERFACE, NamespaceLab, ip
-from tests.e2e.harness.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
-from tests.e2e.harness.output import CommandResult
-from tests.e2e.harness.processes import find_program
-from tests.e2e.harness.terminal import PtyProcess
+from testbed.lab import NO_FRONTENDS, Lab, child_pids
+from testbed.lab.invites import found_team, invite, start_alone
+from testbed.lab.namespaces import INTERFACE, NamespaceLab, ip
+from testbed.lab.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
+from testbed.lab.output import CommandResult
+from testbed.lab.processes import find_program
+from testbed.lab.terminal import PtyProcess
 
 pytestmark = pytest.mark.processes
 

@@ -12,16 +12,16 @@ from random import Random
 import pytest
 
 from gossipchat.frontends.irc.connection import COMMANDS
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
-from tests.e2e.harness.irc import (
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.irc import (
     WITH_GUESTS,
     Irc,
     add_account,
     connect_as_owner,
     irc_port,
 )
-from tests.e2e.harness.terminal import Tmux
+from testbed.lab.terminal import Tmux
 
 pytestmark = pytest.mark.processes
 

@@ -5,9 +5,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from tests.e2e.harness.irc_clients import CLIENTS, IrcClientProcess
-from tests.e2e.harness.namespaces import OPEN, NamespaceLab
-from tests.e2e.harness.output import Row
+from testbed.lab.irc_clients import CLIENTS, IrcClientProcess
+from testbed.lab.namespaces import OPEN, NamespaceLab
+from testbed.lab.output import Row
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 

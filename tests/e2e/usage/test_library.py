@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import DEFAULT_TIMEOUT, Lab
+from testbed.lab import DEFAULT_TIMEOUT, Lab
 
 pytestmark = pytest.mark.processes
 

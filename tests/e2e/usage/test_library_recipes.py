@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from gossipchat import Change, ChangeKind, Cluster, Status, owner_of
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 

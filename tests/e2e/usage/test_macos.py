@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.irc import connect_as_owner
+from testbed.lab.node import NodeProcess
+from testbed.lab.processes import BIN
+from testbed.lab.terminal import Tmux
 from tests.e2e.conftest import assert_clean, noter
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
-from tests.e2e.harness.irc import connect_as_owner
-from tests.e2e.harness.node import NodeProcess
-from tests.e2e.harness.processes import BIN
-from tests.e2e.harness.terminal import Tmux
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 
@@ -51,7 +51,9 @@ class LaunchAgent(NodeProcess):
         program.chmod(0o700)
 
     def command(self) -> tuple[str, ...]:
-        plist = plistlib.loads((ROOT / "launchd/local.gossipchat.plist").read_bytes())
+        plist = plistlib.loads(
+            (ROOT / "deploy/launchd/local.gossipchat.plist").read_bytes()
+        )
         return tuple(plist["ProgramArguments"])
 
 

@@ -7,9 +7,9 @@ import pytest
 
 from gossipchat.client.connection import connect
 from gossipchat.errors import NodeStartingError
-from tests.e2e.harness import NO_FRONTENDS, NodeProcess
-from tests.e2e.harness.invites import found_team, invite
-from tests.e2e.harness.namespaces import INTERFACE, OPEN, NamespaceLab
+from testbed.lab import NO_FRONTENDS, NodeProcess
+from testbed.lab.invites import found_team, invite
+from testbed.lab.namespaces import INTERFACE, OPEN, NamespaceLab
 
 pytestmark = pytest.mark.processes
 

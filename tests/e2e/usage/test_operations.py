@@ -15,7 +15,7 @@ import pytest
 
 from gossipchat.api import schema
 from gossipchat.client.formatting import format_query_reply
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 from tests.privileges import requires_other_users
 
 pytestmark = pytest.mark.processes

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import NO_FRONTENDS, UP_LINE, Lab, NodeProcess
+from testbed.lab import NO_FRONTENDS, UP_LINE, Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

@@ -14,9 +14,9 @@ from contextlib import suppress
 
 import pytest
 
-from tests.e2e.harness import TRACEBACK, UP_LINE, CommandResult, Row, is_running
-from tests.e2e.harness.namespaces import INTERFACE, OPEN, NamespaceLab
-from tests.e2e.harness.serf import SerfAgent, random_key
+from testbed.lab import TRACEBACK, UP_LINE, CommandResult, Row, is_running
+from testbed.lab.namespaces import INTERFACE, OPEN, NamespaceLab
+from testbed.lab.serf import SerfAgent, random_key
 
 pytestmark = pytest.mark.processes
 

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from tests.e2e.harness import Lab
+from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 

@@ -6,7 +6,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import (
+from testbed.lab import (
     NO_FRONTENDS,
     TRACEBACK,
     TWISTD_FOREGROUND,

@@ -8,9 +8,9 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
-from tests.e2e.harness.terminal import PtyProcess
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.terminal import PtyProcess
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -4,7 +4,7 @@ from os import urandom
 
 import pytest
 
-from tests.e2e.harness import Lab, NodeProcess
+from testbed.lab import Lab, NodeProcess
 
 pytestmark = pytest.mark.processes
 

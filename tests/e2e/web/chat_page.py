@@ -3,7 +3,7 @@
 from selenium.webdriver import ActionChains
 from selenium.webdriver.common.keys import Keys
 
-from tests.e2e.harness.browser import Browser
+from testbed.lab.browser import Browser
 
 MAX_TAB_PRESSES = 80
 

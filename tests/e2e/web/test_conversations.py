@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import (
     activate,
     badges,
@@ -22,7 +23,6 @@ from tests.e2e.web.chat_page import (
     tab_to,
     wait_for_messages,
 )
-from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -7,11 +7,11 @@ import pytest
 from selenium.webdriver.common.keys import Keys
 
 from gossipchat.node.datadir.recovery_key import format_recovery_key, recovery_key_path
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.controls import click, close_dialogs, control
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.controls import click, close_dialogs, control
+from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import draft, keys
-from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -2,17 +2,17 @@
 
 import pytest
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import (
+from testbed.lab import Lab
+from testbed.lab.browser import (
     WEB_UI_OPTIONS,
     Browser,
     open_browsers,
     wait_for_all_browsers,
 )
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.processes import skewed_clock_prefix
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.processes import skewed_clock_prefix
+from testbed.team_builder import TeamBuilder
 from tests.e2e.web.chat_page import wait_for_messages
-from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

@@ -6,9 +6,9 @@ from urllib.parse import urlsplit
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.browser import Browser, open_browsers, sign_in_link
-from tests.e2e.harness.controls import (
+from testbed.lab import NodeProcess
+from testbed.lab.browser import Browser, open_browsers, sign_in_link
+from testbed.lab.controls import (
     activate,
     click,
     close_dialogs,
@@ -16,7 +16,7 @@ from tests.e2e.harness.controls import (
     has_control,
     text_of,
 )
-from tests.e2e.harness.namespaces import NamespaceLab
+from testbed.lab.namespaces import NamespaceLab
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

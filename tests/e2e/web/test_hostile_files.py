@@ -6,9 +6,9 @@ from urllib.parse import urljoin
 import pytest
 from PIL import Image
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, open_browsers
-from tests.e2e.harness.irc import connect_as_owner
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, open_browsers
+from testbed.lab.irc import connect_as_owner
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

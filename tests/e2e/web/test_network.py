@@ -12,12 +12,12 @@ from gossipchat.store.database import connect, set_mark
 from gossipchat.types import NodeName
 from gossipchat.wire.frames import Frame, Want, encode_frame
 from gossipchat.wire.keyring import format_key
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.controls import activate, click, text_of
-from tests.e2e.harness.namespaces import NamespaceLab
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.controls import activate, click, text_of
+from testbed.lab.namespaces import NamespaceLab
+from testbed.team_builder import TeamBuilder
 from tests.e2e.hostile.link import RawLink
-from tests.teams import TeamBuilder
 from tests.unit.replication.builders import batches_frame, have, make_batches
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]

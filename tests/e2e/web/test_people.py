@@ -8,9 +8,9 @@ from selenium.webdriver.common.keys import Keys
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.datadir.recovery_key import format_recovery_key
 from gossipchat.wire.memberlist import OUR_VSN
-from tests.e2e.harness import Lab, NodeProcess
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
-from tests.e2e.harness.controls import (
+from testbed.lab import Lab, NodeProcess
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.controls import (
     activate,
     click,
     close_dialogs,
@@ -18,8 +18,8 @@ from tests.e2e.harness.controls import (
     has_control,
     text_of,
 )
+from testbed.team_builder import TeamBuilder
 from tests.interop.fake_member import FakeMember
-from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

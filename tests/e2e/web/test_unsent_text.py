@@ -6,8 +6,8 @@ from itertools import count
 import pytest
 from selenium.webdriver.common.keys import Keys
 
-from tests.e2e.harness import Lab
-from tests.e2e.harness.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab import Lab
+from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from tests.e2e.web.chat_page import (
     activate,
     draft,

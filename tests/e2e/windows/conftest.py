@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.wine import WindowsHost, windows_host, wine_unavailable_reason
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.wine import WindowsHost, windows_host, wine_unavailable_reason
 
 
 @pytest.fixture

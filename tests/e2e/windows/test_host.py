@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.wine import GOSSIPCHAT, WindowsHost, WindowsNode, windows_path
+from testbed.lab import NodeProcess
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.wine import GOSSIPCHAT, WindowsHost, WindowsNode, windows_path
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 

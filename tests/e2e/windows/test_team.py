@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
+from testbed.lab import NodeProcess
+from testbed.lab.browser import Browser, open_browsers
+from testbed.lab.irc import connect_as_owner
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.wine import GOSSIPCHAT, WindowsHost, WindowsNode
+from testbed.team_builder import TeamBuilder
 from tests.attachments import PLACE, photo
-from tests.e2e.harness import NodeProcess
-from tests.e2e.harness.browser import Browser, open_browsers
-from tests.e2e.harness.irc import connect_as_owner
-from tests.e2e.harness.namespaces import NamespaceLab
-from tests.e2e.harness.wine import GOSSIPCHAT, WindowsHost, WindowsNode
 from tests.e2e.web.test_attachments import choose, wait_for_images
-from tests.teams import TeamBuilder
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]
 

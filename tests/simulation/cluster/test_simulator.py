@@ -18,7 +18,7 @@ from tests.simulation.builders import DEAD
 
 ROOT = Path(__file__).parents[3]
 
-CHAOS = (sys.executable, str(ROOT / "scripts/chaos"), "--first=0", "--jobs=2")
+CHAOS = (sys.executable, str(ROOT / "tools/chaos"), "--first=0", "--jobs=2")
 
 
 @pytest.mark.full
@@ -102,7 +102,7 @@ def test_simulation_trace_records_every_kind_of_step_without_changing_the_outcom
 
 
 def run_trace_script(*arguments: str, hash_seed: int = 0) -> str:
-    command = [sys.executable, str(ROOT / "scripts/trace"), *arguments]
+    command = [sys.executable, str(ROOT / "tools/trace"), *arguments]
     environment = os.environ | {"PYTHONHASHSEED": str(hash_seed)}
     return subprocess.check_output(command, env=environment, text=True)
 

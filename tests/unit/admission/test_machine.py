@@ -44,7 +44,7 @@ from gossipchat.team.budgets import DEFAULT_LIMITS, StatementClass, StatementLim
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import Address
 from gossipchat.wire.frames import Evidence, Frame, Verdict
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 T = TypeVar("T")
 

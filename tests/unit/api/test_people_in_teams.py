@@ -9,8 +9,8 @@ from gossipchat.client.formatting import (
     format_private_room,
     people_table,
 )
+from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.teams import TeamBuilder
 
 
 @pytest.fixture

@@ -21,8 +21,8 @@ from gossipchat.chat.core.shared_items import (
 from gossipchat.identity.people import People
 from gossipchat.log.entry import Entry
 from gossipchat.types import AuthorKey, EntryId
+from testbed.team_builder import TeamBuilder
 from tests.ciphers import cipher_of
-from tests.teams import TeamBuilder
 
 NOW_MS = 1_700_000_000_000
 CEILING = 2**60

@@ -19,7 +19,7 @@ from gossipchat.identity.roster.changes import sign_grant
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import NameStatement, PersonRecord
 from gossipchat.types import EntryId
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 ACCOUNT_ID = AccountId("1a")
 

@@ -14,7 +14,7 @@ from gossipchat.types import NodeName
 from gossipchat.wire import serf as wire
 from gossipchat.wire.frames import Claims
 from gossipchat.wire.memberlist import Alive, encode
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.membership.builders import (
     ME,
     MY_ADDRESS,

@@ -29,9 +29,9 @@ from gossipchat.node.messaging.conversations import ConversationState, RefreshSc
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
 from testbed.simulator.encryption import encryption_key_for
+from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeDriver, FakeNode
 from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
-from tests.teams import TeamBuilder
 
 T = TypeVar("T")
 

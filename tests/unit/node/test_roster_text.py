@@ -3,8 +3,8 @@
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.team.roster_text import RosterText
+from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.teams import TeamBuilder
 
 
 def text_on_owners_node(team: TeamBuilder, **device_names: str) -> RosterText:

@@ -6,8 +6,8 @@ from gossipchat.chat.core.events import CreateRoomRequest
 from gossipchat.chat.model.conversation import FOUNDER_WARNING, MEMBERSHIP_NOTICE
 from gossipchat.node.team.removal_text import describe_stranded
 from gossipchat.types import RoomName
+from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode
-from tests.teams import TeamBuilder
 
 OLD = "&plans"
 

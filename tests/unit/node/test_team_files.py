@@ -16,7 +16,7 @@ from gossipchat.node.datadir.team_files import (
 )
 from gossipchat.node.runtime.bootstrap import make_team
 from gossipchat.team.stored import TeamRevision
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 
 def test_team_state_is_private_and_readable_despite_files_left_by_a_crash(

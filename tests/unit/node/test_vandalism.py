@@ -15,8 +15,8 @@ from gossipchat.chat.model.bodies import Topic
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.store.cutoffs import read_arrivals, rewind
+from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam, TeamNode, forge
-from tests.teams import TeamBuilder
 from tests.unit.node.vandal import MOVES, PRIVATE_ROOM, ROOMS, WORD, Vandal
 
 View = dict[str, Any]

@@ -19,8 +19,8 @@ from gossipchat.replication.inventory import Inventory
 from gossipchat.replication.machine import Replication
 from gossipchat.types import FeedId
 from gossipchat.wire.frames import Want
+from testbed.team_builder import TeamBuilder
 from tests.inline_team import InlineTeam
-from tests.teams import TeamBuilder
 from tests.unit.replication.builders import (
     FEED,
     LOCAL_KEY,

@@ -4,7 +4,7 @@ from msgspec.structs import replace
 
 from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership.events import PacketReceived
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.routing.builders import RoutingHarness, key_of, routed
 
 

@@ -53,8 +53,8 @@ from gossipchat.store.reader import Reader
 from gossipchat.store.tables import LogTables, write_fact
 from gossipchat.types import AuthorKey, Reference, RoomName
 from testbed.simulator.encryption import encryption_key_for
+from testbed.team_builder import TeamBuilder
 from tests.room_statements import entry_of, sign_under
-from tests.teams import TeamBuilder
 from tests.unit.store.builders import expire_at
 
 WALL = 1_790_000_000_000

@@ -33,7 +33,7 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.store.actions import MAX_CHANGES_PER_STEP
 from gossipchat.types import AuthorKey, Reference, RoomName
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.store.room_nodes import ROOM, WALL, Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))

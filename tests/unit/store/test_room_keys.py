@@ -24,7 +24,7 @@ from gossipchat.store import startup
 from gossipchat.store.room_records import RoomRecords
 from gossipchat.store.tables import LogTables
 from gossipchat.types import EntryId, batched
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.store.builders import expire_at
 from tests.unit.store.room_nodes import ROOM, TICKS, WALL, Node, backdated, play, sync
 from tests.unit.store.test_private_rooms import family

@@ -12,9 +12,9 @@ from gossipchat.chat.private_rooms.known_room import VOUCHED_BYTES, RoomSnapshot
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.log.chains import TipsByDevice
+from testbed.team_builder import TeamBuilder
 from tests.ciphers import readers
 from tests.room_statements import entry_of
-from tests.teams import TeamBuilder
 from tests.unit.store.room_nodes import ROOM, Node, play, sync
 
 

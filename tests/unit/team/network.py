@@ -14,7 +14,7 @@ from gossipchat.team import events
 from gossipchat.team.budgets import DEFAULT_LIMITS, StatementLimits
 from gossipchat.team.machine import TeamMachine
 from gossipchat.wire.frames import LENGTH_BYTES, TeamFrame, decode_frame, encode_frame
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 MAX_STEPS = 100_000
 """Number of steps after which ``settle`` concludes that the nodes will never rest."""

@@ -27,7 +27,7 @@ from gossipchat.team.join_messages import (
 )
 from gossipchat.team.joiner import apply_to_join, inquire, verify_approval
 from gossipchat.types import Address
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 
 random_bytes = Random("join").randbytes
 

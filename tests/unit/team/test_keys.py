@@ -14,7 +14,7 @@ from gossipchat.team.keys import (
     ClusterKey,
 )
 from gossipchat.wire.frames import SignedKey
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.team.network import Device, TeamNetwork
 
 

@@ -11,7 +11,7 @@ from gossipchat.identity.roster.evaluation import TeamRoster, evaluate
 from gossipchat.identity.roster.statements import RosterStatement, TeamRank
 from gossipchat.log.chains import CutoffTip
 from gossipchat.wire.frames import MAX_EVIDENCE_BYTES, TeamFrame, encode_frame
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.team.network import Device, TeamNetwork
 
 pytestmark = pytest.mark.full

@@ -35,7 +35,7 @@ from gossipchat.wire.frames import (
     RosterStatements,
 )
 from testbed.simulator.encryption import encryption_key_for
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.team.network import Device, TeamNetwork
 

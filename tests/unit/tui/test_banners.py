@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
 from gossipchat.node.monitoring.status import StatusWarning
+from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam
-from tests.teams import TeamBuilder
 from tests.unit.tui.screen_driver import ScreenDriver
 from tests.unit.tui.session_driver import SessionDriver
 

@@ -11,7 +11,7 @@ from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.socket import SocketFrontend
-from tests.e2e.harness import child_pids, is_running
+from testbed.lab import child_pids, is_running
 from tests.integration.support import wait_until
 from tests.unit.cli.builders import ENVIRONMENT, GOSSIPCHAT, Command, run
 from tests.unit.frontends.conftest import ServedNode

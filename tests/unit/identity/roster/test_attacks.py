@@ -30,7 +30,7 @@ from gossipchat.identity.roster.statements import (
 )
 from gossipchat.log.chains import CutoffTip
 from testbed.simulator.encryption import encryption_key_for
-from tests.teams import TeamBuilder
+from testbed.team_builder import TeamBuilder
 from tests.unit.identity.roster.builders import FakeTeam
 from tests.unit.identity.roster.histories import PADDING
 

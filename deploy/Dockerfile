@@ -1,0 +1,26 @@
+# An image that runs one node. See compose.yaml for a cluster of three.
+#
+#   docker build -t gossipchat -f deploy/Dockerfile .
+#   docker run --rm -v chat:/data gossipchat keygen --write
+#   docker run -d -v chat:/data --network host gossipchat
+
+FROM docker.io/library/python:3.13-slim AS build
+COPY . /src
+RUN python3 -m venv /opt/gossipchat \
+    && /opt/gossipchat/bin/pip install --no-cache-dir \
+        -c /src/tools/requirements/test.txt "/src[serf]"
+
+FROM docker.io/library/python:3.13-slim
+COPY --from=build /opt/gossipchat /opt/gossipchat
+ENV PATH=/opt/gossipchat/bin:$PATH GOSSIPCHAT_DATA=/data
+# The base image has no bytecode for the standard library, so without this step Python
+# would recompile it on every start.
+RUN python3 -m compileall -q /usr/local/lib \
+    && useradd --uid 7946 --home-dir /data --no-create-home gossipchat \
+    && install -d -o gossipchat -g gossipchat -m 700 /data
+USER 7946
+VOLUME /data
+EXPOSE 7946/tcp 7946/udp
+HEALTHCHECK CMD ["gossipchat", "status"]
+ENTRYPOINT ["gossipchat"]
+CMD ["node", "--listen", "0.0.0.0:7946"]

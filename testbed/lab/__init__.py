@@ -1,0 +1,46 @@
+"""
+The harness for end-to-end tests, which run real node processes.
+
+This package exports the most commonly used names. Import the rest from these modules:
+
+- ``browser``: drives the web UI.
+- ``disks``: mounts small disks and fills them.
+- ``history``: generates a large message history.
+- ``irc``: a minimal IRC client.
+- ``irc_clients``: runs third-party IRC clients.
+- ``namespaces``: runs nodes in network namespaces that can be partitioned.
+- ``nat``: puts those namespaces behind the home routers of ``routers``.
+- ``processes``: inspects processes and skews their clocks.
+- ``serf``: runs Serf agents.
+- ``terminal``: drives programs through a pty or tmux.
+"""
+
+from testbed.lab.lab import NO_FRONTENDS, TRACEBACK, Lab, loopback_host
+from testbed.lab.node import (
+    TWISTD_FOREGROUND,
+    UP_LINE,
+    MemberProcess,
+    NodeProcess,
+)
+from testbed.lab.output import CommandResult, Follower, Row
+from testbed.lab.processes import child_pids, is_running
+from testbed.lab.waiting import DEFAULT_TIMEOUT, pause, wait_until
+
+__all__ = [
+    "DEFAULT_TIMEOUT",
+    "NO_FRONTENDS",
+    "TRACEBACK",
+    "TWISTD_FOREGROUND",
+    "UP_LINE",
+    "CommandResult",
+    "Follower",
+    "Lab",
+    "MemberProcess",
+    "NodeProcess",
+    "Row",
+    "child_pids",
+    "is_running",
+    "loopback_host",
+    "pause",
+    "wait_until",
+]  # fmt: skip

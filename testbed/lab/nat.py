@@ -1,0 +1,142 @@
+"""
+A lab that models the internet: public hosts, and homes behind masquerading routers.
+
+The nodes get no options that describe their network. Each listens on all interfaces and
+has the cluster key.
+"""
+
+import shutil
+from collections.abc import Callable, Sequence
+
+import pytest
+
+from gossipchat.types import DEFAULT_PORT
+from testbed.lab import NO_FRONTENDS, MemberProcess, NodeProcess
+from testbed.lab.namespaces import (
+    INTERFACE,
+    NamespaceLab,
+    ip,
+    namespaces_unavailable_reason,
+)
+from testbed.lab.routers import HOME_NETWORK, Router
+from testbed.lab.serf import SerfAgent
+
+PUBLIC_NETWORK = "203.0.113"
+"""Reserved for documentation (RFC 5737). Nodes treat these addresses as public."""
+
+GATEWAY = f"{PUBLIC_NETWORK}.254"
+"""The default route of public hosts. It drops all packets for private addresses."""
+
+CLUSTER_KEY = "cg8StVXbQJ0gPvMd9o7yrg=="
+
+HTTPS_PORT = 443
+
+PROXY_PORT = 3128
+PROXY_USER = "employee"
+PROXY_PASSWORD = "correct-horse"
+
+
+def nat_unavailable_reason() -> str:
+    """Return why a ``NatLab`` cannot be used, or an empty string if it can."""
+    if shutil.which("conntrack") is None:
+        return "not installed: conntrack"
+    return namespaces_unavailable_reason()
+
+
+class NatLab(NamespaceLab):
+    """
+    A test network in which hosts are public unless ``place`` puts them behind NAT.
+    """
+
+    def __init__(self, record_timing: Callable[[str, float], None]) -> None:
+        super().__init__(record_timing, network=PUBLIC_NETWORK)
+        ip("-n", self._bridge, "address", "add", f"{GATEWAY}/24", "dev", "bridge0")
+        self._private_hosts: dict[str, str] = {}
+
+    def add_router(self, name: str, network: str = HOME_NETWORK) -> Router:
+        """Create a router with a public address, which ``host_of(name)`` returns."""
+        self.host_of(name)
+        return Router(self._namespace(name), INTERFACE, network)
+
+    def place(self, name: str, router: Router) -> None:
+        """Create the named host behind a router, or move it there if it exists."""
+        if name in self._hosts or name in self._private_hosts:
+            ip("-n", self._namespace(name), "link", "delete", INTERFACE)
+        else:
+            self._create_namespace(name)
+        self._private_hosts[name] = router.attach(self._namespace(name), INTERFACE)
+
+    def host_of(self, name: str) -> str:
+        """Return the named host's own IP address, creating a public host if needed."""
+        return self._private_hosts.get(name) or super().host_of(name)
+
+    def launch(
+        self,
+        name: str,
+        *options: str,
+        seeds: Sequence[MemberProcess] = (),
+        port: int = DEFAULT_PORT,
+    ) -> NodeProcess:
+        """Start a node that has the cluster key, without waiting for it."""
+        self.install_key(CLUSTER_KEY, name)
+        seed_options = [f"--seed={seed.address}" for seed in seeds]
+        node = NodeProcess(self, name, (*NO_FRONTENDS, *seed_options, *options))
+        node.listen = f"0.0.0.0:{port}"
+        self.nodes.append(node)
+        node.launch()
+        return node
+
+    def start_agent(self, name: str, seed: MemberProcess) -> SerfAgent:
+        """Start a Serf agent on a new public host, and wait until it is up."""
+        options = (f"-encrypt={CLUSTER_KEY}", f"-join={seed.address}")
+        address = f"{self.host_of(name)}:{DEFAULT_PORT}"
+        return SerfAgent(self, name, *options, address=address)
+
+    def start_proxy(self, name: str) -> str:
+        """
+        Start tinyproxy on a new public host, and return its ``HOST:PORT``.
+
+        Like a typical office proxy, it requires a password and allows only port 443.
+        """
+        if shutil.which("tinyproxy") is None:
+            pytest.skip("tinyproxy isn't installed: apt-get install tinyproxy-bin")
+        address = f"{self.host_of(name)}:{PROXY_PORT}"
+        config = self.home / f"{name}.conf"
+        config.write_text(
+            f"Port {PROXY_PORT}\nTimeout 600\nConnectPort {HTTPS_PORT}\n"
+            f"BasicAuth {PROXY_USER} {PROXY_PASSWORD}\n"
+        )
+        log = self.home / f"{name}.log"
+        with log.open("wb") as output:
+            command = (*self.command_prefix(name), "tinyproxy", "-d", "-c", str(config))
+            self.spawn(*command, output=output)
+        self.wait_for(lambda: "Accepting connections" in log.read_text())
+        return address
+
+    def set_https_proxy(self, name: str, url: str) -> None:
+        """Set ``HTTPS_PROXY`` for the commands that run on the named host."""
+        self.command_prefixes[name] = ("env", f"HTTPS_PROXY={url}")
+
+    def start_behind(
+        self, router: Router, name: str, *options: str, seed: MemberProcess
+    ) -> NodeProcess:
+        """Start a node on a new host behind a router, and wait until it is up."""
+        self.place(name, router)
+        return self.start(name, *options, seeds=[seed])
+
+    def silence(self, name: str) -> None:
+        """Drop all of a host's traffic, as if it had lost power or gone to sleep."""
+        chains = [
+            f"chain {hook} {{ type filter hook {hook} priority 0; policy drop; }}"
+            for hook in ("input", "output")
+        ]
+        script = "\n".join(["table inet silence {", *chains, "}"])
+        ip("netns", "exec", self._namespace(name), "nft", script)
+
+    def unsilence(self, name: str) -> None:
+        """Let a host's traffic through again after ``silence`` has blocked it."""
+        ip("netns", "exec", self._namespace(name), "nft", "delete table inet silence")
+
+    def _create_host(self, name: str) -> None:
+        super()._create_host(name)
+        ip("-n", self._namespace(name), "route", "add", "default", "via", GATEWAY)
