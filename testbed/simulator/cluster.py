@@ -3,8 +3,8 @@ Run a cluster of gossipchat nodes in virtual time.
 
 ``SimulatedNode`` drives the same state machines as a real node, but performs their
 effects on a simulated network and disk. Packets, streams and frames are encoded and
-decoded as usual, and the cryptography is real. CPU time is not modeled: handling an
-event takes no virtual time. See docs/explanation/simulator.md for an example.
+decoded as usual, and the cryptography is real. Handling an event takes no virtual time
+unless ``limit_cpu`` is called. See docs/explanation/simulator.md for an example.
 """
 
 from __future__ import annotations
@@ -77,6 +77,7 @@ from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
+from testbed.simulator.cpu import Cpu
 from testbed.simulator.disk import SimulatedDisk, WriteBackDisk
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
@@ -87,6 +88,7 @@ from testbed.simulator.scheduler import Scheduler
 from testbed.simulator.silent_start import SilentChat
 from testbed.simulator.sites import PORT, Site
 from testbed.simulator.streams import StreamError, send_request
+from testbed.simulator.work import work_for_effect, work_for_event
 
 EPOCH_MS = 1_790_000_000_000
 """The wall-clock time at virtual second 0, in Unix milliseconds."""
@@ -393,6 +395,25 @@ class SimulatedCluster:
         self.network.set_asleep(name, is_asleep=False)
         self.nodes[name].host.resume()
 
+    def limit_cpu(self, name: str, share: float, *, max_wait: float = 0.0) -> Cpu:
+        """
+        Make a node's work take time from now on, and count that work.
+
+        Args:
+            name: The node's hostname.
+            share: The fraction of one core that the node can use. With 128 busy nodes
+                on two cores, this is 1/64.
+            max_wait: The maximum seconds for which other programs keep the node waiting
+                each time that it wakes up.
+        """
+        self.record_action("limit_cpu", name, f"{share:g}", f"{max_wait:g}")
+        node = self.nodes[name]
+        if node.cpu is None:
+            node.cpu = Cpu(node.host, on_stall=node.report_stall)
+        node.cpu.share = share
+        node.cpu.max_wait = max_wait
+        return node.cpu
+
     def sleep(self, name: str) -> None:
         """Suspend a whole host until ``resume``. Even its kernel stops responding."""
         self.record_action("sleep", name)
@@ -574,6 +595,7 @@ class SimulatedNode(Process):
         public_address: The address that the host has when it is not at a site.
         reachable: The node's ``--reachable`` setting.
         key: The public identity key.
+        cpu: The host's CPU, or None if the node's work takes no time.
         files: The node's attachments.
         key_file: The contents of the keyring file, which is loaded at startup.
         team_file: The stored state of the node's team, or None if it has no team.
@@ -609,6 +631,7 @@ class SimulatedNode(Process):
 
         self.host = Host(cluster.network, hostname)
         self.host.on_exit = self._process_exited
+        self.cpu: Cpu | None = None
         self.disk = cluster.disk_class()
         self.files = SimulatedFiles(self, cluster.links)
         self.key_file = cluster.keys
@@ -908,6 +931,8 @@ class SimulatedNode(Process):
 
     def _process_exited(self, powered_off: bool) -> None:
         self.peer = None
+        if self.cpu is not None:
+            self.cpu.process_exited()
         self._disk_busy_until = 0.0
         self._staged_team = None
         self._saved_team_number = 0
@@ -925,17 +950,32 @@ class SimulatedNode(Process):
         Pass an event to the state machines and perform the resulting effects.
 
         The event is dropped if the node is not running. If the node is paused, the
-        event is handled after it resumes and its overdue timers have fired.
+        event is handled after it resumes and its overdue timers have fired. If its CPU
+        is limited, the event waits for its turn.
         """
         if self.host.paused:
             handle_soon = partial(self.call_later, 0.0, partial(self.handle, event))
             self.host.call_when_running(handle_soon)
-        elif self.peer is not None:
+        elif self.peer is None:
+            return
+        elif self.cpu is None or isinstance(event, replication.Drained):
+            # The real driver learns that a link has room as part of writing to it.
             self.perform(self.peer.handle(event, self.moment))
+        elif self.cpu.is_executing:
+            self.cpu.charge(work_for_event(event))
+            self.perform(self.peer.handle(event, self.moment))
+        else:
+            self.cpu.add_input(partial(self.handle, event))
 
     def datagram_received(self, source: Host, datagram: tuple[Address, bytes]) -> None:
         """Decode a UDP packet and pass its messages to the state machines."""
         sender, data = datagram
+        if self.cpu is None:
+            self._read_datagram(sender, data)
+        else:
+            self.cpu.add_datagram(partial(self._read_datagram, sender, data), len(data))
+
+    def _read_datagram(self, sender: Address, data: bytes) -> None:
         try:
             messages = self.packets.unpack(data).messages
         except DecodeError as exc:
@@ -947,6 +987,12 @@ class SimulatedNode(Process):
         self, source: Host, message: tuple[Address, bytes], reply: Reply
     ) -> None:
         """Handle a stream request, and close the stream if there is no response."""
+        if self.cpu is None:
+            self._read_stream(message, reply)
+        else:
+            self.cpu.add_input(partial(self._read_stream, message, reply))
+
+    def _read_stream(self, message: tuple[Address, bytes], reply: Reply) -> None:
         has_responded = False
 
         def respond(response: Message) -> None:
@@ -969,6 +1015,12 @@ class SimulatedNode(Process):
 
     def resumed(self, gap: float) -> None:
         """Tell the state machines that the process was paused for ``gap`` seconds."""
+        # With a limited CPU, the first late timer reveals the pause, as on a real node.
+        if self.cpu is None:
+            self.report_stall(gap)
+
+    def report_stall(self, gap: float) -> None:
+        """Tell the state machines that the process did not run for ``gap`` seconds."""
         self.handle(Stalled(gap))
 
     def check_address(self) -> None:
@@ -990,12 +1042,21 @@ class SimulatedNode(Process):
         for effect in effects:
             if self.cluster.on_effect is not None:
                 self.cluster.on_effect(self, effect)
+            if self.cpu is not None:
+                self.cpu.charge(work_for_effect(effect))
             handler = self._effect_handlers.get(type(effect))
             if handler is not None:
                 handler(effect)
 
     def _start_timer(self, effect: StartTimer) -> None:
-        self.call_later(effect.delay, partial(self.handle, TimerFired(effect.key)))
+        due = self.cluster.scheduler.now + effect.delay
+        self.call_later(effect.delay, partial(self._timer_expired, effect.key, due))
+
+    def _timer_expired(self, key: Hashable, due: float) -> None:
+        if self.cpu is None:
+            self.handle(TimerFired(key))
+        else:
+            self.cpu.add_timer(partial(self.handle, TimerFired(key)), due)
 
     def _count(self, effect: Count) -> None:
         self.counters[effect.name] += effect.amount

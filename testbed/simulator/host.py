@@ -33,6 +33,11 @@ Reply = Callable[[object, int], None]
 Callback = Callable[[], object]
 
 
+def buffer_space(size: int) -> int:
+    """Return the bytes of a socket's buffer that a datagram of this size takes up."""
+    return max(MIN_DATAGRAM_COST, size + DATAGRAM_OVERHEAD)
+
+
 class Process:
     """Base class for the program on a host. By default it ignores all input."""
 
@@ -242,7 +247,7 @@ class Host:
         if not self.paused:
             self.process.datagram_received(source, datagram)
             return
-        cost = max(MIN_DATAGRAM_COST, size + DATAGRAM_OVERHEAD)
+        cost = buffer_space(size)
         if self._udp_buffer_used + cost <= UDP_BUFFER_BYTES:
             self._udp_buffer_used += cost
             deliver = partial(self.process.datagram_received, source, datagram)

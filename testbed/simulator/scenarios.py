@@ -70,6 +70,12 @@ MAX_CLOCK_SKEW_MS = 2 * 3600 * 1000
 CLOCK_ERRORS = (5, 90, 3 * 3600, 2 * 86_400, 400 * 86_400, 50 * YEAR, 90 * YEAR)
 """Seconds by which a broken wall clock is ahead or behind."""
 
+CPU_SHARES = (0.01, 0.03, 0.1)
+"""Fractions of a core that an overloaded node gets. An idle node needs about 0.003."""
+
+CPU_WAITS = (0.0, 0.1, 0.3)
+"""Maximum seconds for which an overloaded node waits each time that it wakes up."""
+
 MEMBERSHIP_DEADLINE = 5.0
 """Seconds after the repairs within which all member lists must be correct. This allows
 for a few probe periods on a lossy network."""
@@ -190,6 +196,8 @@ class FaultScenario:
         self.destroy_clone()
         for node in self.cluster.nodes.values():
             node.disk.latency = COMMIT_LATENCY
+            if node.cpu is not None:
+                self.cluster.limit_cpu(node.hostname, 1.0)
             self.cluster.resume(node.hostname)
             if not node.is_running and node.hostname not in self.destroyed:
                 self.start(node)
@@ -363,6 +371,13 @@ class RestoreScenario(FaultScenario):
 
     def __init__(self, seed: int, **settings: Any) -> None:
         super().__init__(seed, script=RESTORE_SCRIPT, **settings)
+
+
+class OverloadScenario(FaultScenario):
+    """A scenario in which hosts are short of CPU time while other faults occur."""
+
+    def __init__(self, seed: int, **settings: Any) -> None:
+        super().__init__(seed, script=OVERLOAD_SCRIPT, **settings)
 
 
 class ClockScenario(FaultScenario):
@@ -586,6 +601,21 @@ def pause_around_the_limit(scenario: FaultScenario) -> None:
         scenario.pause(node, scenario.rng.choice([3.0, 8.0, 30.0]))
 
 
+def overload(scenario: FaultScenario) -> None:
+    """Saturate one host, or all of them, with other work."""
+    rng = scenario.rng
+    hostnames = list(scenario.cluster.nodes)
+    share = rng.choice(CPU_SHARES)
+    max_wait = rng.choice(CPU_WAITS)
+    for hostname in rng.sample(hostnames, rng.choice([1, len(hostnames)])):
+        scenario.cluster.limit_cpu(hostname, share, max_wait=max_wait)
+
+
+def end_overload(scenario: FaultScenario) -> None:
+    """Give a node a whole core."""
+    scenario.cluster.limit_cpu(scenario.random_node().hostname, 1.0)
+
+
 def destroy_host(scenario: FaultScenario) -> None:
     """Destroy a host and its disk. At most one original host is ever destroyed."""
     originals_destroyed = scenario.destroyed - {scenario.clone_hostname}
@@ -798,5 +828,19 @@ PAUSE_SCRIPT: dict[Action, int] = {
 }
 """A script without partitions, which would excuse most verdicts on paused members."""
 
+OVERLOAD_SCRIPT: dict[Action, int] = {
+    say: 6,
+    reply: 3,
+    overload: 5,
+    end_overload: 1,
+    pause: 1,
+    crash: 1,
+    lose_power: 2,
+    restart: 2,
+    partition: 2,
+    FaultScenario.heal: 2,
+}
+"""A script in which failures have to be detected and repaired on busy hosts."""
+
 SCRIPT = FOURTH_SCRIPT
-"""The default script, which includes every kind of fault except snapshots."""
+"""The default script, which has every kind of fault except snapshots and overload."""
