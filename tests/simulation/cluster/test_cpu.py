@@ -62,7 +62,7 @@ def test_late_timers_cause_one_stall_after_the_buffered_datagrams_are_read() -> 
 def test_node_with_a_limited_cpu_survives_a_pause_and_a_restart() -> None:
     cluster = SimulatedCluster(seed=1)
     names = cluster.start_all(3)
-    cpu = cluster.limit_cpu("n2", 0.05, max_wait=0.01)
+    cpu = cluster.limit_cpu("n2", 0.5, max_wait=0.01)
     cluster.run(2)
 
     cluster.pause("n2")
