@@ -195,8 +195,8 @@ class ChatNode(RunningMember):
             in_thread=self.transport.in_thread,
             wall_ms=wall_ms,
         )
-        self.room_service = RoomService(self, self._read, self._reactor)
         self.message_service = MessageService(self, self._reactor, self._read_messages)
+        self.room_service = RoomService(self, self.message_service, self._reactor)
         self.file_service = self._make_file_service()
         self.driver.on_file_effect = self.file_service.perform
         self.store.on_erased = self._batches_erased

@@ -9,7 +9,7 @@ from pathlib import Path
 from struct import Struct
 from typing import Any
 
-from gossipchat.chat.model.bodies import MessageKind
+from gossipchat.chat.model.bodies import MessageKind, WithText, kinds_of
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.errors import (
     DecodeError,
@@ -63,7 +63,21 @@ PREV_HASH = f"substr(encoded, {PREV_OFFSET + 1}, 32)"
 IS_UNPROVEN = "verdict IN (-1, 2)"
 """An SQL condition on ``actions`` for those that more of their feed could decide."""
 
-IS_SEARCHED = "kind IN ('say', 'emote', 'notice', 'topic', 'edit') AND NOT erased"
+
+def kind_in(kinds: Iterable[MessageKind]) -> str:
+    """Build an SQL condition on ``entries`` for some kinds of message."""
+    # Literals, unlike parameters, let SQLite choose a partial index.
+    quoted = [f"'{MessageKind(kind)}'" for kind in kinds]
+    if len(quoted) == 1:
+        # SQLite does not see that this is the same as an IN with one value.
+        return f"kind = {quoted[0]}"
+    return f"kind IN ({', '.join(quoted)})"
+
+
+IS_TOPIC = kind_in([MessageKind.TOPIC])
+"""An SQL condition on ``entries`` for topics, which have an index of their own."""
+
+IS_SEARCHED = f"{kind_in(kinds_of(WithText))} AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
 IS_DUE = "is_hidden = 0 AND parent IS NULL"
@@ -229,7 +243,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
     CREATE INDEX entries_by_order ON entries (conversation, order_key);
     CREATE INDEX entries_by_time ON entries (conversation, wall);
-    CREATE INDEX topics ON entries (conversation, order_key) WHERE kind = 'topic';
+    CREATE INDEX topics ON entries (conversation, order_key) WHERE {IS_TOPIC};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX tokens ON entries (token) WHERE token IS NOT NULL;
@@ -466,16 +480,6 @@ def unpack_devices(packed: bytes) -> frozenset[AuthorKey]:
     """Decode the result of ``pack_devices``."""
     starts = range(0, len(packed), _DEVICE_BYTES)
     return frozenset(AuthorKey(packed[at : at + _DEVICE_BYTES]) for at in starts)
-
-
-def kind_in(kinds: Iterable[MessageKind]) -> str:
-    """Build an SQL condition on ``entries`` for some kinds of message."""
-    # Literals, unlike parameters, let SQLite choose a partial index.
-    quoted = [f"'{MessageKind(kind)}'" for kind in kinds]
-    if len(quoted) == 1:
-        # SQLite does not see that this is the same as an IN with one value.
-        return f"kind = {quoted[0]}"
-    return f"kind IN ({', '.join(quoted)})"
 
 
 def fetch_value(database: sqlite3.Connection, query: str, *parameters: object) -> Any:

@@ -22,7 +22,7 @@ from msgspec import msgpack
 
 from gossipchat.chat.core.discarded import digest_of, valid_names
 from gossipchat.chat.core.events import ApplyRemoval, StoredName
-from gossipchat.chat.model.bodies import Redaction
+from gossipchat.chat.model.bodies import MessageKind, Redaction
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.private_rooms.tracker import records_in
@@ -183,10 +183,11 @@ class HidingStep:
                 AND +order_key = :order_key AND erased AND sender = :sender
                 AND NOT EXISTS (
                     SELECT 1 FROM entries
-                    WHERE target = :target AND +kind = 'redact' AND sender = :sender
+                    WHERE target = :target AND +kind = :kind AND sender = :sender
                 )
             """,
             {
+                "kind": MessageKind.REDACT.value,
                 "author": target.id.author,
                 "seq": target.id.seq,
                 "order_key": to_signed(target.order_key or 0),

@@ -30,8 +30,8 @@ from gossipchat.chat.model.bodies import (
     ModeChanges,
     Reaction,
     Redaction,
-    TagsOnly,
     Topic,
+    Trait,
     Unhide,
     Written,
 )
@@ -57,6 +57,7 @@ from gossipchat.store.batch_rows import (
 )
 from gossipchat.store.database import (
     FILE_SUFFIXES,
+    IS_TOPIC,
     MAY_HAVE_ATTACHMENT,
     corruption_error,
     fetch_value,
@@ -135,15 +136,12 @@ _RELATED_FEEDS = """feeds WHERE author = :author AND signed = coalesce(
 """A FROM clause for the trunk and all branches of the feed ``:author``, ``:epoch``."""
 
 _AMENDMENT_QUERIES = [
-    ("kind = 'react' ORDER BY n", MAX_LOADED_REACTIONS),
-    (f"kind IN ('hide', 'unhide') {NEWEST_FIRST}", 1),
-    ("kind = 'redact' AND sender = :sender", 1),
-    (f"kind = 'edit' AND sender = :sender {NEWEST_FIRST}", 1),
+    (f"kind = '{MessageKind.REACT}' ORDER BY n", MAX_LOADED_REACTIONS),
+    (f"{kind_in([MessageKind.HIDE, MessageKind.UNHIDE])} {NEWEST_FIRST}", 1),
+    (f"kind = '{MessageKind.REDACT}' AND sender = :sender", 1),
+    (f"kind = '{MessageKind.EDIT}' AND sender = :sender {NEWEST_FIRST}", 1),
 ]
 """The SQL condition and the row limit for each kind of amendment to a message."""
-
-Deletable = Written | Reaction | TagsOnly
-"""The messages that can be deleted. A topic is changed by setting a new one."""
 
 Amendments = Mapping[EntryId, list[ChatMessage]]
 """The edits, redactions and reactions that apply to each message."""
@@ -545,7 +543,7 @@ class Reader:
             f"""
             SELECT name,
                 (SELECT substr(text, 1, {MAX_LISTED_TOPIC_CHARACTERS})
-                 {messages} AND kind = 'topic' {NEWEST_FIRST} LIMIT 1),
+                 {messages} AND {IS_TOPIC} {NEWEST_FIRST} LIMIT 1),
                 (SELECT n {messages} AND {has_text} ORDER BY n DESC LIMIT 1),
                 (SELECT wall {messages} AND {has_text} {NEWEST_FIRST} LIMIT 1)
             FROM conversations WHERE id IN (
@@ -911,7 +909,7 @@ def _amend(
         return message
 
     its_amendments = in_display_order(amendments[message.id])
-    if isinstance(message.body, Deletable):
+    if message.kind.has(Trait.DELETABLE):
         if _is_deleted(its_amendments):
             return replace(_without_content(message), redacted=True)
         if moderator := _hidden_by(its_amendments):

@@ -33,9 +33,10 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoomKeys
+from gossipchat.chat.model.bodies import Trait
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.room_decryption import OperatorBody, key_id_of
+from gossipchat.chat.private_rooms.room_decryption import key_id_of
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed, trace_chains
 from gossipchat.store.database import (
@@ -563,7 +564,7 @@ class _MessageReader:
         message = self._request.read(key.owner, key.cipher, batch, id.seq, is_valid)
         if message is None:
             return None
-        if standing.demotion is not None and isinstance(message.body, OperatorBody):
+        if standing.demotion is not None and message.kind.has(Trait.FOR_OPERATORS):
             anchors = anchors_by_feed(id.author, standing.demotion.get(id.author, ()))
             was_operator = self._is_within(
                 anchors.get(batch.signed, ()), key, batch, id

@@ -17,7 +17,13 @@ from itertools import groupby, islice
 from msgspec import Struct
 from msgspec.structs import replace
 
-from gossipchat.chat.model.bodies import Edit, MarkedUp, MessageKind, Written
+from gossipchat.chat.model.bodies import (
+    WRITTEN_KINDS,
+    Edit,
+    MarkedUp,
+    MessageKind,
+    Written,
+)
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
@@ -49,7 +55,7 @@ before the message arrives."""
 
 _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignored))"
 
-_UNREAD_KINDS = kind_in((MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE))
+_UNREAD_KINDS = kind_in(WRITTEN_KINDS)
 
 
 class UnreadQuery(Struct, frozen=True, kw_only=True):
@@ -206,7 +212,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
         reader,
         _mention_words(query.person, query.devices),
         f"{in_conversation} AND n > :after - {MAX_EDIT_LEAD}"
-        " AND (n > :after OR kind = 'edit')"
+        f" AND (n > :after OR kind = '{MessageKind.EDIT}')"
         f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
         {
             "after": query.read_marker,

@@ -12,7 +12,7 @@ from gossipchat.api.caller import NAME_PREFIXES, Caller, refuse_ambiguous_room
 from gossipchat.api.handlers import conversations, messages, people
 from gossipchat.api.schema import InputResult
 from gossipchat.api.slash import descriptions
-from gossipchat.chat.model.bodies import Emote, MessageKind, Say, Written
+from gossipchat.chat.model.bodies import WRITTEN_KINDS, Emote, Say, Written
 from gossipchat.chat.model.conversation import (
     FOUNDER_WARNING,
     MEMBERSHIP_NOTICE,
@@ -323,7 +323,7 @@ async def _last_message(
         before=None,
         limit=RECENT_MESSAGE_COUNT,
         oldest=False,
-        kinds=(MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE),
+        kinds=WRITTEN_KINDS,
     )
     for message in reversed(recent):
         if sender is None:

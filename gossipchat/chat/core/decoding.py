@@ -10,13 +10,12 @@ from msgspec.structs import replace
 
 from gossipchat.chat.core.deletions import is_allowed_in
 from gossipchat.chat.model.bodies import (
-    Action,
     Amendment,
     Body,
     Edit,
     MarkedUp,
     Redaction,
-    Topic,
+    Trait,
     Void,
     Written,
     text_of,
@@ -30,9 +29,6 @@ from gossipchat.chat.model.validation import clean_body, is_oversized
 from gossipchat.identity.person import AccountId, PersonId
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId, Reference
-
-RoomOnlyBody = Topic | Action
-"""The bodies that have no meaning in a direct conversation."""
 
 _AUTHOR_KEY_BYTES = 32
 
@@ -107,7 +103,7 @@ def build_direct_message(
 ) -> ChatMessage | None:
     """Build a direct message from its decrypted body, or return None if invalid."""
     payload = decode_payload(plaintext)
-    if payload is None or payload.to is None or isinstance(payload.body, RoomOnlyBody):
+    if payload is None or payload.to is None or payload.body.kind.has(Trait.ROOM_ONLY):
         return None
     # The sender is derived from the signature, so a node can write only to the
     # conversations of the people who use that node.

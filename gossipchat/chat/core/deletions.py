@@ -18,7 +18,7 @@ the person who edits or deletes a message is also the one who sent it.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from typing import Protocol
+from typing import Protocol, get_args
 
 from msgspec.structs import replace
 
@@ -26,14 +26,12 @@ from gossipchat.chat.core.events import SendRequest, StoredBatch
 from gossipchat.chat.core.state import LogView
 from gossipchat.chat.model.bodies import (
     Body,
-    Deletable,
     Edit,
-    Emote,
     MessageKind,
-    Notice,
     Reaction,
     Redaction,
     Say,
+    Trait,
     Written,
 )
 from gossipchat.chat.model.message import ChatMessage
@@ -46,9 +44,7 @@ from gossipchat.log.feed import derive_deletion_key
 from gossipchat.types import AuthorKey, EntryId, Reference
 
 _PLACEHOLDERS: dict[MessageKind, Written] = {
-    MessageKind.SAY: Say(text=""),
-    MessageKind.EMOTE: Emote(text=""),
-    MessageKind.NOTICE: Notice(text=""),
+    body.kind: body for body in (written(text="") for written in get_args(Written))
 }
 
 
@@ -124,7 +120,7 @@ class DeletionHeaders:
         edit or redaction for which this device lacks the key.
         """
         body = request.body
-        if isinstance(body, Deletable):
+        if body.kind.has(Trait.DELETABLE):
             secret = self._secrets.current_deletion_secret(request.sender)
             key = derive_deletion_key(secret, entry_id, entry.order_key)
             return self._lock(entry, lock_of(key))
@@ -247,7 +243,9 @@ def is_allowed_in(entry: Entry, body: Body) -> bool:
     If an author could erase a ban or a topic, the nodes that had already applied it
     would disagree with the nodes that arrive later.
     """
-    return not entry.is_erasable or isinstance(body, Deletable | Edit)
+    if not entry.is_erasable:
+        return True
+    return body.kind.has(Trait.DELETABLE) or isinstance(body, Edit)
 
 
 def without_content(message: ChatMessage) -> ChatMessage:

@@ -17,7 +17,7 @@ from gossipchat import effects
 from gossipchat.chat.core.encryption import Envelope, MessageCipher, RoomKey
 from gossipchat.chat.core.room_roster import Standing
 from gossipchat.chat.core.shared_items import HeldItem, SharedItem, SharedRoomKeys
-from gossipchat.chat.model.bodies import Invitation, SendableBody
+from gossipchat.chat.model.bodies import SendableBody
 from gossipchat.chat.model.conversation import Conversation, PrivateRoom
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
@@ -300,6 +300,9 @@ class SendRequest(Struct, frozen=True):
     target_lock: bytes | None = None
     """The hash of the key that erases the message being edited or deleted, if it is
     known."""
+    room_topic: str = ""
+    """For an invitation to a private room, the room's topic. The invitee may be unable
+    to read it from the history."""
 
 
 class SharePreferences(Struct, frozen=True):
@@ -362,20 +365,8 @@ class LeaveRoomRequest(Struct, frozen=True):
     room: PrivateRoom
 
 
-class InviteRequest(Struct, frozen=True):
-    """A request to add a person to a private room."""
-
-    request_id: Hashable
-    sender: PersonId
-    room: PrivateRoom
-    invitation: Invitation
-    topic: str = ""
-    """The room's topic, which the invitee may be unable to read from its history."""
-    token: str | None = None
-
-
-RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest | InviteRequest
-"""The requests that change the members of a private room."""
+RoomRequest = CreateRoomRequest | JoinRoomRequest | LeaveRoomRequest
+"""The requests, other than messages, that change the members of a private room."""
 
 WriteRequest = SendRequest | BroadcastRequest | RevokeRequest | RoomRequest
 """The requests that append entries to the local feed."""

@@ -10,12 +10,11 @@ from collections.abc import Hashable
 from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
-from gossipchat.chat.core.decoding import RoomOnlyBody, formatting_of
+from gossipchat.chat.core.decoding import formatting_of
 from gossipchat.chat.core.deletions import check_target
 from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.events import (
     BroadcastRequest,
-    InviteRequest,
     JoinRoomRequest,
     RevokeRequest,
     RoomRequest,
@@ -23,7 +22,7 @@ from gossipchat.chat.core.events import (
     WriteRequest,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.model.bodies import MarkedUp, Redaction
+from gossipchat.chat.model.bodies import MarkedUp, Redaction, Trait
 from gossipchat.chat.model.conversation import (
     DirectConversation,
     PrivateRoom,
@@ -116,8 +115,6 @@ class Drafter:
             body = msgpack.encode(Revocation(ids=request.ids))
             entry = ready_entry(EntryDraft(EntryKind.REVOCATION, body))
             return replace(entry, request_id=request.request_id)
-        if isinstance(request, InviteRequest):
-            validate_token_and_tags(request.token, tags="")
         return UnplannedChange(request_id=request.request_id, request=request)
 
     def prepare_step(self, step: Step) -> Pending:
@@ -170,7 +167,7 @@ class Drafter:
     def _prepare_direct_message(
         self, request: SendRequest, conversation: DirectConversation
     ) -> ReadyEntry:
-        if isinstance(request.body, RoomOnlyBody):
+        if request.body.kind.has(Trait.ROOM_ONLY):
             raise UsageError(f"cannot use '{request.body.kind}' in a direct message")
         if request.sender not in conversation.people:
             raise RefusedError("cannot write to a conversation between other people")

@@ -24,7 +24,6 @@ from gossipchat.chat.core.deletions import DeletionHeaders, DeletionSecrets
 from gossipchat.chat.core.events import (
     Broadcast,
     BroadcastRequest,
-    InviteRequest,
     LeaveRoomRequest,
     RevokeRequest,
     SendRequest,
@@ -43,7 +42,13 @@ from gossipchat.chat.delivery.drafts import (
     ready_entry,
 )
 from gossipchat.chat.model.attachments import Attachment
-from gossipchat.chat.model.bodies import Action, Amendment, Written, attachment_of
+from gossipchat.chat.model.bodies import (
+    Action,
+    Amendment,
+    Invitation,
+    Written,
+    attachment_of,
+)
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.model.message import ChatMessage
@@ -79,9 +84,8 @@ exactly the signing rate gradually refills the bucket and stops being delayed.""
 MAX_HOLD_AFTER_START = 5.0
 """Seconds after a restart for which automatic entries wait for a neighbor."""
 
-UnlimitedRequest = InviteRequest | LeaveRoomRequest | BroadcastRequest | RevokeRequest
-"""The requests that ``say_rate`` does not apply to. Recreating a room invites all of
-its members in one burst, and a room limits its membership changes itself."""
+UnlimitedRequest = LeaveRoomRequest | BroadcastRequest | RevokeRequest
+"""The requests that ``say_rate`` does not apply to."""
 
 
 class _NextBatch(Struct):
@@ -291,6 +295,10 @@ class LocalFeed:
         burst = self._config.say_burst
         if not rate or isinstance(request, UnlimitedRequest):
             return None
+        if _invites_to_private_room(request):
+            # Recreating a room invites all of its members in one burst, and a room
+            # limits its membership changes itself.
+            return None
         limiter = self._send_limiters.get(request.sender)
         if limiter is None:
             limiter = TokenBucket(burst=burst, interval=1 / rate)
@@ -443,6 +451,14 @@ def _key_to_exceed(item: ReadyEntry) -> int:
     if isinstance(request, SendRequest) and isinstance(request.body, Amendment):
         target = request.body.target
     return 0 if target is None else target.order_key or 0
+
+
+def _invites_to_private_room(request: WriteRequest) -> bool:
+    return (
+        isinstance(request, SendRequest)
+        and isinstance(request.body, Invitation)
+        and isinstance(request.conversation, PrivateRoom)
+    )
 
 
 def _parent_of(pending: Pending) -> Reference | None:

@@ -27,12 +27,12 @@ from typing import NamedTuple, Protocol
 from gossipchat.chat.model.bodies import (
     AS_MEMBER,
     Action,
-    Archive,
     Invitation,
     Kick,
     ModeChange,
     ModeChanges,
     Topic,
+    Trait,
 )
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
@@ -135,9 +135,8 @@ class Judge:
         if isinstance(body, Topic) and not self._is_topic_restricted(room, action):
             return ActionVerdict.COUNTS
         if body.authority == AS_MEMBER:
-            return (
-                ActionVerdict.COUNTS if is_open_to_members(body) else ActionVerdict.VOID
-            )
+            is_allowed = body.kind.has(Trait.FOR_MEMBERS)
+            return ActionVerdict.COUNTS if is_allowed else ActionVerdict.VOID
 
         appointment = self._admins.get(body.authority)
         if appointment is None and body.authority and not changes_operators(body):
@@ -203,15 +202,6 @@ def is_action(message: ChatMessage) -> bool:
         # the members are trusted with the topic.
         return isinstance(message.conversation, PublicRoom)
     return isinstance(message.body, Action)
-
-
-def is_open_to_members(body: Action | Topic) -> bool:
-    """
-    Return whether a team's ordinary members may take an action in a public room.
-
-    ``RoomRules`` limits its effect, so that it cannot override a moderator.
-    """
-    return isinstance(body, Archive | Invitation)
 
 
 def changes_operators(body: object) -> bool:

@@ -1,14 +1,18 @@
 """
 The kinds of chat message, and one struct for the body of each kind.
 
+A kind is one row of ``MessageKind`` and one struct. The lists of kinds, and the store's
+SQL conditions, are derived from those. CONTRIBUTING.md explains how to add a kind.
+
 A body is the same in a public room, a private room and a direct message. The encoding
 is described in docs/reference/wire-format.md.
 """
 
 from __future__ import annotations
 
-from enum import StrEnum
-from typing import Annotated, ClassVar
+from enum import Flag, StrEnum, auto
+from types import UnionType
+from typing import Annotated, Self, get_args
 
 from msgspec import Meta, Struct, field
 
@@ -32,30 +36,71 @@ Mentions = Annotated[dict[str, CheckedPersonId], Meta(max_length=MAX_MENTIONS)]
 """The person that each casefolded nick in a text meant when the text was written."""
 
 
+class Trait(Flag):
+    """The properties of a kind of message that do not follow from its body's fields."""
+
+    NONE = 0
+    IN_HISTORY = auto()
+    """It appears in history and accepts reactions. See ``HISTORY_KINDS``."""
+    DELETABLE = auto()
+    """Its sender can delete it. An edit is instead erased with its message."""
+    HIDEABLE = auto()
+    """A moderator can hide it."""
+    ROOM_ONLY = auto()
+    """It has no meaning in a direct conversation."""
+    FOR_OPERATORS = auto()
+    """In a private room, it is void unless its sender was an operator."""
+    FOR_MEMBERS = auto()
+    """In a team's public room, it is an action that needs no appointment. ``RoomRules``
+    limits its effect, so that it cannot override a moderator."""
+    CLEANUP = auto()
+    """It can still be sent to a private room that continues in another room."""
+
+
+_REMOVABLE = Trait.DELETABLE | Trait.HIDEABLE
+_MODERATION = Trait.ROOM_ONLY | Trait.FOR_OPERATORS
+
+
 class MessageKind(StrEnum):
     """The kind of a chat message."""
 
-    SAY = "say"
-    EMOTE = "emote"
-    NOTICE = "notice"
-    TOPIC = "topic"
-    TAGMSG = "tagmsg"
-    EDIT = "edit"
-    REACT = "react"
-    REDACT = "redact"
-    HIDE = "hide"
-    UNHIDE = "unhide"
-    MODE = "mode"
-    INVITE = "invite"
-    KICK = "kick"
-    ARCHIVE = "archive"
-    VOID = "void"
+    SAY = "say", Trait.IN_HISTORY | _REMOVABLE
+    EMOTE = "emote", Trait.IN_HISTORY | _REMOVABLE
+    NOTICE = "notice", Trait.IN_HISTORY | _REMOVABLE
+    TOPIC = "topic", Trait.IN_HISTORY | Trait.ROOM_ONLY
+    TAGMSG = "tagmsg", _REMOVABLE
+    EDIT = "edit", Trait.NONE
+    REACT = "react", Trait.DELETABLE
+    REDACT = "redact", Trait.CLEANUP
+    HIDE = "hide", _MODERATION | Trait.CLEANUP
+    UNHIDE = "unhide", _MODERATION | Trait.CLEANUP
+    MODE = "mode", _MODERATION
+    INVITE = "invite", Trait.ROOM_ONLY | Trait.FOR_MEMBERS
+    KICK = "kick", _MODERATION | Trait.CLEANUP
+    ARCHIVE = "archive", _MODERATION | Trait.CLEANUP | Trait.FOR_MEMBERS
+    VOID = "void", Trait.NONE
+
+    _traits: Trait
+
+    def __new__(cls, name: str, traits: Trait = Trait.NONE) -> Self:
+        """Create a kind from one of the rows above."""
+        kind = str.__new__(cls, name)
+        kind._value_ = name
+        kind._traits = traits
+        return kind
+
+    def has(self, trait: Trait) -> bool:
+        """Return whether messages of this kind have a trait."""
+        return trait in self._traits
 
 
 class _Body(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="kind"):
     """The base class of message bodies. Each is encoded with its kind as the tag."""
 
-    kind: ClassVar[MessageKind]
+    @property
+    def kind(self) -> MessageKind:
+        """The kind of message that has this body."""
+        return _KIND_OF_BODY[type(self)]
 
 
 class _Written(_Body, frozen=True, kw_only=True):
@@ -67,62 +112,51 @@ class _Written(_Body, frozen=True, kw_only=True):
     """The message that this one answers. It counts only in the same conversation."""
 
 
-class Say(_Written, frozen=True, kw_only=True, tag="say"):
+class Say(_Written, frozen=True, kw_only=True, tag=MessageKind.SAY.value):
     """An ordinary message."""
 
-    kind = MessageKind.SAY
     attachment: Attachment | None = None
     """An attached file. The text is then its caption, and may be empty."""
 
 
-class Emote(_Written, frozen=True, kw_only=True, tag="emote"):
+class Emote(_Written, frozen=True, kw_only=True, tag=MessageKind.EMOTE.value):
     """An action, as sent with ``/me``."""
 
-    kind = MessageKind.EMOTE
 
-
-class Notice(_Written, frozen=True, kw_only=True, tag="notice"):
+class Notice(_Written, frozen=True, kw_only=True, tag=MessageKind.NOTICE.value):
     """An automated message that expects no answer."""
 
-    kind = MessageKind.NOTICE
 
-
-class Topic(_Body, frozen=True, kw_only=True, tag="topic"):
+class Topic(_Body, frozen=True, kw_only=True, tag=MessageKind.TOPIC.value):
     """A room's new topic. An empty text removes the topic."""
 
-    kind = MessageKind.TOPIC
     text: str = ""
     authority: AppointmentId | None = None
     """As in an action. It matters only while the room has mode ``+t``."""
 
 
-class TagsOnly(_Body, frozen=True, kw_only=True, tag="tagmsg"):
+class TagsOnly(_Body, frozen=True, kw_only=True, tag=MessageKind.TAGMSG.value):
     """A message that has IRC client-only tags but no text."""
 
-    kind = MessageKind.TAGMSG
 
-
-class Edit(_Body, frozen=True, kw_only=True, tag="edit"):
+class Edit(_Body, frozen=True, kw_only=True, tag=MessageKind.EDIT.value):
     """The new text of one of the sender's messages."""
 
-    kind = MessageKind.EDIT
     target: Reference
     text: str
     mentions: Mentions = field(default_factory=dict)
 
 
-class Reaction(_Body, frozen=True, kw_only=True, tag="react"):
+class Reaction(_Body, frozen=True, kw_only=True, tag=MessageKind.REACT.value):
     """A reaction to a message. The sender withdraws it with a ``Redaction``."""
 
-    kind = MessageKind.REACT
     target: Reference
     emoji: str
 
 
-class Redaction(_Body, frozen=True, kw_only=True, tag="redact"):
+class Redaction(_Body, frozen=True, kw_only=True, tag=MessageKind.REDACT.value):
     """The deletion of one of the sender's messages, which erases it on every node."""
 
-    kind = MessageKind.REDACT
     target: Reference
     target_kind: MessageKind = MessageKind.SAY
     """The kind of the deleted message. A node that never saw the message needs this to
@@ -137,18 +171,16 @@ class _Action(_Body, frozen=True, kw_only=True):
     appointment as an operator, or else ``AS_MEMBER``."""
 
 
-class Hide(_Action, frozen=True, kw_only=True, tag="hide"):
+class Hide(_Action, frozen=True, kw_only=True, tag=MessageKind.HIDE.value):
     """A moderator's decision to hide someone's message. Nothing is erased."""
 
-    kind = MessageKind.HIDE
     target: Reference
     reason: str = ""
 
 
-class Unhide(_Action, frozen=True, kw_only=True, tag="unhide"):
+class Unhide(_Action, frozen=True, kw_only=True, tag=MessageKind.UNHIDE.value):
     """A moderator's decision to show a hidden message again."""
 
-    kind = MessageKind.UNHIDE
     target: Reference
 
 
@@ -166,10 +198,9 @@ class ModeChange(Struct, frozen=True, kw_only=True, omit_defaults=True):
     """In a team's public room, the appointment that ``+o`` begins or ``-o`` ends."""
 
 
-class ModeChanges(_Action, frozen=True, kw_only=True, tag="mode"):
+class ModeChanges(_Action, frozen=True, kw_only=True, tag=MessageKind.MODE.value):
     """Changes to a room's modes."""
 
-    kind = MessageKind.MODE
     changes: Annotated[tuple[ModeChange, ...], Meta(max_length=MAX_MODE_CHANGES)]
     cutoffs: dict[AuthorKey, tuple[CutoffTip, ...]] = field(default_factory=dict)
     """The last entries that the appointments which end here still authorize."""
@@ -177,35 +208,33 @@ class ModeChanges(_Action, frozen=True, kw_only=True, tag="mode"):
     """Confirms whether the room is archived. See ``RoomRules.is_archived``."""
 
 
-class Invitation(_Action, frozen=True, kw_only=True, tag="invite"):
+class Invitation(_Action, frozen=True, kw_only=True, tag=MessageKind.INVITE.value):
     """An invitation to a room."""
 
-    kind = MessageKind.INVITE
     person: CheckedPersonId
     shares_history: bool = False
     """Whether the person can also read a private room's earlier messages."""
 
 
-class Kick(_Action, frozen=True, kw_only=True, tag="kick"):
+class Kick(_Action, frozen=True, kw_only=True, tag=MessageKind.KICK.value):
     """The removal of a person from a room."""
 
-    kind = MessageKind.KICK
     person: CheckedPersonId
     reason: str = ""
 
 
-class Archive(_Action, frozen=True, kw_only=True, tag="archive"):
+class Archive(_Action, frozen=True, kw_only=True, tag=MessageKind.ARCHIVE.value):
     """A change that archives a room, which hides it from all lists, or restores it."""
 
-    kind = MessageKind.ARCHIVE
     is_archived: bool
 
 
-class Void(_Body, frozen=True, kw_only=True, tag="void"):
+class Void(_Body, frozen=True, kw_only=True, tag=MessageKind.VOID.value):
     """A placeholder for a message that its author had no right to send."""
 
-    kind = MessageKind.VOID
 
+# The type checker needs these unions spelled out. Each has the bodies with a certain
+# field, and a test checks that none is missing.
 
 Written = Say | Emote | Notice
 """The messages that count as unread and can be edited."""
@@ -219,9 +248,6 @@ WithText = MarkedUp | Topic
 Amendment = Edit | Reaction | Redaction | Hide | Unhide
 """The messages that change how another message is shown."""
 
-Deletable = Written | TagsOnly | Reaction
-"""The messages that their sender can delete. Edits are erased with their message."""
-
 RuleChange = ModeChanges | Invitation | Kick | Archive
 """The messages that change a room's rules."""
 
@@ -233,13 +259,21 @@ SendableBody = Written | Topic | TagsOnly | Amendment | RuleChange
 
 Body = SendableBody | Void
 
-HISTORY_KINDS = (
-    MessageKind.SAY,
-    MessageKind.EMOTE,
-    MessageKind.NOTICE,
-    MessageKind.TOPIC,
-)
-"""The kinds that have text of their own and therefore appear in history."""
+_KIND_OF_BODY: dict[type[_Body], MessageKind] = {
+    body: MessageKind(body.__struct_config__.tag) for body in get_args(Body)
+}
+
+
+def kinds_of(bodies: UnionType) -> tuple[MessageKind, ...]:
+    """Return the kinds of the bodies in a union."""
+    return tuple(_KIND_OF_BODY[body] for body in get_args(bodies))
+
+
+WRITTEN_KINDS = kinds_of(Written)
+"""The kinds that count as unread and can be edited."""
+
+HISTORY_KINDS = tuple(kind for kind in MessageKind if kind.has(Trait.IN_HISTORY))
+"""The kinds that history shows unless a caller asks for all kinds."""
 
 
 def attachment_of(body: Body) -> Attachment | None:

@@ -21,7 +21,6 @@ from gossipchat.chat.core.encryption import (
 )
 from gossipchat.chat.core.events import (
     CreateRoomRequest,
-    InviteRequest,
     JoinRoomRequest,
     LeaveRoomRequest,
     RoomRequest,
@@ -257,22 +256,13 @@ class RoomActions:
                 return [request]
             case LeaveRoomRequest():
                 return self._leave(request)
-            case InviteRequest():
-                message = SendRequest(
-                    request_id=request.request_id,
-                    sender=request.sender,
-                    conversation=request.room,
-                    body=request.invitation,
-                    token=request.token,
-                )
-                return self._invite(message, request.invitation, request.topic)
             case SendRequest():
                 return self._plan_message(request)
 
     def _plan_message(self, message: SendRequest) -> list[Step]:
         match message.body:
             case Invitation():
-                return self._invite(message, message.body, topic="")
+                return self._invite(message, message.body)
             case Kick():
                 return self._kick(message, message.body.person)
             case ModeChanges():
@@ -326,9 +316,7 @@ class RoomActions:
         envelopes = self._encrypt_snapshots(room.id, creator, [snapshot])
         return [_change_entry(grant), *_snapshot_entries(room.id, grant.id, envelopes)]
 
-    def _invite(
-        self, message: SendRequest, invitation: Invitation, topic: str
-    ) -> list[Step]:
+    def _invite(self, message: SendRequest, invitation: Invitation) -> list[Step]:
         room, known = self._begin_change(message)
         inviter = message.sender
         invitee = invitation.person
@@ -345,7 +333,7 @@ class RoomActions:
             start = known.roster.granted_start(known.roster.members[inviter])
 
         copied = self._trimmed_statements(known)
-        snapshots = self._snapshots(room, topic, copied)
+        snapshots = self._snapshots(room, message.room_topic, copied)
         envelopes = self._encrypt_snapshots(known.id, invitee, snapshots)
         terms = RoomTerms(
             host=self._host_of(invitee),

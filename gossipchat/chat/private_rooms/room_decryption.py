@@ -10,15 +10,12 @@ from gossipchat.chat.core.decoding import Senders, build_message, decode_payload
 from gossipchat.chat.core.encryption import KeyId, MessageCipher, key_id_in
 from gossipchat.chat.core.events import KeyOwner
 from gossipchat.chat.core.room_roster import Standing
-from gossipchat.chat.model.bodies import Archive, Hide, Kick, ModeChanges, Unhide
+from gossipchat.chat.model.bodies import Trait
 from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
-
-OperatorBody = ModeChanges | Kick | Hide | Unhide | Archive
-"""The messages that are void unless their author wrote them as an operator."""
 
 
 def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
@@ -89,5 +86,5 @@ def decrypt_stored(
 
 
 def _may_send(standing: Standing, sender: PersonId, payload: MessagePayload) -> bool:
-    needs_admin = isinstance(payload.body, OperatorBody)
+    needs_admin = payload.body.kind.has(Trait.FOR_OPERATORS)
     return sender == standing.person and (standing.is_operator or not needs_admin)

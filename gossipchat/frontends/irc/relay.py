@@ -14,6 +14,7 @@ from twisted.internet.defer import Deferred, succeed
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.model.bodies import (
+    WRITTEN_KINDS,
     Edit,
     Invitation,
     Kick,
@@ -37,7 +38,6 @@ from gossipchat.frontends.irc.presence import PresenceRelay
 from gossipchat.frontends.irc.private_rooms import PrivateRoomRelay
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import (
-    TEXT_KINDS,
     RenderedMessage,
     render_message,
     source_and_tags,
@@ -177,7 +177,7 @@ class MessageRelay:
 
         if isinstance(room, PrivateRoom):
             self._private_rooms.rejoin_sender(message, users)
-        elif message.id.author != self._node.key and message.kind in TEXT_KINDS:
+        elif message.id.author != self._node.key and message.kind in WRITTEN_KINDS:
             self._presence.send_provisional_join(message, room)
         clients = [client for user in users for client in user.clients]
         announce_if_moved(self._node.people.get(message.sender), clients, room.name)

@@ -23,7 +23,6 @@ from gossipchat.chat.model.bodies import (
     Hide,
     Invitation,
     Kick,
-    MessageKind,
     ModeChanges,
     Notice,
     Reaction,
@@ -57,7 +56,6 @@ from gossipchat.types import format_size
 
 READ_MARKER_CAPABILITY = "draft/read-marker"
 
-TEXT_KINDS = (MessageKind.SAY, MessageKind.EMOTE, MessageKind.NOTICE)
 """The kinds of chat message that are sent as PRIVMSG or NOTICE."""
 
 ACTION_PREFIX = "\1ACTION "

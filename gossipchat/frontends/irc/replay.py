@@ -10,6 +10,7 @@ from contextlib import closing
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import MessageQueue
+from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -18,7 +19,7 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.delivery import MissedRange
 from gossipchat.frontends.irc.relay import is_for
-from gossipchat.frontends.irc.rendering import TEXT_KINDS, render_message
+from gossipchat.frontends.irc.rendering import render_message
 from gossipchat.node.api import ChatMessage
 
 MAX_REPLAYED = 50
@@ -113,7 +114,7 @@ async def _latest_messages(call: Call, conversation: Conversation) -> list[ChatM
         before=None,
         limit=MAX_REPLAYED + 1,
         oldest=False,
-        kinds=TEXT_KINDS,
+        kinds=WRITTEN_KINDS,
     )
 
 
@@ -130,7 +131,7 @@ def _latest_missed(
         (message.order_key, message.id): message
         for message in candidates
         if missed.after < message.n <= until
-        and message.kind in TEXT_KINDS
+        and message.kind in WRITTEN_KINDS
         and is_for(call.user, message)
     }
     positions = sorted(by_position)[-MAX_REPLAYED - 1 :]

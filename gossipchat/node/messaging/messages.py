@@ -15,7 +15,6 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
 from gossipchat.chat.core.events import (
-    InviteRequest,
     LocalTyping,
     Receipt,
     ReceiptRequest,
@@ -93,7 +92,7 @@ class MessageService:
         """Tell the others in a conversation that a local person is typing."""
         self._member.driver.feed(LocalTyping(person, conversation))
 
-    def send_once(self, request: SendRequest | InviteRequest) -> Deferred[EntryId]:
+    def send_once(self, request: SendRequest) -> Deferred[EntryId]:
         """
         Send a message, unless one with the same idempotency token is stored or pending.
         """

@@ -28,7 +28,7 @@ from gossipchat.chat.model.bodies import (
     Redaction,
     Say,
     SendableBody,
-    TagsOnly,
+    Trait,
     Unhide,
     Written,
     attachment_of,
@@ -63,7 +63,7 @@ from gossipchat.node.people.preferences import (
     is_usable_time,
 )
 from gossipchat.store.read_positions import newest_order_key
-from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Deletable, Reader
+from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader
 from gossipchat.store.search import search
 from gossipchat.store.unread import is_mention, recent_mentions
 from gossipchat.types import EntryId, PageBound, Reference
@@ -325,7 +325,7 @@ class PersonView:
         """Delete one of the person's messages, which erases it on every node."""
 
         def build(message: ChatMessage) -> Redaction:
-            if not isinstance(message.body, Deletable):
+            if not message.kind.has(Trait.DELETABLE):
                 raise _wrong_kind("delete", message)
             if message.sender == self.id:
                 return Redaction(
@@ -346,7 +346,7 @@ class PersonView:
         """Hide a message in a room, as a moderator. Nothing is erased."""
 
         def build(message: ChatMessage) -> Hide:
-            if not isinstance(message.body, Written | TagsOnly):
+            if not message.kind.has(Trait.HIDEABLE):
                 raise _wrong_kind("hide", message)
             return Hide(target=_reference_to(message), reason=reason)
 
@@ -416,7 +416,7 @@ class PersonView:
             tags=tags,
             target_lock=target_lock,
         )
-        return self._rooms.send(request, self._messages.send_once)
+        return self._rooms.send(request)
 
     def _not_own(self, action: str, message: ChatMessage) -> RefusedError:
         nick = self._node.people.get(message.sender).nick

@@ -6,10 +6,11 @@ Frontends use these operations through ``PersonView``, which supplies the person
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred, fail
 from twisted.internet.task import deferLater
 
@@ -17,19 +18,17 @@ from gossipchat.chat.core import events
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import (
     MAX_MODE_CHANGES,
-    Archive,
-    Hide,
     Invitation,
     Kick,
     MessageKind,
     ModeChange,
     ModeChanges,
-    Redaction,
     SendableBody,
     Topic,
-    Unhide,
+    Trait,
 )
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.modes import parse_mode_changes
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomState
 from gossipchat.chat.model.rules import (
@@ -45,11 +44,9 @@ from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.async_utils import Signal, deferred
+from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.runtime.member import RunningMember
-from gossipchat.store.reader import Reader
 from gossipchat.types import AuthorKey, EntryId, batched, new_private_room_name
-
-T = TypeVar("T")
 
 CATCH_UP_TIMEOUT = 30.0
 """Maximum seconds that a removal from a private room waits for the members' entries.
@@ -65,19 +62,6 @@ POLL_INTERVAL = 0.05
 INVENTORY_DELAY = 2.0
 """Seconds that a new neighbor is given to send its inventory."""
 
-_CLEANUP = Redaction | Hide | Unhide | Kick | Archive
-"""What a person can still send to a stranded room after joining its successor."""
-
-Deliver = Callable[[SendRequest | events.InviteRequest], Deferred[EntryId]]
-"""Passes a request to chat, unless its idempotency token has already been used."""
-
-
-class Read(Protocol):
-    """Runs a database query in the store's reader thread."""
-
-    def __call__(self, query: Callable[[Reader], T], /) -> Deferred[T]:
-        """Return a Deferred that fires with the query's result."""
-
 
 class RoomService:
     """
@@ -85,13 +69,15 @@ class RoomService:
 
     Args:
         member: The running member, whose chat state machine must exist.
-        read: Runs database queries.
+        messages: Reads and sends messages.
         reactor: The reactor.
     """
 
-    def __init__(self, member: RunningMember, read: Read, reactor: Any) -> None:
+    def __init__(
+        self, member: RunningMember, messages: MessageService, reactor: Any
+    ) -> None:
         self._member = member
-        self._read = read
+        self._messages = messages
         self._reactor = reactor
         self._started_at: float = reactor.seconds()
         self._changes_in_progress: dict[PrivateRoom, Signal[None]] = {}
@@ -130,7 +116,7 @@ class RoomService:
         A new member of a private room may be unable to read the message that set the
         topic, so the topic that came with the invitation is also considered.
         """
-        latest = await self._read(
+        latest: list[ChatMessage] = await self._messages.read(
             lambda reader: reader.history(
                 room,
                 after=None,
@@ -323,7 +309,7 @@ class RoomService:
             request = SendRequest(
                 request_id=object(), sender=person, conversation=new_room, body=body
             )
-            await self.send(request, self._member.driver.request)
+            await self.send(request)
 
     def _ever_invited(self, room: PrivateRoom) -> list[PersonId]:
         return list(self._access.known(room).roster.decisions)
@@ -335,7 +321,7 @@ class RoomService:
         view = self.view(person, room)
         return view is not None and view.state is RoomState.JOINED
 
-    def send(self, request: SendRequest, deliver: Deliver) -> Deferred[EntryId]:
+    def send(self, request: SendRequest) -> Deferred[EntryId]:
         """
         Send a message, after any pending change to the members of its private room.
 
@@ -344,22 +330,22 @@ class RoomService:
         """
         room = request.conversation
         if isinstance(room, PublicRoom) and self._restricts_topic(room, request.body):
-            return self._restrict_topic(room, request, deliver)
+            return self._restrict_topic(room, request)
         if not isinstance(room, PrivateRoom):
-            return deliver(request)
+            return self._messages.send_once(request)
         successor = self._access.successor(room, request.sender)
         has_moved = successor and self._has_joined(request.sender, successor)
-        if successor and has_moved and not isinstance(request.body, _CLEANUP):
+        if successor and has_moved and not request.body.kind.has(Trait.CLEANUP):
             # A reply to an earlier message could otherwise reach someone who has been
             # removed from the new room.
             reason = f"{room.name} continues in {successor.name}; send a message there"
             return fail(RefusedError(reason))
         if changes_members(request):
-            return self._change_members(room, request, deliver)
+            return self._change_members(room, request)
         change = self._changes_in_progress.get(room)
         if change is None:
-            return deliver(request)
-        return change.wait().addCallback(lambda _: self.send(request, deliver))
+            return self._messages.send_once(request)
+        return change.wait().addCallback(lambda _: self.send(request))
 
     def _restricts_topic(self, room: PublicRoom, body: SendableBody) -> bool:
         """Return whether a message turns on mode ``+t`` in one of a team's rooms."""
@@ -369,16 +355,14 @@ class RoomService:
         return is_in_team and ModeChange(mode="t", is_set=True) in body.changes
 
     @deferred
-    async def _restrict_topic(
-        self, room: PublicRoom, request: SendRequest, deliver: Deliver
-    ) -> EntryId:
+    async def _restrict_topic(self, room: PublicRoom, request: SendRequest) -> EntryId:
         """
         Set mode ``+t``, and repeat the topic as a moderator.
 
         A modified member could otherwise replace it with one that is dated just before
         the mode change.
         """
-        id = await deliver(request)
+        id = await self._messages.send_once(request)
         # The mode has been set, even if the room is archived or the disk is now full.
         with suppress(GossipChatError):
             if topic := await self.topic(room):
@@ -418,24 +402,13 @@ class RoomService:
             people.require_trusted(id, person)
 
     @deferred
-    async def _change_members(
-        self, room: PrivateRoom, request: SendRequest, deliver: Deliver
-    ) -> EntryId:
-        body = request.body
+    async def _change_members(self, room: PrivateRoom, request: SendRequest) -> EntryId:
         async with self._changing(room, request.sender):
-            if isinstance(body, Invitation):
-                invitation = events.InviteRequest(
-                    request_id=request.request_id,
-                    sender=request.sender,
-                    room=room,
-                    invitation=body,
-                    topic=await self.topic(room),
-                    token=request.token,
-                )
-                return await deliver(invitation)
-            if _removes_or_demotes(body):
+            if isinstance(request.body, Invitation):
+                request = replace(request, room_topic=await self.topic(room))
+            elif _removes_or_demotes(request.body):
                 await self._catch_up(room)
-            return await deliver(request)
+            return await self._messages.send_once(request)
 
     @asynccontextmanager
     async def _changing(

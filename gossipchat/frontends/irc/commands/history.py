@@ -4,6 +4,7 @@ from collections.abc import Sequence
 
 from gossipchat.api.streams import MessageQueue
 from gossipchat.chat.model.bodies import (
+    WRITTEN_KINDS,
     MessageKind,
 )
 from gossipchat.chat.model.conversation import (
@@ -21,7 +22,6 @@ from gossipchat.frontends.irc.commands.targets import (
 from gossipchat.frontends.irc.protocol import Reply, is_number
 from gossipchat.frontends.irc.rendering import (
     READ_MARKER_CAPABILITY,
-    TEXT_KINDS,
     format_time,
     parse_time,
     render_read_marker,
@@ -215,7 +215,7 @@ async def _send_history(call: Call, subcommand: str, limit: int) -> None:
         call.fail("INVALID_TARGET", subcommand, target[:MAX_ECHOED_CHARACTERS], text)
         return
 
-    kinds: tuple[MessageKind, ...] = TEXT_KINDS
+    kinds: tuple[MessageKind, ...] = WRITTEN_KINDS
     if "draft/event-playback" in call.client.capabilities:
         kinds += EVENT_KINDS
     query = _HistoryQuery(call.view, conversation, kinds, limit)
@@ -260,7 +260,7 @@ async def _latest_activity(call: Call) -> list[tuple[int, str]]:
     """Return the time of the latest message in each of the caller's conversations."""
     activity: list[tuple[int, str]] = []
     for room in list(call.user.rooms):
-        message = await latest_message(call, room, TEXT_KINDS)
+        message = await latest_message(call, room, WRITTEN_KINDS)
         if message is not None:
             activity.append((message.wall_ms, room.name))
     for state in await call.view.conversations():
