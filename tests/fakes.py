@@ -43,22 +43,23 @@ from gossipchat.identity.person import PersonId, PersonKind
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.membership.events import Member, QueryResult, Status
-from gossipchat.node.api import (
-    ChatNode,
+from gossipchat.membership.events import (
     KeysResult,
-    NodeStatus,
-    PersonView,
+    Member,
     QueryReply,
+    QueryResult,
     Reachability,
-    Unsubscribe,
-    UserEvent,
+    Status,
 )
+from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.attachments.file_service import FileService
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
-from gossipchat.node.monitoring.status import ClockWarnings, StatusWarning
+from gossipchat.node.monitoring.status import ClockWarnings, NodeStatus, StatusWarning
 from gossipchat.node.runtime.driver import Driver
+from gossipchat.node.runtime.member import UserEvent
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.routing.events import Route, RouteKind

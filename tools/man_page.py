@@ -18,8 +18,8 @@ sys.path.insert(0, str(Path(__file__).parents[1]))
 
 import click
 
-from gossipchat.cli.examples import EXAMPLES
-from gossipchat.cli.group import SECTIONS, command_label, gossipchat
+from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.group import CatalogEntry, Section, commands_in
 from gossipchat.cli.parameters import DATA_HELP, JSON_HELP
 from gossipchat.client.connection import default_data_dir
 
@@ -32,6 +32,12 @@ gossipchat \- chat and cluster membership without a server
 .I COMMAND
 [OPTIONS] [ARGUMENTS]
 .SH DESCRIPTION
+"""
+
+INTRODUCTION = """
+Start with `gossipchat chat`, or run a node by itself with `gossipchat node`. Most other
+commands control a node that is already running. If you run more than one node, choose
+between them with --data DIR.
 """
 
 FOOTER = r"""
@@ -69,14 +75,15 @@ def render_man_page() -> str:
     parts = [
         HEADER,
         *_paragraphs(gossipchat.help or ""),
+        *_paragraphs(INTRODUCTION),
         ".SH COMMON OPTIONS",
         _option("--data DIR", DATA_HELP),
         _option("--json", JSON_HELP),
     ]
-    for title, commands in SECTIONS.items():
-        parts.append(f".SH COMMANDS TO {title.upper()}")
-        for command in commands:
-            parts += _command(command)
+    for section in Section:
+        parts.append(f".SH COMMANDS: {section.value.upper()}")
+        for entry in commands_in(section):
+            parts += _command(entry)
     text = "\n".join([*parts, FOOTER])
 
     # The help text contains the data directory of the user who builds the package.
@@ -84,16 +91,19 @@ def render_man_page() -> str:
     return re.sub(r"\n{2,}", "\n", text).lstrip("\n")
 
 
-def _command(command: click.Command) -> Iterator[str]:
-    context = click.Context(command, info_name=f"gossipchat {command.name}")
-    usage = " ".join([command_label(command), *command.collect_usage_pieces(context)])
+def _command(entry: CatalogEntry) -> Iterator[str]:
+    command = entry.command
+    context = click.Context(command, info_name=f"gossipchat {entry.path}")
+    usage = " ".join([entry.path, *command.collect_usage_pieces(context)])
     yield f'.SS "{_escape(usage)}"'
     yield from _paragraphs(command.help or "")
+    if entry.aliases:
+        yield from _paragraphs(f"Alias: {', '.join(entry.aliases)}")
     for parameter in command.get_params(context):
         name, description = parameter.get_help_record(context) or ("", "")
         if description and name not in COMMON_OPTIONS:
             yield _option(name, description)
-    yield f".PP\n.nf\n.RS\n{_escape(EXAMPLES[str(command.name)])}\n.RE\n.fi"
+    yield f".PP\n.nf\n.RS\n{_escape(entry.example)}\n.RE\n.fi"
 
 
 def _option(name: str, description: str) -> str:

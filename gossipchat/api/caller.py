@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any
 
 from gossipchat.api import schema
 from gossipchat.api.streams import MessageTotals
@@ -15,15 +14,13 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import Person, PersonId
-from gossipchat.node.api import (
-    ChatNode,
-    ConversationState,
-    OnlineSession,
-    PersonView,
-    RoomState,
-)
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.messaging.conversations import ConversationState
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.people.directory import OnlineSession
 
 NAME_PREFIXES = ("#", "&", "@")
 """The first characters of a public room's, a private room's and a person's name."""
@@ -188,10 +185,6 @@ class Caller:
     def room(self, text: str) -> Room:
         """Look up a room by name or ID, and check that the caller may read it."""
         return resolve_room(self.view, text)
-
-
-Handlers = dict[type[schema.Request], Callable[[Caller, Any], Any]]
-"""The handler for each type of request."""
 
 
 def resolve_conversation(view: PersonView, text: str) -> Conversation:

@@ -29,16 +29,20 @@ from zope.interface import implementer
 from gossipchat import __version__
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import dispatch
+from gossipchat.api.dispatch import NO_CHAT, Handlers
+from gossipchat.api.handlers import cluster, invites
+from gossipchat.api.handlers.all import HANDLERS
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
 from gossipchat.api.streams import ItemStream, MessageTotals
 from gossipchat.api.uploads import IncomingFile, UploadRegistry
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatNode
+from gossipchat.node.chat_node import ChatNode
 
 log = Logger()
+
+HANDLERS_WITHOUT_CHAT = Handlers(cluster.HANDLERS, invites.HANDLERS, refusal=NO_CHAT)
 
 MAX_REQUEST_BYTES = 256 * 1024
 """Maximum size of a request. A larger one closes the connection."""
@@ -86,6 +90,7 @@ class ApiConnection(LineReceiver):
         self.closed: Deferred[None] = Deferred()
         """Fires when the connection has closed."""
         self._node = node
+        self._handlers = HANDLERS if node.has_chat else HANDLERS_WITHOUT_CHAT
         self._pacer = pacer
         self._wall_ms = wall_ms
         self._caller = Caller(
@@ -221,7 +226,9 @@ class ApiConnection(LineReceiver):
             )
 
         self._pending_requests.add(request_id)
-        result: Deferred[Any] = maybeDeferred(dispatch, self._caller, name, request)
+        result: Deferred[Any] = maybeDeferred(
+            self._handlers.dispatch, self._caller, name, request
+        )
         result.addCallback(self._request_succeeded, request_id)
         result.addErrback(self._request_failed, request_id, chain)
         result.addBoth(lambda _: self._finish_request(request_id))

@@ -1,76 +1,102 @@
-"""Check a request against the request table, parse it and call its handler."""
+"""Find a request's handler, check the caller's rights, and parse the request."""
 
-from typing import Any
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Protocol, TypeVar, get_type_hints
 
 import msgspec
 
-from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
-from gossipchat.api.handlers import (
-    cluster,
-    conversations,
-    files,
-    invites,
-    messages,
-    people,
-    team,
-)
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.slash import typed_input
+from gossipchat.api.requests.base import Access, Request
 from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_repr
 
-HANDLERS: Handlers = {
-    **cluster.HANDLERS,
-    **conversations.HANDLERS,
-    **files.HANDLERS,
-    **invites.HANDLERS,
-    **messages.HANDLERS,
-    **people.HANDLERS,
-    **team.HANDLERS,
-    **typed_input.HANDLERS,
-}
+Handler = Callable[[Any, Any], Any]
+HandlerT = TypeVar("HandlerT", bound=Handler)
+
+NO_CHAT = (
+    "chat is disabled because this node was started with --no-chat; use another node,"
+    " or restart this one without that option"
+)
 
 _MEMBER_NAME_FIELDS = {"forget": {"name"}, "rtt": {"a", "b"}, "query": {"nodes"}}
 """The fields that need not be valid Unicode. Serf allows any bytes in a member name."""
 
 
-def dispatch(caller: Caller, name: str, fields: JsonObject) -> Any:
+class _HasRights(Protocol):
+    def require(self, access: Access, action: str) -> None: ...
+
+
+class Handlers:
     """
-    Carry out a request, and return what its handler returns.
+    A set of requests, each with the function that carries it out.
 
-    Raises:
-        UsageError: The request is unknown, invalid or not allowed.
+    Args:
+        parts: Other sets to include.
+        refusal: The reason to give for a request that is not in the set. By default,
+            such a request is reported as unknown.
     """
-    spec = schema.REQUESTS.get(name)
-    if spec is None:
-        raise UnsupportedError(
-            f"unknown request {short_repr(name)}; the node may be older than this"
-            " client"
-        )
-    caller.require(spec.access, f"send the request {name!r}")
-    if spec.needs_chat and not caller.node.has_chat:
-        raise RefusedError(
-            "chat is disabled because this node was started with --no-chat; use"
-            " another node, or restart this one without that option"
-        )
-    return HANDLERS[spec.request_type](caller, _parse(spec, fields))
+
+    def __init__(self, *parts: Handlers, refusal: str | None = None) -> None:
+        self._refusal = refusal
+        self._by_name: dict[str, tuple[type[Request], Handler]] = {}
+        for part in parts:
+            for request_type, handler in part._by_name.values():
+                self._add(request_type, handler)
+
+    @property
+    def names(self) -> set[str]:
+        """The names of the requests."""
+        return set(self._by_name)
+
+    def register(self, handler: HandlerT) -> HandlerT:
+        """Make a function the handler for the type of its ``request`` parameter."""
+        self._add(get_type_hints(handler)["request"], handler)
+        return handler
+
+    def dispatch(self, caller: _HasRights, name: str, fields: JsonObject) -> Any:
+        """
+        Carry out a request, and return what its handler returns.
+
+        Raises:
+            UsageError: The request is unknown, invalid or not allowed.
+        """
+        if name not in self._by_name:
+            if self._refusal is not None:
+                raise RefusedError(self._refusal)
+            raise UnsupportedError(
+                f"unknown request {short_repr(name)}; the node may be older than this"
+                " client"
+            )
+        request_type, handler = self._by_name[name]
+        caller.require(request_type.access, f"send the request {name!r}")
+        return handler(caller, _parse(request_type, fields))
+
+    def _add(self, request_type: type[Request], handler: Handler) -> None:
+        name = request_type.wire_name()
+        if name in self._by_name:
+            raise TypeError(f"the request {name!r} already has a handler")
+        if not hasattr(request_type, "access"):
+            raise TypeError(f"{request_type.__name__} must declare its access level")
+        self._by_name[name] = (request_type, handler)
 
 
-def _parse(spec: schema.RequestSpec, fields: JsonObject) -> schema.Request:
+def _parse(request_type: type[Request], fields: JsonObject) -> Request:
     """Convert JSON to a request. Unknown fields and null fields are ignored."""
+    request_name = request_type.wire_name()
     known = {
         name: fields[name]
-        for name in spec.request_type.__struct_fields__
+        for name in request_type.__struct_fields__
         if fields.get(name) is not None
     }
-    exempt = _MEMBER_NAME_FIELDS.get(spec.name, ())
+    exempt = _MEMBER_NAME_FIELDS.get(request_name, ())
     for name, value in known.items():
         if name not in exempt and not _is_valid_unicode(value):
             raise UsageError(f"{name} must be valid Unicode")
     try:
-        return msgspec.convert(known, spec.request_type)
+        return msgspec.convert(known, request_type)
     except (msgspec.ValidationError, UnicodeEncodeError) as exc:
-        raise UsageError(f"invalid {spec.name!r} request: {exc}") from None
+        raise UsageError(f"invalid {request_name!r} request: {exc}") from None
 
 
 def _is_valid_unicode(value: object) -> bool:

@@ -14,7 +14,8 @@ from msgspec.structs import replace
 from gossipchat.api.schema import IrcSettingsInfo
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import Person
-from gossipchat.node.api import ChatNode, is_loopback
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_loopback
 
 CERTIFICATE_FILE = "irc.pem"
 """The file in the data directory that holds the IRC server's key and certificate."""

@@ -11,18 +11,16 @@ from gossipchat.api.caller import Caller
 from gossipchat.api.times import iso_time
 from gossipchat.chat.model.bodies import RuleChange, Topic, Void
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.markup import parse_markup
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.modes import describe_rule_change
 from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import (
-    ChatMessage,
-    FileLink,
-    FileStatus,
-    PeopleService,
-    PersonView,
-    describe_rule_change,
-    parse_markup,
-)
+from gossipchat.node.attachments.file_links import FileLink
+from gossipchat.node.attachments.file_service import FileStatus
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.people.directory import PeopleService
 from gossipchat.types import EntryId
 
 MAX_TARGET_DEPTH = 2

@@ -19,8 +19,9 @@ from twisted.python.failure import Failure
 from gossipchat.api.schema import Result
 from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.memory import MemoryUsage
-from gossipchat.node.api import ChatMessage, Unsubscribe
+from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.types import BoundedDict
 
 Item = TypeVar("Item")

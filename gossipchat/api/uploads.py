@@ -11,7 +11,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import Upload
+from gossipchat.node.attachments.uploads import Upload
 
 WRITE_BYTES = 512 * 1024
 """Size of each write. One is in progress while the next is being received, so an upload

@@ -53,6 +53,8 @@ add_completion_class(QuotingBashComplete)
 class NodeOptionsCommand(click.Command):
     """A command that passes unknown options on to a node, and completes those too."""
 
+    ignore_unknown_options = True
+
     def shell_complete(
         self, ctx: click.Context, incomplete: str
     ) -> list[CompletionItem]:

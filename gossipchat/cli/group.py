@@ -1,173 +1,185 @@
-"""Assemble the subcommands into the ``gossipchat`` command, and format its help."""
+"""The ``gossipchat`` command, its help, and the decorator that adds a subcommand."""
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
+from enum import Enum
+from typing import Any
+
 import click
+from msgspec import Struct
 
 from gossipchat import __version__
-from gossipchat.cli.commands import (
-    accounts,
-    cluster,
-    events,
-    export,
-    files,
-    invites,
-    keys,
-    launch,
-    meta,
-    people,
-    reading,
-    rooms,
-    sending,
-    status,
-    team,
-)
-from gossipchat.cli.examples import EXAMPLES
 
-SECTIONS: dict[str, list[click.Command]] = {
-    "Get started": [
-        launch.chat,
-        launch.web,
-        launch.demo,
-        launch.node,
-        invites.invite,
-        invites.accept,
-    ],
-    "Send messages": [
-        sending.say,
-        sending.me,
-        sending.notice,
-        sending.reply,
-        sending.edit,
-        sending.redact,
-        sending.react,
-        sending.receipt,
-    ],
-    "Read messages": [
-        reading.tail,
-        reading.history,
-        reading.search,
-        export.export,
-        reading.mute,
-        reading.unmute,
-    ],
-    "Share files": [files.upload, files.download, files.files],
-    "Manage rooms": [
-        rooms.rooms,
-        rooms.room,
-        rooms.topic,
-        rooms.mode,
-        rooms.invite_to,
-        rooms.kick,
-        sending.hide,
-        sending.unhide,
-        rooms.archive,
-        rooms.unarchive,
-    ],
-    "Manage people and sign-ins": [
-        people.people,
-        people.users,
-        people.nick,
-        people.verify,
-        invites.invites,
-        invites.leave_team,
-        accounts.account,
-        accounts.sessions,
-        accounts.irc,
-    ],
-    "Manage the team": [
-        team.team,
-        team.remove,
-        team.role,
-        team.primary_device,
-        team.owner,
-    ],
-    "Inspect the cluster": [
-        status.status,
-        status.members,
-        status.info,
-        status.monitor,
-        status.reachability,
-        status.rtt,
-    ],
-    "Manage the cluster": [
-        cluster.join,
-        cluster.leave,
-        cluster.forget,
-        cluster.tags,
-        keys.keygen,
-        keys.keys,
-    ],
-    "Send events and queries": [events.event, events.events, events.query],
-    "Get help": [meta.show_help, meta.version, meta.completion],
-}
-"""All subcommands, grouped and ordered as in ``--help`` and the man page."""
-
-ALIASES = {"send": "say", "stop": "leave"}
+_Decorator = Callable[[Callable[..., None]], click.Command]
 
 
-class SectionedGroup(click.Group):
-    """A command group that supports aliases and lists its commands by section."""
+class Section(Enum):
+    """A heading in ``--help``, the man page and the reference page."""
 
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Look up a command by its name or an alias."""
-        return super().get_command(ctx, ALIASES.get(cmd_name, cmd_name))
+    START = "Get started"
+    MESSAGES = "Messages"
+    FILES = "Files"
+    ROOMS = "Rooms"
+    PEOPLE = "People"
+    TEAM = "Team"
+    CLUSTER = "Cluster"
+    HELP = "Help"
+
+
+class CatalogEntry(Struct, frozen=True, kw_only=True):
+    """A command, and what the documentation says about it besides its help text."""
+
+    command: click.Command
+    path: str
+    """The words that follow ``gossipchat``, such as ``say`` or ``rooms invite``."""
+    section: Section
+    example: str
+    aliases: tuple[str, ...]
+    """Other names that work directly after ``gossipchat``, but are not in its help."""
+
+
+CATALOG: list[CatalogEntry] = []
+"""Every command, in the order of definition."""
+
+
+class CommandGroup(click.Group):
+    """
+    A command that has subcommands, such as ``gossipchat rooms``.
+
+    Args:
+        section: Where the documentation lists the group's commands.
+        name: The group's name.
+        summary: The group's help text.
+        default: The subcommand that runs if none is given.
+    """
+
+    def __init__(
+        self, section: Section, name: str, summary: str, *, default: str | None = None
+    ) -> None:
+        super().__init__(name, help=summary)
+        self.section = section
+        self.default = default
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Insert the default subcommand if the arguments do not start with one."""
+        has_subcommand = bool(args) and not args[0].startswith("-")
+        wants_group = args == ["--help"] or (ctx.resilient_parsing and not args)
+        if self.default is not None and not has_subcommand and not wants_group:
+            args = [self.default, *args]
+        return super().parse_args(ctx, args)
 
     def format_commands(
         self, ctx: click.Context, formatter: click.HelpFormatter
     ) -> None:
-        """List the commands with their summaries, which are never truncated."""
-        # Pad the names, so that the summaries line up across sections.
-        label_width = max(map(len, self.commands))
-        for title, commands in SECTIONS.items():
-            rows = [
-                (command_label(command).ljust(label_width), _summary(command))
-                for command in commands
-            ]
-            with formatter.section(title):
-                formatter.write_dl(rows)
+        """List the subcommands with their summaries, which are never truncated."""
+        rows = [(name, _summary(self.commands[name])) for name in sorted(self.commands)]
+        with formatter.section("Commands"):
+            formatter.write_dl(rows)
+
+
+class _RootGroup(click.Group):
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        for entry in CATALOG:
+            if cmd_name in entry.aliases:
+                return entry.command
+        return super().get_command(ctx, cmd_name)
+
+    def format_commands(
+        self, ctx: click.Context, formatter: click.HelpFormatter
+    ) -> None:
+        """Describe a newcomer's commands and only name the others, to fit a screen."""
+        write_section(formatter, Section.START)
+        others = [section for section in Section if section is not Section.START]
+        with formatter.section("More commands"):
+            formatter.write_dl([(each.value, _first_words(each)) for each in others])
 
 
 @click.group(
-    cls=SectionedGroup,
+    cls=_RootGroup,
     invoke_without_command=True,
     subcommand_metavar="COMMAND [ARGS]...",
-    epilog="Run `gossipchat help COMMAND` for a command's options and an example.",
+    epilog="For details, run `gossipchat help COMMAND` or `gossipchat help --all`.",
 )
 # Subcommands do not accept -h, so that `say ops df -h` is not taken as a help request.
-@click.help_option("-h", "--help")
-@click.version_option(__version__, message="gossipchat %(version)s")
+@click.help_option("-h", "--help", hidden=True)
+@click.version_option(__version__, message="gossipchat %(version)s", hidden=True)
 @click.pass_context
 def gossipchat(context: click.Context) -> None:
-    """
-    Chat and cluster membership without a server.
-
-    Start with `gossipchat chat`, or run a node by itself with `gossipchat node`. Most
-    other commands control a node that is already running. If you run more than one
-    node, choose between them with --data DIR.
-    """
+    """Chat and cluster membership without a server."""
     if context.invoked_subcommand is None:
         click.echo(context.get_help(), err=True)
         context.exit(2)
 
 
-def command_label(command: click.Command) -> str:
-    """Return a command's name followed by its aliases, as in ``say, send``."""
-    aliases = [alias for alias, name in ALIASES.items() if name == command.name]
-    return ", ".join([str(command.name), *aliases])
+def command(
+    place: Section | CommandGroup,
+    name: str | None = None,
+    *,
+    example: str,
+    aliases: Sequence[str] = (),
+    **settings: Any,
+) -> _Decorator:
+    """
+    Return a decorator that turns a function into a subcommand of ``gossipchat``.
+
+    Args:
+        place: The section of a top-level command, or the group of a nested one.
+        name: The command's name, if it differs from the function's.
+        example: A complete command line. A test checks that it parses.
+        aliases: Other names that work directly after ``gossipchat``.
+        settings: Further arguments for ``click.command``.
+    """
+
+    def register(function: Callable[..., None]) -> click.Command:
+        # Click does not rewrap a paragraph that starts with \b.
+        epilog = f"\b\nExample:\n  {example}"
+        to_command: _Decorator = click.command(name, epilog=epilog, **settings)
+        created = to_command(function)
+        if isinstance(place, Section):
+            gossipchat.add_command(created)
+            path = str(created.name)
+        else:
+            gossipchat.add_command(place)
+            place.add_command(created)
+            path = f"{place.name} {created.name}"
+        entry = CatalogEntry(
+            command=created,
+            path=path,
+            section=place if isinstance(place, Section) else place.section,
+            example=example,
+            aliases=tuple(aliases),
+        )
+        CATALOG.append(entry)
+        return created
+
+    return register
 
 
-def _summary(command: click.Command) -> str:
-    first_paragraph = (command.help or "").strip().partition("\n\n")[0]
+def commands_in(section: Section) -> list[CatalogEntry]:
+    """Return a section's commands, in the order in which they are documented."""
+    entries = [entry for entry in CATALOG if entry.section is section]
+    if section is not Section.START:
+        entries.sort(key=lambda entry: entry.path)
+    return entries
+
+
+def write_section(formatter: click.HelpFormatter, section: Section) -> None:
+    """List a section's commands with their summaries."""
+    rows = [(entry.path, _summary(entry.command)) for entry in commands_in(section)]
+    with formatter.section(section.value):
+        formatter.write_dl(rows)
+
+
+def _first_words(section: Section) -> str:
+    """Name a section's top-level commands, and mark those that have subcommands."""
+    names = []
+    for entry in commands_in(section):
+        first, _, subcommand = entry.path.partition(" ")
+        names.append(f"{first} COMMAND" if subcommand else first)
+    return ", ".join(dict.fromkeys(names))
+
+
+def _summary(described: click.Command) -> str:
+    first_paragraph = (described.help or "").strip().partition("\n\n")[0]
     return " ".join(first_paragraph.split())
-
-
-def _register_commands() -> None:
-    for commands in SECTIONS.values():
-        for command in commands:
-            # Click does not rewrap a paragraph that starts with \b.
-            command.epilog = f"\b\nExample:\n  {EXAMPLES[str(command.name)]}"
-            gossipchat.add_command(command)
-
-
-_register_commands()

@@ -74,8 +74,8 @@ def _run_command(args: Sequence[str]) -> int:
     with defer_interrupts():
         import click
 
+        from gossipchat.cli.commands import gossipchat
         from gossipchat.cli.completion import complete_if_requested
-        from gossipchat.cli.group import gossipchat
 
     completion_status = complete_if_requested(gossipchat)
     if completion_status is not None:

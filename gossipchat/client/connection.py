@@ -264,7 +264,7 @@ class Client:
                 same chain number. This keeps pipelined messages in order.
         """
         request_id = next(self._request_ids)
-        self._result_types[request_id] = schema.spec_of(request).result_type
+        self._result_types[request_id] = request.result_type()
         fields = {"v": API_VERSION, "id": request_id, **msgspec.to_builtins(request)}
         if chain is not None:
             fields["chain"] = chain

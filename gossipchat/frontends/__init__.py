@@ -1,1 +1,1 @@
-"""The servers for a node's clients. They access the node only through ``node.api``."""
+"""The servers for a node's clients."""

@@ -29,7 +29,9 @@ from gossipchat.frontends.http import (
     send_response,
     send_text,
 )
-from gossipchat.node.api import ChatNode, is_loopback, listen_for_frontend
+from gossipchat.frontends.listening import listen_for_frontend
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_loopback
 
 log = Logger()
 

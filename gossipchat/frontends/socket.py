@@ -37,8 +37,11 @@ from gossipchat.api.handshake import (
 )
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
+from gossipchat.errors import StoreError
 from gossipchat.frontends.admission import exceeds_socket_share
-from gossipchat.node.api import ChatNode, StoreError, listening_reactor, wall_ms
+from gossipchat.net.connections import wall_ms
+from gossipchat.net.listening import listening_reactor
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.system.platforms import MAX_WATCHED_SOCKETS, open_private
 
 MAX_CONNECTIONS = 128

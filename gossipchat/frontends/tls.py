@@ -11,7 +11,7 @@ from OpenSSL.crypto import X509
 from twisted.internet.ssl import CertificateOptions, PrivateCertificate
 
 from gossipchat.frontends.admission import APPLICATION_PROTOCOLS
-from gossipchat.node.api import replace_file
+from gossipchat.node.datadir.data_dir import replace_file
 
 
 def load_tls_options(path: Path) -> CertificateOptions:

@@ -69,7 +69,7 @@ class JsonClient:
 
 def _build(do: str, fields: dict[str, object]) -> Any:
     """Build a request. Unlike the node, this rejects a field that does not exist."""
-    request_type = schema.REQUESTS[do].request_type
+    request_type = schema.REQUESTS[do]
     unknown = fields.keys() - set(request_type.__struct_fields__)
     assert not unknown, f"the request {do!r} has no fields {unknown}"
     return msgspec.convert(fields, request_type)

@@ -52,7 +52,7 @@ SHARED_BY_SERVERS = (
 
 PLATFORMS = "gossipchat.system.platforms"
 
-SCHEMA = "gossipchat.api.schema"
+SCHEMA = "gossipchat.api.requests"
 
 SCHEMA_VALUES = (
     "gossipchat.chat.model.bodies",
@@ -65,17 +65,10 @@ SCHEMA_VALUES = (
 """The plain values of the chat model. Apart from ``SHARED``, they are all that the
 schema may import, so that clients can load it without Twisted or the node."""
 
-API_TYPES = (SCHEMA, *SCHEMA_VALUES)
+API_TYPES = (SCHEMA, "gossipchat.api.schema", *SCHEMA_VALUES)
 """What a program needs to build requests and to render their results."""
 
 RESTRICTED_IMPORTS = {
-    "api": ("gossipchat.node.api", *SCHEMA_VALUES),
-    "frontends": (
-        "gossipchat.node.api",
-        "gossipchat.api",
-        *SCHEMA_VALUES,
-        *SHARED_BY_SERVERS,
-    ),
     "client": (
         "gossipchat.api.handshake",
         "gossipchat.api.protocol",
@@ -220,6 +213,11 @@ def _may_schema_import(name: str) -> bool:
 
 
 def _may_import(source: Source, name: str) -> bool:
+    if source.component == "frontends" and any(
+        is_within(name, module)
+        for module in (*SHARED_BY_SERVERS, "gossipchat.frontends.listening")
+    ):
+        return True
     # Frontends are independent of each other, so each counts as a component.
     depth = 3 if source.component == "frontends" else 2
     own_package = ".".join(source.module.split(".")[:depth])

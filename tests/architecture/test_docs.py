@@ -11,7 +11,7 @@ from gossipchat.api import schema
 from gossipchat.api.slash.table import COMMANDS
 from gossipchat.chat.core.shared_items import ItemKind
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.cli.group import ALIASES, gossipchat
+from gossipchat.cli.commands import gossipchat
 from gossipchat.errors import UsageError
 from gossipchat.files.messages import TransferMessage
 from gossipchat.frontends.irc.config import parse_irc_settings
@@ -46,11 +46,6 @@ def test_command_and_its_options_are_documented(name: str) -> None:
     for parameter in gossipchat.commands[name].params:
         for option in parameter.opts:
             assert not option.startswith("--") or option in text, option
-
-
-@pytest.mark.parametrize("alias", ALIASES)
-def test_command_alias_is_documented(alias: str) -> None:
-    assert f"`{ALIASES[alias]}` (alias `{alias}`)" in read_page("reference/commands.md")
 
 
 def test_every_node_option_is_documented() -> None:
@@ -92,7 +87,7 @@ def test_api_request_has_a_table_row_that_lists_its_fields(name: str) -> None:
     spec = schema.REQUESTS[name]
     assert ("*owner*" in row) == (spec.access is schema.Access.OWNER)
     assert ("*local*" in row) == (spec.access is schema.Access.LOCAL)
-    for field in msgspec.structs.fields(spec.request_type):
+    for field in msgspec.structs.fields(spec):
         expected = f"`{field.name}`" if field.required else f"[`{field.name}`]"
         assert expected in row
 

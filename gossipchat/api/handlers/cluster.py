@@ -10,21 +10,20 @@ from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.protocol import API_VERSION
 from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.api.times import iso_time
 from gossipchat.errors import UsageError
-from gossipchat.node.api import (
-    ChatNode,
-    LogLine,
-    Member,
-    NodeStatus,
-    QueryReply,
-    Status,
-    UserEvent,
-)
+from gossipchat.membership.events import Member, QueryReply, Status
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.monitoring.log_events import LogLine
+from gossipchat.node.monitoring.status import NodeStatus
+from gossipchat.node.runtime.member import UserEvent
 from gossipchat.types import NodeName, log_level
+
+HANDLERS = Handlers()
 
 KEY_SIZES = (16, 24, 32)
 """Valid sizes of a cluster key in bytes, for AES-128, AES-192 and AES-256."""
@@ -34,18 +33,22 @@ MAX_QUEUED_EVENTS = 1024
 MAX_QUEUED_REPLIES = 16_384  # An ack and a response from each of 8,192 members.
 
 
+@HANDLERS.register
 def _version(caller: Caller, request: schema.VersionRequest) -> schema.VersionInfo:
     return schema.VersionInfo(gossipchat=__version__, v=API_VERSION)
 
 
+@HANDLERS.register
 def _stop(caller: Caller, request: schema.StopRequest) -> schema.StreamStopped:
     return schema.StreamStopped(stopped=caller.stop_stream(request.stream))
 
 
+@HANDLERS.register
 async def _status(caller: Caller, request: schema.StatusRequest) -> schema.StatusInfo:
     return _status_info(caller, await caller.node.status())
 
 
+@HANDLERS.register
 def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStream:
     # All updates share one key, so a slow reader receives only the latest status.
     return Listing(
@@ -56,6 +59,7 @@ def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStr
     )
 
 
+@HANDLERS.register
 def _members(caller: Caller, request: schema.MembersRequest) -> ItemStream:
     node = caller.node
 
@@ -77,10 +81,12 @@ def _members(caller: Caller, request: schema.MembersRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 def _info(caller: Caller, request: schema.InfoRequest) -> schema.NodeInfo:
     return msgspec.convert(caller.node.info(), schema.NodeInfo)
 
 
+@HANDLERS.register
 def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
     log = caller.node.log
     min_level = log_level(request.level)
@@ -92,11 +98,13 @@ def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 async def _leave(caller: Caller, request: schema.LeaveRequest) -> schema.Done:
     await caller.node.leave()
     return schema.Done()
 
 
+@HANDLERS.register
 async def _join_cluster(
     caller: Caller, request: schema.JoinClusterRequest
 ) -> schema.SeedsJoined:
@@ -105,15 +113,18 @@ async def _join_cluster(
     return schema.SeedsJoined(joined=await caller.node.join_any(request.seeds))
 
 
+@HANDLERS.register
 async def _forget(caller: Caller, request: schema.ForgetRequest) -> schema.Done:
     await caller.node.forget(NodeName(request.name))
     return schema.Done()
 
 
+@HANDLERS.register
 async def _event(caller: Caller, request: schema.EventRequest) -> schema.EventInfo:
     return _event_info(await caller.node.event(request.name, request.payload))
 
 
+@HANDLERS.register
 def _events(caller: Caller, request: schema.EventsRequest) -> ItemStream:
     if not request.follow:
         return Listing(caller.node.recent_events, _event_info)
@@ -125,6 +136,7 @@ def _events(caller: Caller, request: schema.EventsRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 def _query(caller: Caller, request: schema.QueryRequest) -> ItemStream:
     def run_query() -> Deferred[list[QueryReply]]:
         # Replies are queued as changes. The empty result ends the stream.
@@ -142,6 +154,7 @@ def _query(caller: Caller, request: schema.QueryRequest) -> ItemStream:
     return replies
 
 
+@HANDLERS.register
 async def _keys(caller: Caller, request: schema.KeysRequest) -> schema.KeysInfo:
     is_list = request.operation is schema.KeyOperation.LIST
     if is_list and request.key is not None:
@@ -159,12 +172,14 @@ async def _keys(caller: Caller, request: schema.KeysRequest) -> schema.KeysInfo:
     )
 
 
+@HANDLERS.register
 async def _tags(caller: Caller, request: schema.TagsRequest) -> schema.TagsInfo:
     if not request.set and not request.remove:
         raise UsageError("specify at least one tag to set or remove")
     return schema.TagsInfo(tags=await caller.node.set_tags(request.set, request.remove))
 
 
+@HANDLERS.register
 async def _reachability(
     caller: Caller, request: schema.ReachabilityRequest
 ) -> schema.ReachabilityInfo:
@@ -174,6 +189,7 @@ async def _reachability(
     )
 
 
+@HANDLERS.register
 async def _rtt(caller: Caller, request: schema.RttRequest) -> schema.RoundTripTime:
     destination = None if request.b is None else NodeName(request.b)
     seconds = await caller.node.rtt(NodeName(request.a), destination)
@@ -182,27 +198,6 @@ async def _rtt(caller: Caller, request: schema.RttRequest) -> schema.RoundTripTi
         to=destination or caller.node.name,
         ms=round(seconds * 1000, 3),
     )
-
-
-HANDLERS: Handlers = {
-    schema.VersionRequest: _version,
-    schema.StopRequest: _stop,
-    schema.StatusRequest: _status,
-    schema.WatchStatusRequest: _watch_status,
-    schema.MembersRequest: _members,
-    schema.InfoRequest: _info,
-    schema.MonitorRequest: _monitor,
-    schema.LeaveRequest: _leave,
-    schema.JoinClusterRequest: _join_cluster,
-    schema.ForgetRequest: _forget,
-    schema.EventRequest: _event,
-    schema.EventsRequest: _events,
-    schema.QueryRequest: _query,
-    schema.KeysRequest: _keys,
-    schema.TagsRequest: _tags,
-    schema.ReachabilityRequest: _reachability,
-    schema.RttRequest: _rtt,
-}
 
 
 def _parse_key(text: str) -> bytes:

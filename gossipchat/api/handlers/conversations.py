@@ -6,7 +6,8 @@ from functools import partial
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers, refuse_ambiguous_room, resolve_room
+from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_room
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.rendering import parse_topic, sent
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
@@ -27,16 +28,15 @@ from gossipchat.chat.model.conversation import (
     Room,
     parse_room,
 )
+from gossipchat.chat.model.modes import mode_argument
+from gossipchat.chat.model.room_view import RoomMember, RoomState
 from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import (
-    ConversationState,
-    MuteTarget,
-    RoomMember,
-    RoomState,
-    mode_argument,
-)
+from gossipchat.node.messaging.conversations import ConversationState
+from gossipchat.node.people.preferences import MuteTarget
 from gossipchat.types import new_private_room_name
+
+HANDLERS = Handlers()
 
 _KINDS = {
     PublicRoom: schema.ConversationKind.PUBLIC,
@@ -48,6 +48,7 @@ _KINDS = {
 # --- The list of conversations --------------------------------------------------------
 
 
+@HANDLERS.register
 def _conversations(caller: Caller, request: schema.ConversationsRequest) -> ItemStream:
     view = caller.view
     return Listing(
@@ -65,6 +66,7 @@ async def listed_conversations(caller: Caller) -> list[schema.ConversationInfo]:
     return [_conversation_info(view.id, state) for state in await view.conversations()]
 
 
+@HANDLERS.register
 async def join(caller: Caller, request: schema.JoinRequest) -> schema.ConversationInfo:
     """Add a conversation to the caller's list, and join it if it is a room."""
     view = caller.view
@@ -84,6 +86,7 @@ async def join(caller: Caller, request: schema.JoinRequest) -> schema.Conversati
     raise RefusedError(f"you no longer have access to {view.name_of(conversation)}")
 
 
+@HANDLERS.register
 async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:
     """
     Remove a conversation from the caller's list, and leave it if it is a public room.
@@ -95,11 +98,13 @@ async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:
     return schema.Done()
 
 
+@HANDLERS.register
 async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
     await caller.view.mark_read(caller.conversation(request.room), request.n)
     return schema.Done()
 
 
+@HANDLERS.register
 async def _set_notifications(
     caller: Caller, request: schema.SetNotificationsRequest
 ) -> schema.Done:
@@ -108,6 +113,7 @@ async def _set_notifications(
     return schema.Done()
 
 
+@HANDLERS.register
 async def mute(caller: Caller, request: schema.MuteRequest) -> schema.MuteList:
     """Mute a room or a person, if one is given, and list everything that is muted."""
     if request.room is not None:
@@ -115,6 +121,7 @@ async def mute(caller: Caller, request: schema.MuteRequest) -> schema.MuteList:
     return _mute_list(caller)
 
 
+@HANDLERS.register
 async def unmute(caller: Caller, request: schema.UnmuteRequest) -> schema.MuteList:
     """Unmute a room or a person, and list everything that remains muted."""
     # A person can no longer resolve a private room that they have lost access to.
@@ -194,6 +201,7 @@ async def list_rooms(caller: Caller, *, archived: bool) -> list[schema.RoomInfo]
     ]
 
 
+@HANDLERS.register
 def _rooms(caller: Caller, request: schema.RoomsRequest) -> ItemStream:
     def fetch() -> Deferred[list[schema.RoomInfo]]:
         return Deferred.fromCoroutine(list_rooms(caller, archived=request.archived))
@@ -201,11 +209,13 @@ def _rooms(caller: Caller, request: schema.RoomsRequest) -> ItemStream:
     return Listing[schema.RoomInfo](fetch, lambda info: info)
 
 
+@HANDLERS.register
 async def room(caller: Caller, request: schema.RoomRequest) -> schema.RoomDetails:
     """Describe a room."""
     return await _room_details(caller, caller.room(request.room))
 
 
+@HANDLERS.register
 async def create_room(
     caller: Caller, request: schema.CreateRoomRequest
 ) -> schema.RoomDetails:
@@ -252,6 +262,7 @@ async def _create_private_room(caller: Caller, text: str) -> PrivateRoom:
     return await view.create_private_room(name)
 
 
+@HANDLERS.register
 async def recreate_room(
     caller: Caller, request: schema.RecreateRoomRequest
 ) -> schema.RoomDetails:
@@ -262,6 +273,7 @@ async def recreate_room(
     return await _room_details(caller, new_room)
 
 
+@HANDLERS.register
 async def continue_room(
     caller: Caller, request: schema.ContinueRoomRequest
 ) -> schema.RoomDetails:
@@ -272,6 +284,7 @@ async def continue_room(
     return await _room_details(caller, new_room)
 
 
+@HANDLERS.register
 async def leave_room(
     caller: Caller, request: schema.LeaveRoomRequest
 ) -> schema.RoomDetails:
@@ -284,6 +297,7 @@ async def leave_room(
     return schema.RoomDetails(room=left.name, topic="", private=private)
 
 
+@HANDLERS.register
 def _private_rooms(caller: Caller, request: schema.PrivateRoomsRequest) -> ItemStream:
     view = caller.view
     return Listing(
@@ -359,6 +373,7 @@ def _member_info(caller: Caller, member: RoomMember) -> schema.RoomMemberInfo:
 # --- Rules ----------------------------------------------------------------------------
 
 
+@HANDLERS.register
 async def mode(caller: Caller, request: schema.ModeRequest) -> schema.RoomModes:
     """Apply any changes to a room's modes, and return the modes."""
     view = caller.view_as(request.nick)
@@ -390,12 +405,14 @@ async def mode(caller: Caller, request: schema.ModeRequest) -> schema.RoomModes:
     )
 
 
+@HANDLERS.register
 async def kick(caller: Caller, request: schema.KickRequest) -> schema.Sent:
     """Remove a person from a room."""
     body = Kick(person=caller.resolve_person(request.user).id, reason=request.text)
     return await _change_rules(caller, request, request.room, body)
 
 
+@HANDLERS.register
 async def invite_to(caller: Caller, request: schema.InviteToRequest) -> schema.Sent:
     """Invite a person to a room."""
     person = caller.resolve_person(request.user)
@@ -403,6 +420,7 @@ async def invite_to(caller: Caller, request: schema.InviteToRequest) -> schema.S
     return await _change_rules(caller, request, request.room, body)
 
 
+@HANDLERS.register
 async def archive(caller: Caller, request: schema.ArchiveRequest) -> schema.Sent:
     """Archive or restore a room."""
     body = Archive(is_archived=request.archived)
@@ -414,25 +432,3 @@ async def _change_rules(
 ) -> schema.Sent:
     view = caller.view_as(request.nick)
     return sent(await view.send(resolve_room(view, room_name), body, request.token))
-
-
-HANDLERS: Handlers = {
-    schema.ConversationsRequest: _conversations,
-    schema.JoinRequest: join,
-    schema.PartRequest: part,
-    schema.ReadRequest: _read,
-    schema.SetNotificationsRequest: _set_notifications,
-    schema.MuteRequest: mute,
-    schema.UnmuteRequest: unmute,
-    schema.RoomsRequest: _rooms,
-    schema.RoomRequest: room,
-    schema.CreateRoomRequest: create_room,
-    schema.RecreateRoomRequest: recreate_room,
-    schema.ContinueRoomRequest: continue_room,
-    schema.LeaveRoomRequest: leave_room,
-    schema.PrivateRoomsRequest: _private_rooms,
-    schema.ModeRequest: mode,
-    schema.KickRequest: kick,
-    schema.InviteToRequest: invite_to,
-    schema.ArchiveRequest: archive,
-}

@@ -9,13 +9,17 @@ from twisted.internet.defer import Deferred
 from twisted.python.failure import Failure
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.rendering import file_status_info, renderer_for
 from gossipchat.api.streams import ItemStream, Listing, MessagePage, no_items
 from gossipchat.api.uploads import IncomingFile
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError
-from gossipchat.node.api import ChatMessage, FileReader
+from gossipchat.node.messaging.person_files import FileReader
 from gossipchat.types import EntryId
+
+HANDLERS = Handlers()
 
 MAX_UPLOADS = 16
 """Maximum number of unfinished uploads per connection."""
@@ -26,6 +30,7 @@ READ_BYTES = 512 * 1024
 """Size in bytes of each piece in which a download is streamed to the client."""
 
 
+@HANDLERS.register
 async def _upload(
     caller: Caller, request: schema.UploadRequest
 ) -> schema.UploadStarted:
@@ -47,10 +52,12 @@ async def _upload(
     return schema.UploadStarted(upload=incoming.id)
 
 
+@HANDLERS.register
 def _upload_data(caller: Caller, request: schema.UploadDataRequest) -> IncomingFile:
     return _find_upload(caller, request.upload)
 
 
+@HANDLERS.register
 async def _send_file(
     caller: Caller, request: schema.SendFileRequest
 ) -> schema.FileSent:
@@ -65,21 +72,25 @@ async def _send_file(
     return schema.FileSent(id=str(message_id), warning=incoming.upload.warning)
 
 
+@HANDLERS.register
 def _cancel_upload(caller: Caller, request: schema.CancelUploadRequest) -> schema.Done:
     caller.discard_upload(request.upload)
     return schema.Done()
 
 
+@HANDLERS.register
 def _download(caller: Caller, request: schema.DownloadRequest) -> ItemStream:
     target = EntryId.parse(request.target)
     files = caller.view.files
     return _FileContent(lambda: files.open(target))
 
 
+@HANDLERS.register
 async def _file(caller: Caller, request: schema.FileRequest) -> schema.Message:
     return renderer_for(caller).render(await _find_message(caller, request.target))
 
 
+@HANDLERS.register
 def _files(caller: Caller, request: schema.FilesRequest) -> ItemStream:
     view = caller.view
     conversation = None if request.room is None else caller.conversation(request.room)
@@ -91,6 +102,7 @@ def _files(caller: Caller, request: schema.FilesRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 async def _fetch_file(
     caller: Caller, request: schema.FetchFileRequest
 ) -> schema.FileStatusInfo:
@@ -99,6 +111,7 @@ async def _fetch_file(
     return file_status_info(message.id, message.conversation, status)
 
 
+@HANDLERS.register
 async def _cancel_fetch(
     caller: Caller, request: schema.CancelFetchRequest
 ) -> schema.FileStatusInfo:
@@ -107,6 +120,7 @@ async def _cancel_fetch(
     return file_status_info(message.id, message.conversation, status)
 
 
+@HANDLERS.register
 def _watch_files(caller: Caller, request: schema.WatchFilesRequest) -> ItemStream:
     return Listing(
         no_items,
@@ -117,20 +131,6 @@ def _watch_files(caller: Caller, request: schema.WatchFilesRequest) -> ItemStrea
         key=lambda update: update.message,
         max_queued=MAX_QUEUED_STATUSES,
     )
-
-
-HANDLERS: Handlers = {
-    schema.UploadRequest: _upload,
-    schema.UploadDataRequest: _upload_data,
-    schema.SendFileRequest: _send_file,
-    schema.CancelUploadRequest: _cancel_upload,
-    schema.DownloadRequest: _download,
-    schema.FileRequest: _file,
-    schema.FilesRequest: _files,
-    schema.FetchFileRequest: _fetch_file,
-    schema.CancelFetchRequest: _cancel_fetch,
-    schema.WatchFilesRequest: _watch_files,
-}
 
 
 def _find_upload(caller: Caller, upload_id: str) -> IncomingFile:

@@ -7,21 +7,22 @@ from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
 from gossipchat.errors import RefusedError
-from gossipchat.node.api import (
-    Enrollment,
-    InviteEffect,
-    IssuedInvite,
-    recovery_key_path,
-)
+from gossipchat.node.datadir.recovery_key import recovery_key_path
+from gossipchat.node.team.enrollment import Enrollment, InviteEffect
+from gossipchat.team.inviter import IssuedInvite
+
+HANDLERS = Handlers()
 
 MAX_QUEUED_UPDATES = 16
 
 
+@HANDLERS.register
 def _create_team(
     caller: Caller, request: schema.CreateTeamRequest
 ) -> schema.TeamCreated:
@@ -30,6 +31,7 @@ def _create_team(
     return schema.TeamCreated(name=name, recovery_key_path=str(path))
 
 
+@HANDLERS.register
 async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
     session = caller.session
     is_remote = session is not None and not caller.node.accounts.is_local(session)
@@ -54,10 +56,12 @@ async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.Invit
     )
 
 
+@HANDLERS.register
 def _invites(caller: Caller, request: schema.InvitesRequest) -> ItemStream:
     return Listing(caller.node.invites.open_invites, _invite_info)
 
 
+@HANDLERS.register
 async def _revoke_invite(
     caller: Caller, request: schema.RevokeInviteRequest
 ) -> schema.Done:
@@ -65,10 +69,12 @@ async def _revoke_invite(
     return schema.Done()
 
 
+@HANDLERS.register
 def _accept(caller: Caller, request: schema.AcceptRequest) -> ItemStream:
     return _JoinStream(caller.node.enrollment, request)
 
 
+@HANDLERS.register
 async def _leave_team(
     caller: Caller, request: schema.LeaveTeamRequest
 ) -> schema.TeamLeft:
@@ -76,16 +82,6 @@ async def _leave_team(
     return schema.TeamLeft(
         needs_removal=departure.needs_removal, former_data=str(departure.former_data)
     )
-
-
-HANDLERS: Handlers = {
-    schema.CreateTeamRequest: _create_team,
-    schema.InviteRequest: _invite,
-    schema.InvitesRequest: _invites,
-    schema.RevokeInviteRequest: _revoke_invite,
-    schema.AcceptRequest: _accept,
-    schema.LeaveTeamRequest: _leave_team,
-}
 
 
 class _JoinStream(ItemStream):

@@ -8,10 +8,10 @@ from twisted.internet.defer import Deferred
 from gossipchat.api import schema
 from gossipchat.api.caller import (
     Caller,
-    Handlers,
     refuse_ambiguous_room,
     resolve_conversation,
 )
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.rendering import renderer_for, sent
 from gossipchat.api.streams import (
     ItemStream,
@@ -21,6 +21,7 @@ from gossipchat.api.streams import (
     call_all,
     no_items,
 )
+from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
     Emote,
@@ -30,17 +31,14 @@ from gossipchat.chat.model.bodies import (
     Written,
 )
 from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.search_query import mark_matches, parse_query
 from gossipchat.errors import UsageError
-from gossipchat.node.api import (
-    ChatMessage,
-    PersonView,
-    Receipt,
-    ReceiptChanged,
-    Unsubscribe,
-    mark_matches,
-    parse_query,
-)
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import AuthorKey, BoundedDict, EntryId, PageBound, SortPosition
+
+HANDLERS = Handlers()
 
 DEFAULT_TAIL_LENGTH = 20
 
@@ -50,19 +48,23 @@ MAX_TRACKED_RECEIPTS = 256
 """Maximum number of a person's latest messages for which a stream reports receipts."""
 
 
+@HANDLERS.register
 async def say(caller: Caller, request: schema.SayRequest) -> schema.Sent:
     """Send a message."""
     return await _send(caller, request, Say(text=request.text))
 
 
+@HANDLERS.register
 async def _me(caller: Caller, request: schema.MeRequest) -> schema.Sent:
     return await _send(caller, request, Emote(text=request.text))
 
 
+@HANDLERS.register
 async def _notice(caller: Caller, request: schema.NoticeRequest) -> schema.Sent:
     return await _send(caller, request, Notice(text=request.text))
 
 
+@HANDLERS.register
 async def topic(caller: Caller, request: schema.TopicRequest) -> schema.Sent:
     """Set or remove a room's topic."""
     return await _send(caller, request, Topic(text=request.text))
@@ -79,6 +81,7 @@ async def _send(
     return sent(await view.send(conversation, body, request.token))
 
 
+@HANDLERS.register
 async def _reply(caller: Caller, request: schema.ReplyRequest) -> schema.Sent:
     target = EntryId.parse(request.target)
     view = caller.view_as(request.nick)
@@ -106,6 +109,7 @@ async def send_typed(
     return sent(await view.reply(target, body, token, conversation=conversation))
 
 
+@HANDLERS.register
 async def edit(caller: Caller, request: schema.EditRequest) -> schema.Sent:
     """Replace the text of a message."""
     target = EntryId.parse(request.target)
@@ -113,6 +117,7 @@ async def edit(caller: Caller, request: schema.EditRequest) -> schema.Sent:
     return sent(await view.edit(target, request.text, request.token))
 
 
+@HANDLERS.register
 async def react(caller: Caller, request: schema.ReactRequest) -> schema.Sent:
     """React to a message."""
     target = EntryId.parse(request.target)
@@ -120,30 +125,35 @@ async def react(caller: Caller, request: schema.ReactRequest) -> schema.Sent:
     return sent(await view.react(target, request.text, request.token))
 
 
+@HANDLERS.register
 async def _unreact(caller: Caller, request: schema.UnreactRequest) -> schema.Sent:
     target = EntryId.parse(request.target)
     view = caller.view_as(request.nick)
     return sent(await view.unreact(target, request.text, request.token))
 
 
+@HANDLERS.register
 async def redact(caller: Caller, request: schema.RedactRequest) -> schema.Sent:
     """Delete the caller's own message."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).delete(target, request.token))
 
 
+@HANDLERS.register
 async def hide(caller: Caller, request: schema.HideRequest) -> schema.Sent:
     """Hide a message, as a moderator."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).hide(target, request.token))
 
 
+@HANDLERS.register
 async def unhide(caller: Caller, request: schema.UnhideRequest) -> schema.Sent:
     """Show a hidden message again, as a moderator."""
     target = EntryId.parse(request.target)
     return sent(await caller.view_as(request.nick).unhide(target, request.token))
 
 
+@HANDLERS.register
 def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     view = caller.view
     last = request.last
@@ -161,6 +171,7 @@ def _tail(caller: Caller, request: schema.TailRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 def _history(caller: Caller, request: schema.HistoryRequest) -> ItemStream:
     before = _parse_bound(request.before)
     after = _parse_bound(request.after)
@@ -191,6 +202,7 @@ def _parse_bound(text: str | None) -> PageBound | None:
     return SortPosition.parse(text) or EntryId.parse(text)
 
 
+@HANDLERS.register
 def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
     view = caller.view
     conversation = _optional_conversation(caller, request.room)
@@ -204,6 +216,7 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
     view = caller.view
     renderer = renderer_for(caller)
@@ -212,11 +225,13 @@ def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 async def _typing(caller: Caller, request: schema.TypingRequest) -> schema.Done:
     caller.view.report_typing(caller.conversation(request.room))
     return schema.Done()
 
 
+@HANDLERS.register
 def _watch_typing(caller: Caller, request: schema.WatchTypingRequest) -> ItemStream:
     return Listing(
         no_items,
@@ -229,6 +244,7 @@ def _watch_typing(caller: Caller, request: schema.WatchTypingRequest) -> ItemStr
     )
 
 
+@HANDLERS.register
 async def _receipt(
     caller: Caller, request: schema.ReceiptRequest
 ) -> schema.ReceiptInfo:
@@ -236,6 +252,7 @@ async def _receipt(
     return _receipt_info(target, await caller.view.receipt(target))
 
 
+@HANDLERS.register
 def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
@@ -244,29 +261,6 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
         key=lambda change: change.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )
-
-
-HANDLERS: Handlers = {
-    schema.SayRequest: say,
-    schema.MeRequest: _me,
-    schema.NoticeRequest: _notice,
-    schema.TopicRequest: topic,
-    schema.ReplyRequest: _reply,
-    schema.EditRequest: edit,
-    schema.ReactRequest: react,
-    schema.UnreactRequest: _unreact,
-    schema.RedactRequest: redact,
-    schema.HideRequest: hide,
-    schema.UnhideRequest: unhide,
-    schema.TailRequest: _tail,
-    schema.HistoryRequest: _history,
-    schema.SearchRequest: _search,
-    schema.MentionsRequest: _mentions,
-    schema.TypingRequest: _typing,
-    schema.WatchTypingRequest: _watch_typing,
-    schema.ReceiptRequest: _receipt,
-    schema.ReceiptsRequest: _receipts,
-}
 
 
 class _OwnReceipts:

@@ -5,15 +5,19 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.irc_settings import describe_irc_settings
 from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing, call_all
 from gossipchat.api.times import iso_time
 from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonChanged, PersonId
-from gossipchat.node.api import Presence, Unsubscribe
+from gossipchat.node.async_utils import Unsubscribe
+
+HANDLERS = Handlers()
 
 WEB_UI_DISABLED = "the web UI is disabled; restart the node without --web none"
 
@@ -61,11 +65,13 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
     )
 
 
+@HANDLERS.register
 def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
     everyone = [person.id for person in caller.node.people.all()]
     return _list_people(caller, everyone, follow=request.follow, only_online=False)
 
 
+@HANDLERS.register
 def _users(caller: Caller, request: schema.UsersRequest) -> ItemStream:
     online = [presence.person for presence in caller.node.people.online()]
     return _list_people(caller, online, follow=request.follow, only_online=True)
@@ -100,16 +106,19 @@ def _list_people(
     )
 
 
+@HANDLERS.register
 async def _login(caller: Caller, request: schema.LoginRequest) -> schema.PersonInfo:
     await caller.log_in(request.nick)
     return person_info(caller, caller.person)
 
 
+@HANDLERS.register
 def _logout(caller: Caller, request: schema.LogoutRequest) -> schema.Done:
     caller.log_out(request.text)
     return schema.Done()
 
 
+@HANDLERS.register
 def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
     """Change the caller's handle or display name."""
     if request.nick is None and request.name is None:
@@ -118,6 +127,7 @@ def nick(caller: Caller, request: schema.NickRequest) -> schema.PersonInfo:
     return person_info(caller, person)
 
 
+@HANDLERS.register
 def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
     """Set or clear the away message of the caller's connection."""
     if caller.online is None:
@@ -126,6 +136,7 @@ def away(caller: Caller, request: schema.AwayRequest) -> schema.Done:
     return schema.Done()
 
 
+@HANDLERS.register
 def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification:
     """
     Return the safety numbers that the caller and another person should compare.
@@ -146,12 +157,14 @@ def verify(caller: Caller, request: schema.VerifyRequest) -> schema.Verification
 # --- Accounts and sessions ------------------------------------------------------------
 
 
+@HANDLERS.register
 def _accounts(caller: Caller, request: schema.AccountsRequest) -> ItemStream:
     return Listing(
         caller.node.accounts.all, lambda person: _account_info(caller, person)
     )
 
 
+@HANDLERS.register
 async def _add_account(
     caller: Caller, request: schema.AddAccountRequest
 ) -> schema.AccountInfo:
@@ -162,6 +175,7 @@ async def _add_account(
     return _account_info(caller, person)
 
 
+@HANDLERS.register
 async def _remove_account(
     caller: Caller, request: schema.RemoveAccountRequest
 ) -> schema.Done:
@@ -169,6 +183,7 @@ async def _remove_account(
     return schema.Done()
 
 
+@HANDLERS.register
 async def _set_password(
     caller: Caller, request: schema.SetPasswordRequest
 ) -> schema.Done:
@@ -201,10 +216,12 @@ def list_sessions(
     ]
 
 
+@HANDLERS.register
 def _sessions(caller: Caller, request: schema.SessionsRequest) -> ItemStream:
     return Listing(lambda: list_sessions(caller, request), lambda session: session)
 
 
+@HANDLERS.register
 async def revoke_session(
     caller: Caller, request: schema.RevokeSessionRequest
 ) -> schema.Done:
@@ -215,6 +232,7 @@ async def revoke_session(
     return schema.Done()
 
 
+@HANDLERS.register
 def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
     person = _account(caller, request.account)
     url = caller.node.web_url
@@ -227,6 +245,7 @@ def _link(caller: Caller, request: schema.LinkRequest) -> schema.SignInLink:
     return schema.SignInLink(url=link, qr=qr_rows(link), fingerprint=fingerprint)
 
 
+@HANDLERS.register
 def _web_access(
     caller: Caller, request: schema.WebAccessRequest
 ) -> schema.WebAccessInfo:
@@ -242,6 +261,7 @@ def _web_access(
     )
 
 
+@HANDLERS.register
 async def irc_settings(
     caller: Caller, request: schema.IrcSettingsRequest
 ) -> schema.IrcSettingsInfo:
@@ -255,26 +275,6 @@ async def irc_settings(
         caller.person.id, request.label, creator=caller.session
     )
     return describe_irc_settings(caller.node, caller.person, password)
-
-
-HANDLERS: Handlers = {
-    schema.PeopleRequest: _people,
-    schema.UsersRequest: _users,
-    schema.LoginRequest: _login,
-    schema.LogoutRequest: _logout,
-    schema.NickRequest: nick,
-    schema.AwayRequest: away,
-    schema.VerifyRequest: verify,
-    schema.AccountsRequest: _accounts,
-    schema.AddAccountRequest: _add_account,
-    schema.RemoveAccountRequest: _remove_account,
-    schema.SetPasswordRequest: _set_password,
-    schema.SessionsRequest: _sessions,
-    schema.RevokeSessionRequest: revoke_session,
-    schema.LinkRequest: _link,
-    schema.WebAccessRequest: _web_access,
-    schema.IrcSettingsRequest: irc_settings,
-}
 
 
 def _account(caller: Caller, name: str | None) -> PersonId:

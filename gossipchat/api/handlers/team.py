@@ -1,18 +1,17 @@
 """Handle the requests that describe the team and change its roster."""
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time, parse_iso_time
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, Role
-from gossipchat.node.api import (
-    DescribedChange,
-    PendingReview,
-    RosterEdit,
-    TeamAdmin,
-    TeamRank,
-)
+from gossipchat.identity.roster.edits import RosterEdit
+from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.team.team_admin import DescribedChange, PendingReview, TeamAdmin
+
+HANDLERS = Handlers()
 
 TEAM_ID_DIGITS = 12
 
@@ -43,6 +42,7 @@ def team_info(caller: Caller) -> schema.TeamInfo:
     )
 
 
+@HANDLERS.register
 def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
     admin = caller.node.team_admin
     watch = admin.watch if admin else lambda watcher: lambda: None
@@ -54,6 +54,7 @@ def _team(caller: Caller, request: schema.TeamRequest) -> ItemStream:
     )
 
 
+@HANDLERS.register
 async def _remove(caller: Caller, request: schema.RemoveRequest) -> schema.RosterReview:
     admin = _admin(caller)
     removal = _removal(caller, request)
@@ -81,6 +82,7 @@ def _removal(caller: Caller, request: schema.RemoveRequest) -> RosterEdit:
     return RosterEdit(person=person.id, is_removal=True, handle=person.handle)
 
 
+@HANDLERS.register
 async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterReview:
     if request.role is Role.OWNER:
         raise UsageError("to hand over the ownership, use `gossipchat owner`")
@@ -91,6 +93,7 @@ async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterRev
     return await _edit(caller, edit, request.keep)
 
 
+@HANDLERS.register
 async def _primary_device(
     caller: Caller, request: schema.PrimaryDeviceRequest
 ) -> schema.RosterReview:
@@ -102,6 +105,7 @@ async def _primary_device(
     return await _edit(caller, edit, request.keep, request.recovery_key)
 
 
+@HANDLERS.register
 async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterReview:
     node = caller.node
     _admin(caller)
@@ -120,6 +124,7 @@ async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterR
     return await _edit(caller, edit, request.keep, request.recovery_key)
 
 
+@HANDLERS.register
 async def _repeat_change(
     caller: Caller, request: schema.RepeatChangeRequest
 ) -> schema.RosterReview:
@@ -127,22 +132,12 @@ async def _repeat_change(
     return await _edit(caller, edit, request.keep)
 
 
+@HANDLERS.register
 async def _dismiss_change(
     caller: Caller, request: schema.DismissChangeRequest
 ) -> schema.Done:
     await _admin(caller).dismiss(request.change)
     return schema.Done()
-
-
-HANDLERS: Handlers = {
-    schema.TeamRequest: _team,
-    schema.RemoveRequest: _remove,
-    schema.RoleRequest: _role,
-    schema.PrimaryDeviceRequest: _primary_device,
-    schema.OwnerRequest: _owner,
-    schema.RepeatChangeRequest: _repeat_change,
-    schema.DismissChangeRequest: _dismiss_change,
-}
 
 
 def _admin(caller: Caller) -> TeamAdmin:

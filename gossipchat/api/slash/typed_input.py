@@ -13,7 +13,8 @@ import re
 from contextlib import suppress
 
 from gossipchat.api import schema
-from gossipchat.api.caller import Caller, Handlers
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
 from gossipchat.api.handlers import messages
 from gossipchat.api.slash import lookalikes
 from gossipchat.api.slash.commands import CommandCall
@@ -28,6 +29,8 @@ from gossipchat.errors import (
     short_repr,
 )
 from gossipchat.types import EntryId, NodeName, is_blank
+
+HANDLERS = Handlers()
 
 MAX_INPUT_CHARACTERS = 32_000
 """Maximum length of the input. It leaves room for a command before the longest text."""
@@ -46,10 +49,12 @@ in pasted code, is a message."""
 _ESCAPED_COMMAND = re.compile(r"//\w")
 
 
+@HANDLERS.register
 def _commands(caller: Caller, request: schema.CommandsRequest) -> ItemStream:
     return Listing(lambda: COMMANDS, SlashCommand.describe)
 
 
+@HANDLERS.register
 async def _input(caller: Caller, request: schema.InputRequest) -> schema.InputResult:
     if request.doubted:
         _doubt_conversation(caller, request.room)
@@ -71,9 +76,6 @@ async def _input(caller: Caller, request: schema.InputRequest) -> schema.InputRe
             caller, request, name=command[1], arguments=command[2]
         )
     return await _send_text(caller, request, text)
-
-
-HANDLERS: Handlers = {schema.CommandsRequest: _commands, schema.InputRequest: _input}
 
 
 async def _send_text(

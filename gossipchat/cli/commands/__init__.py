@@ -1,8 +1,26 @@
 """
 The subcommands of ``gossipchat``, in one module per task.
 
-To add a command, write its function in one of these modules, list it in
-``gossipchat.cli.group`` and add an example to ``gossipchat.cli.examples``. The
-function's docstring is its help text. Most commands send the API request of the same
-name, with their options as its fields.
+Importing this package adds them all to ``gossipchat``. A function's docstring is its
+help text, and its entry in the man page and in docs/reference/commands.md. Most
+commands send the API request of the same name, with their options as its fields.
 """
+
+from gossipchat.cli.commands import (  # noqa: F401
+    accounts,
+    cluster,
+    events,
+    export,
+    files,
+    invites,
+    keys,
+    launch,
+    meta,
+    people,
+    reading,
+    rooms,
+    sending,
+    status,
+    team,
+)
+from gossipchat.cli.group import gossipchat as gossipchat

@@ -10,12 +10,13 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, sessions_table
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat account add cara --name 'Cara Jones'")
 @click.argument("operation", type=click.Choice(["add", "password", "remove", "list"]))
 @click.argument("nick", required=False, callback=clean_text)
 @click.option(
@@ -50,7 +51,7 @@ def account(
     session.print_result({"accounts": nicks}, "\n".join(map(escape_controls, lines)))
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat sessions")
 @click.option(
     "--revoke",
     metavar="ID",
@@ -74,7 +75,7 @@ def sessions(session: NodeSession, revoke: str | None, account: str | None) -> N
         session.print_result(result, "Signed out.")
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat irc --new-password")
 @click.option(
     "--new-password",
     is_flag=True,

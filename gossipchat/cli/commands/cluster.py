@@ -6,13 +6,14 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat join 10.0.0.1:7946")
 @click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
 def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
@@ -28,7 +29,7 @@ def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
     session.print_result(result, f"Joined the cluster through {count} {noun}.")
 
 
-@click.command()
+@command(Section.START, example="gossipchat leave", aliases=["stop"])
 @pass_session
 def leave(session: NodeSession) -> None:
     """
@@ -43,7 +44,7 @@ def leave(session: NodeSession) -> None:
         print_line(f"Stopped {name}. It will rejoin when you start it again.")
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat forget old-laptop")
 @click.argument("name", shell_complete=complete_members)
 @pass_session
 def forget(session: NodeSession, name: str) -> None:
@@ -53,7 +54,7 @@ def forget(session: NodeSession, name: str) -> None:
         print_line(f"Removed {escape_controls(name)} from the member list.")
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat tags set role=web")
 @click.argument("action", type=click.Choice(["set", "remove"]))
 @click.argument("tags", nargs=-1, required=True)
 @pass_session

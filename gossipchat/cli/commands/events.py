@@ -8,6 +8,7 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import follow_option, parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
@@ -18,7 +19,7 @@ from gossipchat.client.formatting import (
 )
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat event deploy v1.2")
 @click.argument("name")
 @click.argument("payload", required=False)
 @pass_session
@@ -34,7 +35,7 @@ def event(session: NodeSession, name: str, payload: str | None) -> None:
     session.print_result(result, f"Sent event {escape_controls(name)}.")
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat events --follow --json")
 @follow_option
 @pass_session
 def events(session: NodeSession, follow: bool) -> None:
@@ -42,7 +43,9 @@ def events(session: NodeSession, follow: bool) -> None:
     session.print_stream(schema.EventsRequest(follow=follow), format_event)
 
 
-@click.command()
+@command(
+    Section.CLUSTER, example="gossipchat query uptime --tag role='^web$' --timeout 1"
+)
 @click.argument("name")
 @click.argument("payload", required=False)
 @click.option(

@@ -13,6 +13,7 @@ from gossipchat.api import schema
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.export import ExportedConversation, as_html, as_json, read_history
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
@@ -21,7 +22,7 @@ from gossipchat.errors import RefusedError
 from gossipchat.system.platforms import move_file
 
 
-@click.command()
+@command(Section.MESSAGES, example="gossipchat export ops -o ops.html")
 @click.argument(
     "room", required=False, callback=clean_text, shell_complete=complete_conversations
 )

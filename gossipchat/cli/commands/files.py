@@ -14,6 +14,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.commands.reading import limit_option
 from gossipchat.cli.completion import complete_conversations
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.interrupts import exit_on_termination
 from gossipchat.cli.output import print_json
 from gossipchat.cli.parameters import clean_text, room_argument, token_option
@@ -40,7 +41,10 @@ TOO_LARGE_TO_COPY = (
 )
 
 
-@click.command()
+@command(
+    Section.FILES,
+    example='gossipchat upload ops graph.png --caption "last night" --wait',
+)
 @room_argument
 @click.argument("path", metavar="FILE", type=click.Path(path_type=Path))
 @click.option(
@@ -91,7 +95,7 @@ def upload(
         _wait_until_safe(client, sent.id)
 
 
-@click.command()
+@command(Section.FILES, example='gossipchat download "$ID" -o report.pdf')
 @click.argument("target", metavar="ID", callback=clean_text)
 @click.option(
     "--output",
@@ -128,7 +132,7 @@ def download(session: NodeSession, target: str, path: Path) -> None:
     )
 
 
-@click.command()
+@command(Section.FILES, example="gossipchat files ops")
 @click.argument(
     "room", required=False, callback=clean_text, shell_complete=complete_conversations
 )

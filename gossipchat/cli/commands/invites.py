@@ -16,6 +16,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.commands.launch import node_options_argument, plain_option
 from gossipchat.cli.completion import NodeOptionsCommand
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import (
     SECONDS_PER_UNIT,
@@ -38,8 +39,8 @@ def _parse_lifetime(context: object, parameter: object, text: str) -> int:
     return seconds
 
 
-@click.command(
-    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
+@command(
+    Section.START, example="gossipchat invite --expires 1h", cls=NodeOptionsCommand
 )
 @data_option
 @json_option
@@ -91,7 +92,7 @@ def invite(
         print_line(result.code)
 
 
-@click.command()
+@command(Section.TEAM, example="gossipchat invites --revoke 3fa1c2d4e5b60718")
 @click.option("--revoke", metavar="ID", callback=clean_text, help="Revoke an invite.")
 @pass_session
 def invites(session: NodeSession, revoke: str | None) -> None:
@@ -103,9 +104,7 @@ def invites(session: NodeSession, revoke: str | None) -> None:
         session.print_result(result, "Revoked.")
 
 
-@click.command(
-    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
-)
+@command(Section.START, example="gossipchat accept", cls=NodeOptionsCommand)
 @data_option
 @plain_option
 @click.option(
@@ -158,7 +157,7 @@ def accept(
         run_chat(data_dir, (), plain=plain, started_node=node)
 
 
-@click.command("leave-team")
+@command(Section.TEAM, "leave-team", example="gossipchat leave-team")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def leave_team(session: NodeSession, yes: bool) -> None:

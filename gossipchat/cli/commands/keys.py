@@ -11,6 +11,7 @@ from pathlib import Path
 import click
 
 from gossipchat.api import schema
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import data_option, json_option
 from gossipchat.cli.session import NodeSession, pass_session
@@ -31,7 +32,7 @@ INSTALL_WARNING = (
 )
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat keygen --write")
 @click.option(
     "--write",
     is_flag=True,
@@ -56,7 +57,7 @@ def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
         print_line(text)
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat keys install - < new.key")
 @click.argument("operation", type=click.Choice(["list", "install", "use", "remove"]))
 @click.argument("key", required=False)
 @pass_session

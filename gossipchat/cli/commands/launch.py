@@ -12,6 +12,7 @@ from pathlib import Path
 import click
 
 from gossipchat.cli.completion import NodeOptionsCommand
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.interrupts import defer_interrupts
 from gossipchat.cli.parameters import data_option
 from gossipchat.errors import RefusedError
@@ -27,8 +28,10 @@ plain_option = click.option(
 )
 
 
-@click.command(
-    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
+@command(
+    Section.START,
+    example="gossipchat chat --seed 10.0.0.1:7946 --nick anna",
+    cls=NodeOptionsCommand,
 )
 @data_option
 @plain_option
@@ -46,9 +49,7 @@ def chat(data_dir: Path, plain: bool, node_options: tuple[str, ...]) -> None:
     run_chat(data_dir, node_options, plain=plain)
 
 
-@click.command(
-    cls=NodeOptionsCommand, context_settings={"ignore_unknown_options": True}
-)
+@command(Section.START, example="gossipchat web", cls=NodeOptionsCommand)
 @data_option
 @click.option(
     "--link", is_flag=True, help="Print a sign-in link instead of opening a browser."
@@ -79,7 +80,7 @@ def web(
         open_web_ui(data_dir, node_options)
 
 
-@click.command()
+@command(Section.START, example="gossipchat demo --nodes 5")
 @click.option(
     "--nodes",
     type=click.IntRange(3, 9),
@@ -112,9 +113,10 @@ def demo(nodes: int, web: bool, script: bool, keep: Path | None) -> None:
     run_demo(nodes, script=script, web=web, keep=keep)
 
 
-@click.command(
+@command(
+    Section.START,
+    example="gossipchat node --listen 10.0.0.2:7946 --seed 10.0.0.1:7946",
     cls=NodeOptionsCommand,
-    context_settings={"ignore_unknown_options": True},
     add_help_option=False,  # The node prints its own help.
 )
 @node_options_argument

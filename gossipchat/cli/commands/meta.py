@@ -8,24 +8,32 @@ import click
 
 from gossipchat import __version__
 from gossipchat.cli.completion import SHELLS, completion_script
+from gossipchat.cli.group import Section, command, write_section
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import data_option, json_option
 
 
-@click.command("help")
-@click.argument("command", required=False)
+@command(Section.HELP, "help", example="gossipchat help say")
+@click.argument("words", metavar="[COMMAND]", nargs=-1)
+@click.option("--all", "lists_all", is_flag=True, help="Summarize every command.")
 @click.pass_context
-def show_help(context: click.Context, command: str | None) -> None:
+def show_help(context: click.Context, words: tuple[str, ...], lists_all: bool) -> None:
     """Show help for a command."""
+    if lists_all:
+        formatter = context.make_formatter()
+        for section in Section:
+            write_section(formatter, section)
+        click.echo(formatter.getvalue(), nl=False)
+        return
     root = context.find_root()
-    args = ["--help"] if command is None else [command, "--help"]
+    args = [*words, "--help"]
     # Run the command with --help instead of formatting its help here, because `node`
     # leaves that to Twisted's option parser.
     with root.command.make_context(root.info_name, args) as help_context:
         root.command.invoke(help_context)
 
 
-@click.command()
+@command(Section.HELP, example="gossipchat version")
 @data_option
 @json_option
 def version(data_dir: Path, as_json: bool) -> None:
@@ -36,7 +44,7 @@ def version(data_dir: Path, as_json: bool) -> None:
         print_line(f"gossipchat {__version__}")
 
 
-@click.command()
+@command(Section.HELP, example='eval "$(gossipchat completion bash)"')
 @click.argument("shell", type=click.Choice(SHELLS))
 def completion(shell: str) -> None:
     """

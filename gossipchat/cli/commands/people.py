@@ -8,6 +8,7 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text, follow_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
@@ -18,7 +19,7 @@ from gossipchat.client.formatting import (
 )
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat people")
 @follow_option
 @pass_session
 def people(session: NodeSession, follow: bool) -> None:
@@ -30,7 +31,7 @@ def people(session: NodeSession, follow: bool) -> None:
         session.print_table(request, people_table)
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat users --follow")
 @follow_option
 @pass_session
 def users(session: NodeSession, follow: bool) -> None:
@@ -42,7 +43,7 @@ def users(session: NodeSession, follow: bool) -> None:
         session.print_table(request, users_table)
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat nick anna --name 'Anna Berg'")
 @click.argument("nick", required=False, callback=clean_text)
 @click.option(
     "--name",
@@ -65,7 +66,7 @@ def nick(session: NodeSession, nick: str | None, name: str | None) -> None:
     session.print_result(person, escape_controls(f"You are now {person.nick}{suffix}."))
 
 
-@click.command()
+@command(Section.PEOPLE, example="gossipchat verify bert")
 @click.argument("nick", callback=clean_text, shell_complete=complete_nicks)
 @click.option("--accept", is_flag=True, help="Accept that the person has a new key.")
 @pass_session

@@ -8,6 +8,7 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_conversations
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text, follow_option, room_argument
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_message
@@ -28,7 +29,7 @@ conversation_argument = click.argument(
 )
 
 
-@click.command()
+@command(Section.MESSAGES, example="gossipchat tail lobby --follow")
 @click.argument(
     "room", required=False, callback=clean_text, shell_complete=complete_conversations
 )
@@ -56,7 +57,7 @@ def tail(
     session.print_stream(request, format_item)
 
 
-@click.command()
+@command(Section.MESSAGES, example="gossipchat history lobby --limit 100")
 @room_argument
 @click.option(
     "--before",
@@ -86,7 +87,7 @@ def history(
     session.print_stream(request, format_message)
 
 
-@click.command()
+@command(Section.MESSAGES, example="gossipchat search disk full from:bert in:ops")
 @click.argument("words", nargs=-1, required=True, callback=clean_text)
 @click.option(
     "--room",
@@ -109,7 +110,7 @@ def search(session: NodeSession, words: str, room: str | None, limit: int) -> No
     session.print_stream(request, partial(format_message, show_room=room is None))
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat mute logs")
 @conversation_argument
 @pass_session
 def mute(session: NodeSession, room: str) -> None:
@@ -122,7 +123,7 @@ def mute(session: NodeSession, room: str) -> None:
     _print_muted(session, session.client.request(schema.MuteRequest(room=room)))
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat unmute logs")
 @conversation_argument
 @pass_session
 def unmute(session: NodeSession, room: str) -> None:

@@ -15,6 +15,7 @@ from gossipchat.chat.model.conversation import (
     parse_room,
 )
 from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import (
     clean_text,
     nick_option,
@@ -36,7 +37,7 @@ user_argument = click.argument(
 )
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat rooms")
 @click.option("--all", "include_archived", is_flag=True, help="Include archived rooms.")
 @pass_session
 def rooms(session: NodeSession, include_archived: bool) -> None:
@@ -44,7 +45,7 @@ def rooms(session: NodeSession, include_archived: bool) -> None:
     session.print_table(schema.RoomsRequest(archived=include_archived), rooms_table)
 
 
-@click.command()
+@command(Section.ROOMS, example='gossipchat room family --private --topic "Sunday"')
 @room_argument
 @click.argument("nicks", metavar="[NICK]...", nargs=-1)
 @click.option(
@@ -118,7 +119,7 @@ def room(
     session.print_result(result, "\n".join(lines))
 
 
-@click.command()
+@command(Section.ROOMS, example='gossipchat topic lobby "release on Friday"')
 @room_argument
 @text_argument
 @nick_option
@@ -138,7 +139,7 @@ def topic(
     session.print_result(result, "Topic set." if text else "Topic removed.")
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat mode ops +o bert")
 @room_argument
 @click.argument("modes", nargs=-1, callback=clean_text)
 @nick_option
@@ -155,7 +156,7 @@ def mode(session: NodeSession, room: str, modes: str, nick: str | None) -> None:
     session.print_result(result, "\n".join(format_room_modes(result)))
 
 
-@click.command("invite-to")
+@command(Section.ROOMS, "invite-to", example="gossipchat invite-to ops bert")
 @room_argument
 @user_argument
 @click.option(
@@ -180,7 +181,7 @@ def invite_to(
     session.print_result(result, escape_controls(f"Invited {user} to {room}."))
 
 
-@click.command()
+@command(Section.ROOMS, example='gossipchat kick ops mallory "please stop spamming"')
 @room_argument
 @user_argument
 @click.argument("reason", metavar="[REASON]", nargs=-1, callback=clean_text)
@@ -200,7 +201,7 @@ def kick(
     session.print_result(result, escape_controls(f"Removed {user} from {room}."))
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat archive lobbby")
 @room_argument
 @pass_session
 def archive(session: NodeSession, room: str) -> None:
@@ -214,7 +215,7 @@ def archive(session: NodeSession, room: str) -> None:
     session.print_result(result, f"Archived {escape_controls(room)}.")
 
 
-@click.command()
+@command(Section.ROOMS, example="gossipchat unarchive ops")
 @room_argument
 @pass_session
 def unarchive(session: NodeSession, room: str) -> None:

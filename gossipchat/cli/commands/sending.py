@@ -8,8 +8,8 @@ from functools import partial
 import click
 
 from gossipchat.api import schema
-from gossipchat.api.schema.messages import TextRequest
 from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.output import print_json, print_wrapped
 from gossipchat.cli.parameters import (
     clean_text,
@@ -32,7 +32,11 @@ verbatim_option = click.option(
 )
 
 
-@click.command()
+@command(
+    Section.MESSAGES,
+    example='gossipchat say @bert "ready for lunch?"',
+    aliases=["send"],
+)
 @room_argument
 @text_argument
 @nick_option
@@ -65,7 +69,7 @@ def say(
         _send_standard_input(session, room, nick, verbatim=verbatim)
 
 
-@click.command()
+@command(Section.MESSAGES, example="gossipchat me lobby waves")
 @room_argument
 @text_argument
 @nick_option
@@ -85,7 +89,7 @@ def me(
     _send(session, request, verbatim=verbatim)
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat notice ops "backup done" --nick cron')
 @room_argument
 @text_argument
 @nick_option
@@ -105,7 +109,7 @@ def notice(
     _send(session, request, verbatim=verbatim)
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat reply "$ID" "Yes, at noon"')
 @id_argument
 @text_argument
 @nick_option
@@ -133,7 +137,7 @@ def reply(
     session.print_result(session.client.request(request), "Reply sent.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat edit "$ID" "the build is green"')
 @id_argument
 @text_argument
 @nick_option
@@ -151,7 +155,7 @@ def edit(
     session.print_result(session.client.request(request), "Message edited.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat redact "$ID"')
 @id_argument
 @nick_option
 @token_option
@@ -169,7 +173,7 @@ def redact(
     session.print_result(session.client.request(request), "Deleted.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat hide "$ID"')
 @id_argument
 @token_option
 @pass_session
@@ -185,7 +189,7 @@ def hide(session: NodeSession, target: str, token: str | None) -> None:
     session.print_result(session.client.request(request), "Hidden.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat unhide "$ID"')
 @id_argument
 @token_option
 @pass_session
@@ -199,7 +203,7 @@ def unhide(session: NodeSession, target: str, token: str | None) -> None:
     session.print_result(session.client.request(request), "The message is shown again.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat react "$ID" 👍')
 @id_argument
 @click.argument("text", metavar="EMOJI", callback=clean_text)
 @nick_option
@@ -217,7 +221,7 @@ def react(
     session.print_result(session.client.request(request), "Reaction added.")
 
 
-@click.command()
+@command(Section.MESSAGES, example='gossipchat receipt "$ID"')
 @id_argument
 @pass_session
 def receipt(session: NodeSession, target: str) -> None:
@@ -235,7 +239,7 @@ def receipt(session: NodeSession, target: str) -> None:
     session.print_result(result, text)
 
 
-def _send(session: NodeSession, request: TextRequest, *, verbatim: bool) -> None:
+def _send(session: NodeSession, request: schema.TextRequest, *, verbatim: bool) -> None:
     _reject_name_of_person(session, request.room)
     problem = _check_text(request.text, verbatim=verbatim)
     if problem is not None:

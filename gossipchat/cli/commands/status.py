@@ -9,6 +9,7 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import follow_option, parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
@@ -27,7 +28,7 @@ SERF_STATUS_NAMES = {"dead": "failed"}
 """Serf's names for our statuses, so that filters written for Serf keep working."""
 
 
-@click.command()
+@command(Section.START, example="gossipchat status --json")
 @click.option(
     "--check", is_flag=True, help="Also exit with status 1 if the node is unhealthy."
 )
@@ -49,7 +50,7 @@ def status(session: NodeSession, check: bool) -> None:
         raise RefusedError(f"unhealthy: {format_health_problems(result)}")
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat members --follow")
 @follow_option
 @click.option(
     "--status",
@@ -86,7 +87,7 @@ def members(
         session.print_table(request, members_table, include)
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat info --json")
 @pass_session
 def info(session: NodeSession) -> None:
     """Show the node's event handlers, tags, clocks and queues."""
@@ -94,7 +95,7 @@ def info(session: NodeSession) -> None:
     session.print_result(result, "\n".join(format_info(result)))
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat monitor --level debug")
 @click.option(
     "--level",
     default="info",
@@ -109,7 +110,7 @@ def monitor(session: NodeSession, level: str) -> None:
     session.print_stream(request, format_log_record)
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat reachability")
 @pass_session
 def reachability(session: NodeSession) -> None:
     """
@@ -131,7 +132,7 @@ def reachability(session: NodeSession) -> None:
         )
 
 
-@click.command()
+@command(Section.CLUSTER, example="gossipchat rtt anna bert")
 @click.argument("a", shell_complete=complete_members)
 @click.argument("b", required=False, shell_complete=complete_members)
 @pass_session

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
+from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text, past_time
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_time
@@ -87,7 +88,7 @@ def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
     )
 
 
-@click.command()
+@command(Section.TEAM, example="gossipchat team")
 @click.option("--repeat", metavar="ID", help="Make an undone change again.")
 @click.option("--dismiss", metavar="ID", help="Stop reporting an undone change.")
 @review_options
@@ -120,7 +121,7 @@ def team(
         session.print_result(info, "\n".join(map(escape_controls, lines)))
 
 
-@click.command()
+@command(Section.TEAM, example="gossipchat remove bert --device laptop")
 @nick_argument
 @click.option(
     "--device", metavar="NAME", callback=clean_text, help="Remove only this device."
@@ -179,7 +180,7 @@ def remove(
     _change(session, request, options, f"Removed {what}.")
 
 
-@click.command()
+@command(Section.TEAM, example="gossipchat role bert admin")
 @nick_argument
 @click.argument("role", type=click.Choice([Role.ADMIN.value, Role.MEMBER.value]))
 @review_options
@@ -197,7 +198,9 @@ def role(
     _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now {noun}.")
 
 
-@click.command("primary-device")
+@command(
+    Section.TEAM, "primary-device", example="gossipchat primary-device bert desktop"
+)
 @click.argument("names", metavar="[NICK] NAME", nargs=-1, required=True)
 @recovery_key_option(required=False)
 @review_options
@@ -230,7 +233,7 @@ def primary_device(
     _change(session, request, _ReviewOptions(yes, discard), outcome)
 
 
-@click.command()
+@command(Section.TEAM, example="gossipchat owner bert --recovery-key recovery-key.txt")
 @nick_argument
 @recovery_key_option(required=True)
 @review_options

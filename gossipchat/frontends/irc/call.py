@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, TypeVar
 from gossipchat.frontends.irc.client import IrcClient, LocalUser, Response
 from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.protocol import IrcRequest, Reply
-from gossipchat.node.api import PersonView
+from gossipchat.node.messaging.person_view import PersonView
 
 T = TypeVar("T")
 

@@ -23,18 +23,16 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     Room,
 )
+from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.frontends.admission import Slot
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.send_queue import LineWriter, OutputTotals, SendQueue
 from gossipchat.frontends.irc.users import User
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import (
-    Login,
-    OnlineSession,
-    PersonView,
-    PrivateRoomView,
-    Unsubscribe,
-)
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.people.accounts import Login
+from gossipchat.node.people.directory import OnlineSession
 from gossipchat.types import BoundedDict
 
 MAX_BUFFERED_REPLIES = 64

@@ -16,19 +16,17 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS, IrcClient, LocalUser
 from gossipchat.frontends.irc.delivery import DeliveryPositions
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.users import User, describe_user
+from gossipchat.identity.handles import casefold_handle
 from gossipchat.identity.person import PersonId
 from gossipchat.memory import MIB, MemoryCap
-from gossipchat.node.api import (
-    ChatMessage,
-    ChatNode,
-    EntryId,
-    Presence,
-    casefold_handle,
-)
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.types import EntryId
 
 MAX_WHOWAS_ENTRIES = 1_000
 

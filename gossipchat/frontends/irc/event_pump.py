@@ -14,20 +14,18 @@ from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals, Tail
+from gossipchat.chat.core.events import MessagesHidden
 from gossipchat.chat.model.conversation import (
     Conversation,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.relay import MAX_EXPECTED_MESSAGES, MessageRelay
 from gossipchat.frontends.irc.users import User
 from gossipchat.identity.person import PersonChanged, PersonId
-from gossipchat.node.api import (
-    ChatMessage,
-    ChatNode,
-    MessagesHidden,
-    Presence,
-    Unsubscribe,
-)
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.chat_node import ChatNode
 from gossipchat.types import BoundedDict
 
 log = Logger()

@@ -9,9 +9,10 @@ described at https://modern.ircdocs.horse/formatting.
 from collections.abc import Callable
 
 from gossipchat.chat.model import spans as tree
+from gossipchat.chat.model.markup.irc_codes import has_irc_codes
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Span, Spans
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatMessage, has_irc_codes
 
 CTCP_DELIMITER = "\x01"
 

@@ -12,7 +12,9 @@ from twisted.logger import Logger
 
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.streams import MessageTotals
+from gossipchat.chat.core.events import PrivateRoomChanged
 from gossipchat.chat.model.conversation import PrivateRoom
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import StoreError
 from gossipchat.frontends.admission import LoginQueue
 from gossipchat.frontends.irc.config import IrcSettings
@@ -26,14 +28,9 @@ from gossipchat.frontends.irc.relay import MessageRelay
 from gossipchat.frontends.irc.send_queue import OutputTotals
 from gossipchat.frontends.irc.users import User
 from gossipchat.identity.person import PersonChanged
-from gossipchat.node.api import (
-    ChatMessage,
-    ChatNode,
-    PrivateRoomChanged,
-    Unsubscribe,
-    read_json,
-    write_json,
-)
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.datadir.data_dir import read_json, write_json
 
 log = Logger()
 

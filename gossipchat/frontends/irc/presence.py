@@ -15,22 +15,18 @@ from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from gossipchat.chat.model.conversation import (
     PublicRoom,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.rules import RoomRules
 from gossipchat.errors import GossipChatError
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join
 from gossipchat.frontends.irc.users import User
+from gossipchat.identity.handles import casefold_handle
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import (
-    ChatMessage,
-    Member,
-    NodeName,
-    RoomRules,
-    Status,
-    casefold_handle,
-)
-from gossipchat.types import BoundedDict
+from gossipchat.membership.events import Member, Status
+from gossipchat.types import BoundedDict, NodeName
 
 NETSPLIT_REASON = "*.net *.split"
 """The quit reason by which IRC clients recognize a netsplit."""

@@ -15,13 +15,14 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     describe_continuation,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.room_view import PrivateRoomView, RoomMember, RoomState
 from gossipchat.frontends.irc.client import LocalUser
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.rendering import render_join, source_and_tags
 from gossipchat.frontends.irc.users import User
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatMessage, PrivateRoomView, RoomMember, RoomState
 
 SYNC_DELAY = 1.0
 """Seconds from a membership change until clients are notified. The delay allows for the

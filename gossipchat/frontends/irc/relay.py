@@ -31,6 +31,8 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.rules import RoomRules
 from gossipchat.frontends.irc.client import IrcClient, LocalUser, Response
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.moved_nicks import announce_if_moved
@@ -43,8 +45,7 @@ from gossipchat.frontends.irc.rendering import (
     source_and_tags,
 )
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatMessage, EntryId, RoomRules
-from gossipchat.types import BoundedDict
+from gossipchat.types import BoundedDict, EntryId
 
 MAX_EXPECTED_MESSAGES = 10_000
 """Maximum number of local messages that are on disk but not yet delivered."""

@@ -37,6 +37,8 @@ from gossipchat.chat.model.conversation import (
     DirectConversation,
     Room,
 )
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.modes import format_mode_changes
 from gossipchat.frontends.irc.client import IrcClient
 from gossipchat.frontends.irc.directory import UserDirectory
 from gossipchat.frontends.irc.formatting import format_text, has_code_block
@@ -51,7 +53,7 @@ from gossipchat.frontends.irc.protocol import (
     truncate,
 )
 from gossipchat.frontends.irc.users import User
-from gossipchat.node.api import ChatMessage, FileLink, format_mode_changes
+from gossipchat.node.attachments.file_links import FileLink
 from gossipchat.types import format_size
 
 READ_MARKER_CAPABILITY = "draft/read-marker"

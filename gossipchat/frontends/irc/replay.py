@@ -11,16 +11,12 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api.streams import MessageQueue
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
-from gossipchat.chat.model.conversation import (
-    Conversation,
-    DirectConversation,
-    Room,
-)
+from gossipchat.chat.model.conversation import Conversation, DirectConversation, Room
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.delivery import MissedRange
 from gossipchat.frontends.irc.relay import is_for
 from gossipchat.frontends.irc.rendering import render_message
-from gossipchat.node.api import ChatMessage
 
 MAX_REPLAYED = 50
 """Maximum number of messages replayed for a room, or for all direct messages."""

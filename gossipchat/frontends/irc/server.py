@@ -24,6 +24,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat.api.irc_settings import CERTIFICATE_FILE
+from gossipchat.errors import RefusedError, StoreError
 from gossipchat.frontends.admission import (
     ConnectionSlots,
     FrontendFactory,
@@ -31,14 +32,10 @@ from gossipchat.frontends.admission import (
     SlotLimits,
 )
 from gossipchat.frontends.irc.config import IrcSettings
-from gossipchat.node.api import (
-    ChatNode,
-    RefusedError,
-    StoreError,
-    is_loopback,
-    listen_for_frontend,
-    wall_ms,
-)
+from gossipchat.frontends.listening import listen_for_frontend
+from gossipchat.net.connections import wall_ms
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_loopback
 
 if TYPE_CHECKING:
     from twisted.internet.ssl import CertificateOptions

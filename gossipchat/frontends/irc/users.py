@@ -5,14 +5,11 @@ from __future__ import annotations
 from msgspec import Struct
 
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.masks import host_of, login_of
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.identity.person import Person, PersonId, PersonKind
-from gossipchat.node.api import (
-    AuthorKey,
-    PeopleService,
-    Presence,
-    host_of,
-    login_of,
-)
+from gossipchat.node.people.directory import PeopleService
+from gossipchat.types import AuthorKey
 
 UNKNOWN_DEVICE = AuthorKey(bytes(32))
 """Stands in for the device of a person whose name has not reached this node."""

@@ -14,23 +14,16 @@ from gossipchat.errors import GossipChatError, RefusedError, UsageError
 from gossipchat.frontends.serf_rpc import protocol
 from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.node.api import (
-    MEMBER_EVENTS,
-    Change,
-    ChatNode,
-    LogLine,
-    Member,
-    MemberReaped,
-    QueryReceived,
-    QueryReply,
-    Unsubscribe,
-    UserEvent,
-    is_event_type,
-    matches_event,
-    parse_key,
-    search_regex,
-)
+from gossipchat.membership.events import Member, QueryReceived, QueryReply
+from gossipchat.membership.serf.filters import search_regex
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_event_type, matches_event
+from gossipchat.node.daemon.event_handlers import MEMBER_EVENTS
+from gossipchat.node.monitoring.log_events import LogLine
+from gossipchat.node.runtime.member import Change, MemberReaped, UserEvent
 from gossipchat.types import BoundedDict, log_level
+from gossipchat.wire.keyring import parse_key
 
 MAX_STREAMS = 32
 """Maximum number of event streams on one connection."""

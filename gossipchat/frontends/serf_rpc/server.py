@@ -27,7 +27,9 @@ from gossipchat.frontends.serf_rpc import protocol
 from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
 from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
-from gossipchat.node.api import ChatNode, is_loopback, listening_reactor
+from gossipchat.net.listening import listening_reactor
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_loopback
 from gossipchat.types import Address
 
 log = Logger()

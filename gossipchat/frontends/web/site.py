@@ -52,7 +52,8 @@ from gossipchat.frontends.web.websocket import (
     ApiSocket,
     WebSocketContext,
 )
-from gossipchat.node.api import ChatNode, is_loopback
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.config.settings import is_loopback
 
 STATIC_DIR = Path(__file__).with_name("static")
 

@@ -33,7 +33,9 @@ from gossipchat.api.streams import MessageTotals
 from gossipchat.api.uploads import UploadRegistry
 from gossipchat.frontends.admission import Slot
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import ChatNode, Login, SessionKind, Unsubscribe
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.people.accounts import Login, SessionKind
 
 MAX_ANONYMOUS_BYTES = 4096
 """Maximum number of bytes that a browser can send before it has signed in."""

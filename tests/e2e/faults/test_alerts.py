@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.metrics import MetricsFrontend
-from gossipchat.node.api import NodeStatus
+from gossipchat.node.monitoring.status import NodeStatus
 from testbed.lab import Lab, NodeProcess, pause
 from testbed.lab.disks import fill, small_disk
 from testbed.lab.namespaces import OPEN, NamespaceLab

@@ -46,7 +46,7 @@ import socket, struct
 from pathlib import Path
 from twisted.internet import protocol, reactor
 from twisted.logger import capturedLogs
-from gossipchat.node.api import listen_for_frontend
+from gossipchat.frontends.listening import listen_for_frontend
 factory = protocol.Factory.forProtocol(protocol.Protocol)
 for endpoint in ("tcp:0", "tcp:0:interface=127.0.0.1"):
     port = listen_for_frontend(reactor, factory, "web", endpoint, 0, Path())

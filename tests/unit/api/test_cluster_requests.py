@@ -6,8 +6,7 @@ from typing import Any
 import pytest
 
 from gossipchat.api.handlers.cluster import MAX_QUEUED_EVENTS
-from gossipchat.membership.events import Status
-from gossipchat.node.api import QueryReply
+from gossipchat.membership.events import QueryReply, Status
 from gossipchat.types import NodeName
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items

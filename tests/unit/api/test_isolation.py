@@ -17,7 +17,7 @@ from itertools import product
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.api.dispatch import HANDLERS
+from gossipchat.api.handlers.all import HANDLERS
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash.table import COMMANDS_BY_NAME
 from gossipchat.chat.model.conversation import DirectConversation
@@ -308,14 +308,14 @@ def outcome(responses: list[JsonObject], aimed_at: str) -> str:
 
 def test_every_request_has_a_handler_and_is_covered_by_the_privacy_test() -> None:
     assert PROBES.keys() == schema.REQUESTS.keys()
-    assert HANDLERS.keys() == {spec.request_type for spec in schema.REQUESTS.values()}
+    assert HANDLERS.names == schema.REQUESTS.keys()
 
 
 @pytest.mark.parametrize("name", schema.REQUESTS)
 def test_privacy_test_covers_every_field_that_names_a_conversation_or_message(
     name: str,
 ) -> None:
-    fields = set(schema.REQUESTS[name].request_type.__struct_fields__)
+    fields = set(schema.REQUESTS[name].__struct_fields__)
     for field in fields & AIMING_FIELDS:
         assert any(probe.get(field) in (ROOM, MESSAGE) for probe in PROBES[name])
     assert all(probe.keys() <= fields for probe in PROBES[name])
@@ -426,8 +426,8 @@ def test_every_request_is_refused_if_the_client_lacks_the_required_access_level(
     account = node.people.create(PersonKind.ACCOUNT, "ivan").id
     levels = {schema.Access.SIGNED_IN: account, schema.Access.OWNER: node.people.owner}
 
-    for level, spec in product(levels, schema.REQUESTS.values()):
-        if level < spec.access:
+    for level, (name, request_type) in product(levels, schema.REQUESTS.items()):
+        if level < request_type.access:
             client = InMemoryClient(node, person=levels[level])
-            error = client.error(spec.name, **PROBES[spec.name][0])
-            assert error.startswith("only the"), spec.name
+            error = client.error(name, **PROBES[name][0])
+            assert error.startswith("only the"), name

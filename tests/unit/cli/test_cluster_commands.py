@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.membership.events import Status
-from gossipchat.node.api import QueryReply
+from gossipchat.membership.events import QueryReply, Status
 from gossipchat.types import NodeName
 from tests.fakes import FakeNode
 from tests.unit.cli.builders import run, run_on, start_on

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from gossipchat.cli.group import gossipchat
+from gossipchat.cli.commands import gossipchat
+from gossipchat.cli.group import CATALOG
 from gossipchat.errors import RefusedError, StoreError
 from tests.unit.cli.builders import GOSSIPCHAT, run, run_on, start_on
 from tests.unit.frontends.conftest import ServedNode
@@ -101,13 +102,19 @@ async def test_missing_command_prints_help_to_stderr_and_exits_with_status_2() -
 
 
 @pytest.mark.parametrize("argument", ["--help", "-h", "help"])
-async def test_help_lists_every_command_with_its_full_summary(argument: str) -> None:
+async def test_help_fits_on_one_screen_and_names_every_command(argument: str) -> None:
     command = await run(argument)
 
     assert command.status == 0
-    assert "Send messages:" in command.lines
-    for name in gossipchat.commands:
-        (line,) = [line for line in command.lines if re.match(f"  {name}[, ] ", line)]
+    assert len(command.lines) <= 30
+    assert set(gossipchat.commands) <= set(re.split(r"[\s,]+", command.output.decode()))
+
+
+async def test_help_with_all_lists_every_command_with_its_full_summary() -> None:
+    lines = (await run("help", "--all")).lines
+
+    for entry in CATALOG:
+        (line,) = [line for line in lines if line.startswith(f"  {entry.path}  ")]
         assert line.endswith(".")
         assert not line.endswith("...")
 

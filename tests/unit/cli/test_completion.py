@@ -5,9 +5,9 @@ import shlex
 import click
 import pytest
 
+from gossipchat.cli.commands import gossipchat
 from gossipchat.cli.completion import COMPLETION_ENV_VAR, SHELLS
-from gossipchat.cli.examples import EXAMPLES
-from gossipchat.cli.group import gossipchat
+from gossipchat.cli.group import CATALOG, CatalogEntry
 from tests.unit.cli.builders import ENVIRONMENT, run
 from tests.unit.frontends.conftest import ServedNode
 
@@ -66,18 +66,15 @@ async def test_completion_prints_a_script_for_each_shell(shell: str) -> None:
     assert COMPLETION_ENV_VAR in (await run("completion", shell)).output.decode()
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
-def test_each_command_has_a_valid_example_in_its_help_text(
-    name: str,
-) -> None:
-    command = gossipchat.commands[name]
-    example = EXAMPLES[name]
-    assert example in (command.epilog or "")
+@pytest.mark.parametrize("entry", CATALOG, ids=lambda entry: entry.path)
+def test_each_command_has_a_valid_example_in_its_help_text(entry: CatalogEntry) -> None:
+    assert entry.example in (entry.command.epilog or "")
 
-    without_redirection = example.partition(" < ")[0]
+    without_redirection = entry.example.partition(" < ")[0]
     command_line = without_redirection.removeprefix('eval "$(').removesuffix(')"')
-    program, subcommand, *args = shlex.split(command_line)
+    prefix = f"gossipchat {entry.path}"
 
-    assert (program, subcommand) == ("gossipchat", name)
+    assert command_line.startswith(prefix)
+    args = shlex.split(command_line.removeprefix(prefix))
     with click.Context(gossipchat) as parent:
-        command.make_context(name, args, parent)
+        entry.command.make_context(entry.path, args, parent)

@@ -18,7 +18,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.replies import ParentState
 from gossipchat.errors import RateLimitError, RefusedError
 from gossipchat.identity.person import PersonKind
-from gossipchat.node.api import PersonView
+from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import RENAME_BURST, RENAME_INTERVAL
 from tests.fakes import FakeNode
 

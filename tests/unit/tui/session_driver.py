@@ -83,7 +83,7 @@ class FakeClient:
             return ApiResponse(request_id=request_id, error=RefusedError(error["text"]))
         if "end" in response:
             return ApiResponse(request_id=request_id)
-        result_type = schema.spec_of(self._requests_by_id[request_id]).result_type
+        result_type = self._requests_by_id[request_id].result_type()
         result = msgspec.convert(response.get("ok", response.get("item")), result_type)
         return ApiResponse(
             request_id=request_id, result=result, is_last="ok" in response

@@ -11,7 +11,8 @@ from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.registration import complete_registration
 from gossipchat.frontends.irc.commands.sessions import sign_in_again, switch_hint
 from gossipchat.frontends.irc.protocol import Reply
-from gossipchat.node.api import Login, casefold_handle
+from gossipchat.identity.handles import casefold_handle
+from gossipchat.node.people.accounts import Login
 
 SASL_CHUNK_SIZE = 400
 """Length of each part of a SASL response. A shorter part ends the response."""

@@ -11,6 +11,7 @@ from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
 )
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
@@ -27,8 +28,8 @@ from gossipchat.frontends.irc.rendering import (
     render_read_marker,
 )
 from gossipchat.frontends.irc.replay import send_stored_messages
-from gossipchat.node.api import ChatMessage, EntryId, PersonView
-from gossipchat.types import SortPosition
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.types import EntryId, SortPosition
 
 MAX_PAGE_SIZE = 100
 """Maximum number of messages that a client can request at once."""

@@ -2,10 +2,11 @@
 
 from datetime import UTC, datetime
 
+from gossipchat.chat.model.masks import matches
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import MAX_ECHOED_CHARACTERS
 from gossipchat.frontends.irc.rendering import format_time
-from gossipchat.node.api import Status, matches
+from gossipchat.membership.events import Status
 from gossipchat.types import batched
 
 SOFTWARE_NAME = "gossipchat"

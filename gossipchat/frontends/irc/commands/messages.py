@@ -61,8 +61,9 @@ from gossipchat.frontends.irc.rendering import (
     UNREACT_TAG,
 )
 from gossipchat.frontends.irc.users import describe_absence
+from gossipchat.identity.handles import casefold_handle
 from gossipchat.identity.person import PersonId
-from gossipchat.node.api import EntryId, casefold_handle
+from gossipchat.types import EntryId
 
 MAX_TARGETS = 4
 

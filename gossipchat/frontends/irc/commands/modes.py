@@ -6,6 +6,7 @@ from typing import NamedTuple
 from gossipchat.chat.model.conversation import (
     Room,
 )
+from gossipchat.chat.model.modes import mode_argument
 from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
@@ -15,7 +16,7 @@ from gossipchat.frontends.irc.commands.targets import (
 )
 from gossipchat.frontends.irc.commands.writes import change_room
 from gossipchat.frontends.irc.protocol import Reply, is_channel, is_number
-from gossipchat.node.api import casefold_handle, mode_argument
+from gossipchat.identity.handles import casefold_handle
 
 USER_MODES = "BiowT"
 CHANNEL_MODES = "beIklimnstov"

@@ -23,7 +23,7 @@ from gossipchat.frontends.irc.commands.sessions import (
 from gossipchat.frontends.irc.commands.targets import MAX_ECHOED_CHARACTERS
 from gossipchat.frontends.irc.commands.users import MAX_REAL_NAME_BYTES
 from gossipchat.frontends.irc.protocol import truncate
-from gossipchat.node.api import casefold_handle
+from gossipchat.identity.handles import casefold_handle
 
 MAX_USERNAME_CHARACTERS = 20
 

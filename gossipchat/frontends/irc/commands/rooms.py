@@ -24,6 +24,8 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.masks import matches
+from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import GossipChatError, NotAdmittedError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS
@@ -51,7 +53,6 @@ from gossipchat.frontends.irc.rendering import (
 )
 from gossipchat.frontends.irc.replay import replay_room
 from gossipchat.frontends.irc.users import describe_absence
-from gossipchat.node.api import RoomState, matches
 
 MAX_NAMES_BYTES = 380
 """Size at which a list of names is continued on a new line."""

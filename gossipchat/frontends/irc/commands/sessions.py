@@ -18,6 +18,7 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.client import LocalUser, Response
@@ -39,7 +40,8 @@ from gossipchat.frontends.irc.rendering import (
 from gossipchat.frontends.irc.replay import replay_direct_messages, replay_room
 from gossipchat.frontends.irc.users import describe_user
 from gossipchat.identity.person import PersonId, PersonKind
-from gossipchat.node.api import ConversationState, Login, RoomState
+from gossipchat.node.messaging.conversations import ConversationState
+from gossipchat.node.people.accounts import Login
 
 
 def attach_account(call: Call, login: Login) -> None:

@@ -8,7 +8,8 @@ from gossipchat.errors import UsageError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import Reply
 from gossipchat.frontends.irc.users import User
-from gossipchat.node.api import ChatNode, Member, Status
+from gossipchat.membership.events import Member, Status
+from gossipchat.node.chat_node import ChatNode
 
 T = TypeVar("T")
 

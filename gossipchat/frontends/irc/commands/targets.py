@@ -13,11 +13,11 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import UnknownPersonError, UsageError
 from gossipchat.frontends.irc.call import Call
 from gossipchat.frontends.irc.protocol import is_channel
 from gossipchat.identity.person import Person, PersonId, PersonKind
-from gossipchat.node.api import ChatMessage
 
 MAX_ECHOED_CHARACTERS = 64
 """Maximum length of an invalid name that is repeated in an error reply."""

@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from gossipchat.chat.model.conversation import (
     Room,
 )
+from gossipchat.chat.model.masks import matches
 from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
@@ -14,7 +15,7 @@ from gossipchat.frontends.irc.commands.targets import (
 )
 from gossipchat.frontends.irc.protocol import is_number, truncate
 from gossipchat.frontends.irc.users import User, describe_absence
-from gossipchat.node.api import casefold_handle, matches
+from gossipchat.identity.handles import casefold_handle
 from gossipchat.types import batched
 
 MAX_MONITORED_NICKS = 100

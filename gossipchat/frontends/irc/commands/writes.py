@@ -15,7 +15,7 @@ from gossipchat.chat.model.conversation import (
 )
 from gossipchat.errors import GossipChatError, RateLimitError, RefusedError
 from gossipchat.frontends.irc.call import Call
-from gossipchat.node.api import EntryId
+from gossipchat.types import EntryId
 
 T = TypeVar("T")
 

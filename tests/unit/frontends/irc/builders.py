@@ -16,6 +16,8 @@ from twisted.python.failure import Failure
 
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.chat.model.presence_types import Presence
 from gossipchat.frontends.admission import ConnectionSlots
 from gossipchat.frontends.irc.config import IrcSettings
 from gossipchat.frontends.irc.connection import COMMANDS, IrcConnection
@@ -24,15 +26,9 @@ from gossipchat.frontends.irc.network import Network
 from gossipchat.frontends.irc.server import IRC_LIMITS
 from gossipchat.identity.person import AccountId, PersonId, PersonKind, person_id
 from gossipchat.identity.statements import NameStatement
-from gossipchat.node.api import (
-    ChatMessage,
-    EntryId,
-    NodeName,
-    PersonView,
-    Presence,
-    Unsubscribe,
-)
-from gossipchat.types import room_name
+from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.types import EntryId, NodeName, room_name
 from tests.fakes import FakeNode, key_of
 from tests.inline_chat import InlineReactor
 from tests.unit.api.builders import step_timer

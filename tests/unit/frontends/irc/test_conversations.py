@@ -2,7 +2,8 @@
 
 from gossipchat.chat.model.bodies import Archive, Kick, Topic
 from gossipchat.frontends.irc.rendering import format_time
-from gossipchat.node.api import ConversationState, PersonView
+from gossipchat.node.messaging.conversations import ConversationState
+from gossipchat.node.messaging.person_view import PersonView
 from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts
 
 

@@ -8,7 +8,7 @@ from gossipchat.chat.model.bodies import Invitation, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.frontends.irc.presence import PARTITION_NOTICE_DELAY
 from gossipchat.frontends.irc.private_rooms import SYNC_DELAY
-from gossipchat.node.api import Status
+from gossipchat.membership.events import Status
 from tests.fakes import FakeNode, RemotePerson
 from tests.unit.frontends.irc.builders import Server, commands, result_of
 

@@ -8,7 +8,7 @@ from gossipchat.chat.model.bodies import Invitation, Say, Topic
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.frontends.irc.commands.capabilities import CAPABILITIES
 from gossipchat.frontends.irc.connection import COMMANDS
-from gossipchat.node.api import EntryId
+from gossipchat.types import EntryId
 from tests.unit.frontends.irc.builders import (
     FakeClient,
     Server,

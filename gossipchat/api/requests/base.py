@@ -1,6 +1,7 @@
 """The base classes of requests and results, and the types of common fields."""
 
-from typing import Annotated, Generic, TypeVar
+from enum import IntEnum
+from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
 from msgspec import Meta, Struct
 
@@ -22,6 +23,17 @@ IsoTime = str
 """A time in ISO 8601 and UTC, such as ``2026-11-22T15:21:44.123Z``."""
 
 
+class Access(IntEnum):
+    """The rights of a connection. Each level includes the ones below it."""
+
+    SIGNED_IN = 1
+    """Anyone who is signed in."""
+    OWNER = 2
+    """The node's own person, in a browser or on the local socket."""
+    LOCAL = 3
+    """The local socket."""
+
+
 class Result(Struct, frozen=True, kw_only=True):
     """The result of a request, or one item of a stream."""
 
@@ -35,6 +47,20 @@ ResultT_co = TypeVar("ResultT_co", bound=Result, covariant=True)
 
 class Request(Struct, frozen=True, kw_only=True, omit_defaults=True, tag_field="do"):
     """A request. Its tag is the name that identifies it on the wire."""
+
+    access: ClassVar[Access]
+    """Who may send the request. There is no default, so that it is always a choice."""
+
+    @classmethod
+    def wire_name(cls) -> str:
+        """Return the value of the request's ``do`` field."""
+        return str(cls.__struct_config__.tag)
+
+    @classmethod
+    def result_type(cls) -> Any:
+        """Return the class of the result, or of each item if the result is a stream."""
+        (base,) = cls.__orig_bases__  # type: ignore[attr-defined]
+        return get_args(base)[0]
 
 
 class SingleRequest(Request, Generic[ResultT_co], frozen=True, kw_only=True):

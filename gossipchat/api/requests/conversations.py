@@ -2,7 +2,8 @@
 
 from enum import StrEnum
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     ConversationRef,
     Done,
     IsoTime,
@@ -12,7 +13,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.api.schema.messages import WriteRequest
+from gossipchat.api.requests.messages import WriteRequest
 from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
 from gossipchat.chat.model.spans import Spans
 from gossipchat.identity.person import PersonId
@@ -171,6 +172,8 @@ class ConversationsRequest(
 ):
     """List your conversations, and optionally follow changes to them."""
 
+    access = Access.SIGNED_IN
+
     follow: bool = False
 
 
@@ -178,6 +181,8 @@ class JoinRequest(
     SingleRequest[ConversationInfo], frozen=True, kw_only=True, tag="join"
 ):
     """Add a conversation to your list. This accepts an invitation to a private room."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
     key: str | None = None
@@ -189,6 +194,8 @@ class JoinRequest(
 class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):
     """Remove a conversation from your list. You remain a member of a private room."""
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef
     text: str | None = None
     """The reason, which is shown to the people in a public room."""
@@ -196,6 +203,8 @@ class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):
 
 class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
     """Mark a conversation as read up to the message with arrival number ``n``."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
     n: Number
@@ -205,6 +214,8 @@ class SetNotificationsRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="set_notifications"
 ):
     """Choose which messages in a conversation trigger a notification for you."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
     level: NotifyLevel
@@ -217,11 +228,15 @@ class MuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="mute"
     A muted person is muted in every conversation.
     """
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef | None = None
 
 
 class UnmuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="unmute"):
     """Unmute a room or a person, and list what remains muted."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
 
@@ -229,12 +244,16 @@ class UnmuteRequest(SingleRequest[MuteList], frozen=True, kw_only=True, tag="unm
 class RoomsRequest(StreamRequest[RoomInfo], frozen=True, kw_only=True, tag="rooms"):
     """List the public rooms and your private rooms."""
 
+    access = Access.SIGNED_IN
+
     archived: bool = False
     """Whether to include archived rooms."""
 
 
 class RoomRequest(SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="room"):
     """Describe a room."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
 
@@ -248,6 +267,8 @@ class CreateRoomRequest(
     The creator of a new public room becomes its operator, unless they are an ordinary
     member of a team.
     """
+
+    access = Access.SIGNED_IN
 
     room: str
     private: bool = False
@@ -263,6 +284,8 @@ class RecreateRoomRequest(
     You leave the old room.
     """
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef
     members: tuple[PersonRef, ...] = ()
 
@@ -276,6 +299,8 @@ class ContinueRoomRequest(
     If another member has already done so, you join their room.
     """
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef
 
 
@@ -283,6 +308,8 @@ class LeaveRoomRequest(
     SingleRequest[RoomDetails], frozen=True, kw_only=True, tag="leave_room"
 ):
     """Give up membership of a private room, or decline an invitation to it."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
 
@@ -292,11 +319,15 @@ class PrivateRoomsRequest(
 ):
     """List your private rooms, and optionally follow changes to their members."""
 
+    access = Access.SIGNED_IN
+
     follow: bool = False
 
 
 class ModeRequest(SingleRequest[RoomModes], frozen=True, kw_only=True, tag="mode"):
     """Return a room's modes, after applying any changes such as ``+mo bert``."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
     text: str | None = None

@@ -5,7 +5,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     Done,
     IsoTime,
     PersonRef,
@@ -158,6 +159,8 @@ class CreateTeamRequest(
 ):
     """Create a team owned by the person who runs this node, and restart the node."""
 
+    access = Access.OWNER
+
     name: str = ""
     """The team's name. The default is derived from the owner's nick."""
 
@@ -166,6 +169,8 @@ class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="i
     """
     Create a single-use invite. This fails with ``no_team`` if there is no team yet.
     """
+
+    access = Access.OWNER
 
     expires: Annotated[int, Meta(ge=1, le=MAX_INVITE_SECONDS)] = DEFAULT_INVITE_SECONDS
     """Seconds for which the invite is valid."""
@@ -182,6 +187,8 @@ class AcceptRequest(
     A node that is the only member of its team, or has been removed from it, responds
     with ``confirmation_needed`` unless ``leave_team`` is set.
     """
+
+    access = Access.OWNER
 
     code: str
     nick: str | None = None
@@ -203,9 +210,13 @@ class LeaveTeamRequest(
     directory.
     """
 
+    access = Access.OWNER
+
 
 class TeamRequest(StreamRequest[TeamInfo], frozen=True, kw_only=True, tag="team"):
     """Describe the team, and optionally follow changes."""
+
+    access = Access.SIGNED_IN
 
     follow: bool = False
 
@@ -215,11 +226,15 @@ class InvitesRequest(
 ):
     """List the invites that this device has created and that can still be used."""
 
+    access = Access.OWNER
+
 
 class RevokeInviteRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_invite"
 ):
     """Revoke an unused invite that this device has created."""
+
+    access = Access.OWNER
 
     invite: str
 
@@ -235,6 +250,8 @@ class RemoveRequest(
     lists those changes. Repeat the request with ``keep`` set to the IDs of the changes
     that should stay in effect.
     """
+
+    access = Access.OWNER
 
     user: PersonRef
     device: DeviceRef | None = None
@@ -255,6 +272,8 @@ class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="r
     The ``keep`` field works as in ``RemoveRequest``.
     """
 
+    access = Access.OWNER
+
     user: PersonRef
     role: Role
     keep: tuple[str, ...] | None = None
@@ -268,6 +287,8 @@ class PrimaryDeviceRequest(
 
     The ``keep`` field works as in ``RemoveRequest``.
     """
+
+    access = Access.OWNER
 
     device: DeviceRef
     user: PersonRef | None = None
@@ -284,6 +305,8 @@ class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="
     The ``keep`` field works as in ``RemoveRequest``.
     """
 
+    access = Access.OWNER
+
     user: PersonRef
     recovery_key: str
     """The contents of the recovery key's file."""
@@ -299,6 +322,8 @@ class RepeatChangeRequest(
     ``change`` identifies one of ``TeamInfo.void_changes``.
     """
 
+    access = Access.OWNER
+
     change: str
     keep: tuple[str, ...] | None = None
 
@@ -311,5 +336,7 @@ class DismissChangeRequest(
 
     ``change`` identifies one of ``TeamInfo.void_changes``.
     """
+
+    access = Access.OWNER
 
     change: str

@@ -6,7 +6,8 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     ConversationRef,
     Done,
     IsoTime,
@@ -16,7 +17,7 @@ from gossipchat.api.schema.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.api.schema.files import AttachmentInfo
+from gossipchat.api.requests.files import AttachmentInfo
 from gossipchat.chat.model.bodies import MessageKind
 from gossipchat.chat.model.conversation import ConversationId
 from gossipchat.chat.model.replies import ParentState
@@ -168,6 +169,8 @@ class TypingInfo(Result, frozen=True, kw_only=True):
 class WriteRequest(SingleRequest[Sent], frozen=True, kw_only=True):
     """The fields of every request that sends a message."""
 
+    access = Access.SIGNED_IN
+
     nick: str | None = None
     """The handle of a bot to send as. Only the local socket accepts this."""
     token: str | None = None
@@ -246,6 +249,8 @@ class UnhideRequest(WriteRequest, frozen=True, kw_only=True, tag="unhide"):
 class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
     """Stream messages in the order in which they arrived at this node."""
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef | None = None
     since: Number | None = None
     """Start after the message with this arrival number."""
@@ -264,6 +269,8 @@ class HistoryRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="his
     also be a message's ID, but only for as long as the node stores that message.
     """
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef
     before: str | None = None
     after: str | None = None
@@ -280,6 +287,8 @@ class SearchRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="sear
     The matching words in each message are marked with ``Match`` spans.
     """
 
+    access = Access.SIGNED_IN
+
     words: str
     """Prefixes of words, and optionally ``from:NICK`` and ``in:ROOM``."""
     room: ConversationRef | None = None
@@ -291,17 +300,23 @@ class MentionsRequest(
 ):
     """Stream recent room messages that mention you or reply to you, oldest first."""
 
+    access = Access.SIGNED_IN
+
     limit: PageLimit = 50
 
 
 class FileRequest(SingleRequest[Message], frozen=True, kw_only=True, tag="file"):
     """Return a message that has a file, with the file's current status."""
 
+    access = Access.SIGNED_IN
+
     target: MessageId
 
 
 class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files"):
     """Stream the most recent messages that have an attachment, in order of arrival."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef | None = None
     until: Number | None = None
@@ -311,6 +326,8 @@ class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files
 
 class TypingRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="typing"):
     """Tell a conversation that you are typing. Repeat this every 3 seconds."""
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
 
@@ -325,11 +342,15 @@ class WatchTypingRequest(
     arrives.
     """
 
+    access = Access.SIGNED_IN
+
 
 class ReceiptRequest(
     SingleRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipt"
 ):
     """Find out which members have written a message to disk."""
+
+    access = Access.SIGNED_IN
 
     target: MessageId
 
@@ -338,3 +359,5 @@ class ReceiptsRequest(
     StreamRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipts"
 ):
     """Follow the delivery of the messages that you send."""
+
+    access = Access.SIGNED_IN

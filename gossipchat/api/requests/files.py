@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     ConversationRef,
     Done,
     MessageId,
@@ -100,6 +101,8 @@ class UploadRequest(
 ):
     """Check that a file can be sent, before any of its content is transferred."""
 
+    access = Access.SIGNED_IN
+
     room: ConversationRef
     name: str
     size: Number
@@ -116,6 +119,9 @@ class UploadDataRequest(
     The client waits for the response to this request, and then sends the raw bytes.
     """
 
+    # The content is raw bytes, for which browsers use HTTP.
+    access = Access.LOCAL
+
     upload: UploadId
 
 
@@ -127,6 +133,8 @@ class SendFileRequest(
 
     If the upload has failed, the error response gives the reason.
     """
+
+    access = Access.SIGNED_IN
 
     upload: UploadId
     text: str = ""
@@ -141,6 +149,8 @@ class CancelUploadRequest(
 ):
     """Discard an upload. Closing the connection discards all of its uploads."""
 
+    access = Access.SIGNED_IN
+
     upload: UploadId
 
 
@@ -148,6 +158,9 @@ class DownloadRequest(
     StreamRequest[FileData], frozen=True, kw_only=True, tag="download"
 ):
     """Stream the content of a message's file, once the node has fetched all of it."""
+
+    # The content is raw bytes, for which browsers use HTTP.
+    access = Access.LOCAL
 
     target: MessageId
 
@@ -157,6 +170,8 @@ class FetchFileRequest(
 ):
     """Start fetching a message's file from other members, or retry a failed fetch."""
 
+    access = Access.SIGNED_IN
+
     target: MessageId
 
 
@@ -165,6 +180,8 @@ class CancelFetchRequest(
 ):
     """Stop fetching a message's file."""
 
+    access = Access.SIGNED_IN
+
     target: MessageId
 
 
@@ -172,3 +189,5 @@ class WatchFilesRequest(
     StreamRequest[FileStatusInfo], frozen=True, kw_only=True, tag="watch_files"
 ):
     """Follow the changes to the status of the files that you can read."""
+
+    access = Access.SIGNED_IN

@@ -5,7 +5,8 @@ from typing import Annotated, Any
 
 from msgspec import Meta, field
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     Done,
     IsoTime,
     Number,
@@ -252,9 +253,13 @@ class VersionRequest(
 ):
     """Return the versions of gossipchat and of the API."""
 
+    access = Access.SIGNED_IN
+
 
 class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="stop"):
     """Stop the stream with the given request ID."""
+
+    access = Access.SIGNED_IN
 
     stream: Number
 
@@ -262,11 +267,15 @@ class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="
 class StatusRequest(SingleRequest[StatusInfo], frozen=True, kw_only=True, tag="status"):
     """Return the node's status."""
 
+    access = Access.SIGNED_IN
+
 
 class WatchStatusRequest(
     StreamRequest[StatusInfo], frozen=True, kw_only=True, tag="watch_status"
 ):
     """Stream the node's status, now and whenever it changes."""
+
+    access = Access.SIGNED_IN
 
 
 class MembersRequest(
@@ -274,17 +283,23 @@ class MembersRequest(
 ):
     """List the members of the cluster, and optionally follow changes."""
 
+    access = Access.SIGNED_IN
+
     follow: bool = False
 
 
 class InfoRequest(SingleRequest[NodeInfo], frozen=True, kw_only=True, tag="info"):
     """Return the node's configuration and internal state."""
 
+    access = Access.LOCAL
+
 
 class MonitorRequest(
     StreamRequest[LogRecord], frozen=True, kw_only=True, tag="monitor"
 ):
     """List the node's recent log records, and optionally follow the log."""
+
+    access = Access.LOCAL
 
     level: str = "info"
     follow: bool = False
@@ -293,11 +308,15 @@ class MonitorRequest(
 class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):
     """Leave the cluster gracefully and stop the node."""
 
+    access = Access.LOCAL
+
 
 class JoinClusterRequest(
     SingleRequest[SeedsJoined], frozen=True, kw_only=True, tag="join_cluster"
 ):
     """Make one attempt to join the cluster through each of the given seeds."""
+
+    access = Access.LOCAL
 
     seeds: tuple[str, ...]
 
@@ -305,11 +324,15 @@ class JoinClusterRequest(
 class ForgetRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="forget"):
     """Remove a dead member from the member list of every node."""
 
+    access = Access.LOCAL
+
     name: MemberName
 
 
 class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="event"):
     """Broadcast a Serf user event."""
+
+    access = Access.LOCAL
 
     name: str
     payload: bytes = b""
@@ -318,6 +341,8 @@ class EventRequest(SingleRequest[EventInfo], frozen=True, kw_only=True, tag="eve
 class EventsRequest(StreamRequest[EventInfo], frozen=True, kw_only=True, tag="events"):
     """List recent Serf user events. If ``follow`` is set, stream new ones instead."""
 
+    access = Access.LOCAL
+
     follow: bool = False
 
 
@@ -325,6 +350,8 @@ class QueryRequest(
     StreamRequest[QueryReplyInfo], frozen=True, kw_only=True, tag="query"
 ):
     """Send a Serf query, and stream the acks and responses as they arrive."""
+
+    access = Access.LOCAL
 
     name: str
     payload: bytes = b""
@@ -336,6 +363,8 @@ class QueryRequest(
 class KeysRequest(SingleRequest[KeysInfo], frozen=True, kw_only=True, tag="keys"):
     """List the cluster keys, or install, use or remove a key on all members."""
 
+    access = Access.LOCAL
+
     operation: KeyOperation
     key: str | None = None
     """The key in base64."""
@@ -343,6 +372,8 @@ class KeysRequest(SingleRequest[KeysInfo], frozen=True, kw_only=True, tag="keys"
 
 class TagsRequest(SingleRequest[TagsInfo], frozen=True, kw_only=True, tag="tags"):
     """Set or remove tags on this node."""
+
+    access = Access.LOCAL
 
     set: dict[str, str] = field(default_factory=dict)
     remove: tuple[str, ...] = ()
@@ -353,9 +384,13 @@ class ReachabilityRequest(
 ):
     """Request an ack from every live member."""
 
+    access = Access.LOCAL
+
 
 class RttRequest(SingleRequest[RoundTripTime], frozen=True, kw_only=True, tag="rtt"):
     """Estimate the round-trip time between two members. ``b`` defaults to this node."""
+
+    access = Access.LOCAL
 
     a: MemberName
     b: MemberName | None = None

@@ -1,6 +1,7 @@
 """The requests about people, accounts and sessions, and their results."""
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     Done,
     IsoTime,
     PersonRef,
@@ -146,17 +147,23 @@ class IrcSettingsInfo(Result, frozen=True, kw_only=True):
 class PeopleRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="people"):
     """List everyone, online or not, and optionally follow changes."""
 
+    access = Access.SIGNED_IN
+
     follow: bool = False
 
 
 class UsersRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="users"):
     """List the people who are online, and optionally follow their presence."""
 
+    access = Access.SIGNED_IN
+
     follow: bool = False
 
 
 class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="login"):
     """Appear online, in the rooms that you have joined, until the connection closes."""
+
+    access = Access.SIGNED_IN
 
     nick: str | None = None
     """The handle of a bot to act as from now on. Only the local socket accepts this."""
@@ -167,11 +174,15 @@ class LogoutRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="logout"
     Go offline on this connection, with ``text`` as the reason. You stay signed in.
     """
 
+    access = Access.SIGNED_IN
+
     text: str | None = None
 
 
 class NickRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="nick"):
     """Change your handle, your display name or both."""
+
+    access = Access.SIGNED_IN
 
     nick: str | None = None
     name: str | None = None
@@ -184,6 +195,8 @@ class AwayRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="away"):
     The connection must have sent a ``login`` request first.
     """
 
+    access = Access.SIGNED_IN
+
     text: str | None = None
 
 
@@ -193,6 +206,8 @@ class VerifyRequest(
     """
     Return a person's safety number, which you compare with them to verify their key.
     """
+
+    access = Access.SIGNED_IN
 
     user: PersonRef
     accept: bool = False
@@ -204,6 +219,8 @@ class AccountsRequest(
 ):
     """List the accounts on this node."""
 
+    access = Access.OWNER
+
 
 class AddAccountRequest(
     SingleRequest[AccountInfo], frozen=True, kw_only=True, tag="add_account"
@@ -211,6 +228,8 @@ class AddAccountRequest(
     """
     Create an account. An account without a password signs in with a one-time link.
     """
+
+    access = Access.OWNER
 
     account: str
     """The handle."""
@@ -223,6 +242,8 @@ class RemoveAccountRequest(
 ):
     """Remove an account and end its sessions."""
 
+    access = Access.OWNER
+
     account: PersonRef
 
 
@@ -230,6 +251,8 @@ class SetPasswordRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="set_password"
 ):
     """Set your password. The node's owner can also set the password of any account."""
+
+    access = Access.SIGNED_IN
 
     password: str
     account: PersonRef | None = None
@@ -242,6 +265,8 @@ class SessionsRequest(
     List your sign-in sessions. The node's owner can also list those of any account.
     """
 
+    access = Access.SIGNED_IN
+
     account: PersonRef | None = None
 
 
@@ -249,6 +274,8 @@ class RevokeSessionRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_session"
 ):
     """Sign out one of your sessions. The node's owner can sign out anyone's session."""
+
+    access = Access.SIGNED_IN
 
     session: str
 
@@ -259,6 +286,8 @@ class LinkRequest(SingleRequest[SignInLink], frozen=True, kw_only=True, tag="lin
 
     The node's owner can also create a link for any account.
     """
+
+    access = Access.SIGNED_IN
 
     account: PersonRef | None = None
 
@@ -272,6 +301,8 @@ class WebAccessRequest(
     If ``open`` is set, the node first turns that access on or off.
     """
 
+    access = Access.OWNER
+
     open: bool | None = None
 
 
@@ -279,6 +310,8 @@ class IrcSettingsRequest(
     SingleRequest[IrcSettingsInfo], frozen=True, kw_only=True, tag="irc_settings"
 ):
     """Return the settings for your IRC client."""
+
+    access = Access.SIGNED_IN
 
     new_password: bool = False
     """Whether to generate a password, which is listed and revoked like a session."""

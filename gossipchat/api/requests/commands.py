@@ -2,15 +2,16 @@
 
 from enum import StrEnum
 
-from gossipchat.api.schema.base import (
+from gossipchat.api.requests.base import (
+    Access,
     ConversationRef,
     MessageId,
     Result,
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.api.schema.conversations import ConversationInfo
-from gossipchat.api.schema.messages import Sent
+from gossipchat.api.requests.conversations import ConversationInfo
+from gossipchat.api.requests.messages import Sent
 
 
 class ClientAction(StrEnum):
@@ -78,6 +79,8 @@ class CommandsRequest(
 ):
     """List the slash commands, in the order in which help shows them."""
 
+    access = Access.SIGNED_IN
+
 
 class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="input"):
     """
@@ -87,6 +90,8 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     keep the text, unchanged, with the conversation that it was typed in. A command can
     switch conversations, so a client waits for each result before it sends more input.
     """
+
+    access = Access.SIGNED_IN
 
     room: ConversationRef
     """The conversation that was on the screen."""

@@ -1,0 +1,24 @@
+"""The handlers of a node that has chat."""
+
+from gossipchat.api.dispatch import Handlers
+from gossipchat.api.handlers import (
+    cluster,
+    conversations,
+    files,
+    invites,
+    messages,
+    people,
+    team,
+)
+from gossipchat.api.slash import typed_input
+
+HANDLERS = Handlers(
+    cluster.HANDLERS,
+    conversations.HANDLERS,
+    files.HANDLERS,
+    invites.HANDLERS,
+    messages.HANDLERS,
+    people.HANDLERS,
+    team.HANDLERS,
+    typed_input.HANDLERS,
+)

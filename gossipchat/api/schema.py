@@ -1,0 +1,35 @@
+"""
+All requests and results of the client API, in one namespace.
+
+They are defined in ``gossipchat.api.requests``. Their names follow the names on the
+wire, so use them with this module's name: ``schema.SayRequest``.
+"""
+
+from collections.abc import Iterator
+
+from gossipchat.api.requests.base import *
+from gossipchat.api.requests.base import Request
+from gossipchat.api.requests.cluster import *
+from gossipchat.api.requests.commands import *
+from gossipchat.api.requests.conversations import *
+from gossipchat.api.requests.files import *
+from gossipchat.api.requests.messages import *
+from gossipchat.api.requests.people import *
+from gossipchat.api.requests.team import *
+from gossipchat.chat.model.bodies import MessageKind as MessageKind
+from gossipchat.chat.model.conversation import ConversationId as ConversationId
+from gossipchat.identity.person import PersonId as PersonId
+from gossipchat.identity.person import PersonKind as PersonKind
+from gossipchat.team.admission_mode import AdmissionMode as AdmissionMode
+
+
+def _request_types(base: type[Request]) -> Iterator[type[Request]]:
+    for subclass in base.__subclasses__():
+        # A class that only holds shared fields has no tag of its own.
+        if subclass.wire_name() != subclass.__name__:
+            yield subclass
+        yield from _request_types(subclass)
+
+
+REQUESTS = {request.wire_name(): request for request in _request_types(Request)}
+"""Every type of request, by name."""
