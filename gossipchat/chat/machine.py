@@ -32,7 +32,7 @@ from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.delivery.typing_hints import TypingHints
 from gossipchat.chat.devices.discarding import Hiding
-from gossipchat.chat.devices.handovers import Handovers
+from gossipchat.chat.devices.handovers import Handovers, report_choices
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Kick
 from gossipchat.chat.model.conversation import PrivateRoom, Room
@@ -581,7 +581,8 @@ class Chat:
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
-        return [*self._names.before_write(write), write]
+        choices = [] if is_local else report_choices(batches)
+        return [*self._names.before_write(write), *choices, write]
 
     def _handle_persisted(self, done: events.Persisted) -> list[Effect]:
         write = self._pending_writes.pop(done.number, None)

@@ -34,8 +34,9 @@ from gossipchat.node.messaging.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.people.accounts import RECORD_USE_INTERVAL, Accounts
+from gossipchat.node.people.choices import Target
 from gossipchat.node.people.directory import PeopleService
-from gossipchat.node.people.preferences import MuteTarget, PreferenceFiles
+from gossipchat.node.people.preferences import PreferenceFiles
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.people.shared_preferences import SharedPreferences
 from gossipchat.node.runtime.member import RunningMember
@@ -202,7 +203,11 @@ class ChatNode(RunningMember):
         self.store.on_erased = self._batches_erased
         self._closers.append(self.file_service.close)
         self._preferences = PreferenceFiles(
-            self._reactor, self.settings.data, stored.last_n
+            self._reactor,
+            self.settings.data,
+            stored.last_n,
+            rooms=self.peer.chat.private_rooms,
+            order_key=lambda: self.peer.chat.handovers.order_key,
         )
         self._closers.append(self._preferences.flush)
         self._closers.append(self._refreshes.stop)
@@ -259,12 +264,13 @@ class ChatNode(RunningMember):
             self.team_admin.roster_changed()
             self._refreshes.mark_all_changed()  # Admins moderate every public room.
         elif isinstance(event, events.PrivateRoomChanged):
+            self._preferences.handle_rooms_changed()
             self._refreshes.mark_changed(PrivateRoom(event.room))
             if self._shared_preferences is not None:
                 self._shared_preferences.mark_changed(PrivateRoom(event.room))
-        elif isinstance(event, events.PreferencesChanged):
+        elif isinstance(event, events.PreferencesChanged | events.ChoicesShared):
             if self._shared_preferences is not None:
-                self._shared_preferences.handle_changed(event)
+                self._shared_preferences.handle_event(event)
             return
         elif isinstance(event, events.MessagesHidden):
             self._messages_hidden(event.messages)
@@ -293,9 +299,11 @@ class ChatNode(RunningMember):
         self._reactor.callFromThread(self.file_service.records_changed)
 
     def _share_preferences(self) -> None:
+        preferences = self._preferences.of(self.people.owner, is_guest=False)
+        preferences.choices.watchers.add(self._preference_applied)
         shared = SharedPreferences(
             self.peer.chat,
-            self._preferences.of(self.people.owner, is_guest=False),
+            preferences,
             self._reactor,
             feed=self.driver.feed,
             read=self._read,
@@ -305,7 +313,7 @@ class ChatNode(RunningMember):
         self.warning_sources.append(shared.warnings)
         self._closers.append(shared.stop)
 
-    def _preference_applied(self, target: MuteTarget) -> None:
+    def _preference_applied(self, target: Target) -> None:
         if isinstance(target, Conversation):
             self._refreshes.mark_changed(target)
         else:

@@ -68,8 +68,8 @@ class SharedItemTables:
     """
     Store the keys and preferences that are shared among the owner's devices.
 
-    Keys of direct messages are in the ``message_keys`` table, and everything else is in
-    ``shared_items``.
+    Keys of direct messages are in the ``message_keys`` table, and the other items are
+    in ``shared_items``, except for choices, which the node keeps in a file.
 
     Args:
         database: The writer's connection.
@@ -97,7 +97,7 @@ class SharedItemTables:
             if held.item.kind is ItemKind.MESSAGE_KEY:
                 self._add_message_key(held, n, is_due=not is_local)
                 has_new_keys = not is_local
-            else:
+            elif held.item.kind in MAX_ITEMS:
                 self._add_item(held)
         for kind in {held.item.kind for held in stored.shared} & MAX_ITEMS.keys():
             self._database.execute(

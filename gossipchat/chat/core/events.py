@@ -57,10 +57,24 @@ class PrivateRoomChanged(Struct, frozen=True):
 
 
 class PreferencesChanged(Struct, frozen=True):
-    """A notification that the owner's shared preferences or devices have changed."""
+    """A notification that the owner's read positions or devices have changed."""
 
     names: tuple[bytes, ...] | None = None
-    """The preferences that have new values on disk, or None if the devices changed."""
+    """
+    The read positions that are new on disk, or None if the devices changed.
+    """
+
+
+class ChoicesShared(Struct, frozen=True):
+    """
+    A notification of the choices in log entries that the owner's devices have written.
+
+    The store does not save choices. For a remote entry, this therefore comes before the
+    ``Persist``: if the node crashes before it has saved them, it fetches the entry
+    again.
+    """
+
+    items: tuple[HeldItem, ...]
 
 
 class MessagesHidden(Struct, frozen=True):
@@ -269,7 +283,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     rooms_checked: RoomsChecked = RoomsChecked()
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
-    """The items that the owner's devices share, except the keys of direct messages."""
+    """The items that the owner's devices share, except message keys and choices."""
     has_due_room_messages: bool = False
     """Whether stored messages are waiting for a ``Reread``."""
     has_due_actions: bool = False
@@ -308,7 +322,8 @@ class SendRequest(Struct, frozen=True):
 class SharePreferences(Struct, frozen=True):
     """A request to send changed preferences to the owner's other devices."""
 
-    values: Mapping[bytes, bytes]
+    read_positions: Mapping[bytes, bytes]
+    choices: tuple[SharedItem, ...] = ()
 
 
 class LocalTyping(Struct, frozen=True):

@@ -54,20 +54,25 @@ class ItemKind(StrEnum):
     """The key of one direct message."""
     DELETION_SECRET = "deletion"  # noqa: S105
     """The secret from which a device derives the keys that delete its messages."""
-    PREFERENCE = "preference"
-    """A read marker, a mute or another choice of the person."""
+    CHOICE = "choice"
+    """A mute or another choice of the person."""
+    READ_POSITION = "read"
+    """A page of what one device has read in a conversation."""
     COMPLETION = "complete"
     """A marker that says a newly linked device has been sent all earlier keys."""
 
 
+PREFERENCES = (ItemKind.CHOICE, ItemKind.READ_POSITION)
+"""The kinds of item that can change, and therefore have versions."""
+
 MAX_ITEMS = {
     ItemKind.DELETION_SECRET: 1024,
-    ItemKind.PREFERENCE: 40_000,
+    ItemKind.READ_POSITION: 40_000,
     ItemKind.COMPLETION: 64,
 }
 """The number of items of each kind that a node retains, in memory and on disk. The
 least recently changed item is evicted. Message keys are only on disk, and are deleted
-with the batch that carried them."""
+with the batch that carried them. Choices are saved outside the database."""
 
 
 class SharedItem(Struct, frozen=True, array_like=True):
@@ -77,7 +82,7 @@ class SharedItem(Struct, frozen=True, array_like=True):
     name: Annotated[bytes, Meta(max_length=MAX_NAME_BYTES)]
     value: Annotated[bytes, Meta(max_length=MAX_VALUE_BYTES)] = b""
     version: Unsigned = 0
-    """For a preference, the time of the change in Unix milliseconds."""
+    """For a preference, the order key of the change."""
 
     def __repr__(self) -> str:
         # The value may be a key, which must not reach a log.
@@ -204,7 +209,7 @@ def read_handover(
     if author not in current:
         # A replaced laptop's keys are still needed, and a wrong key decrypts nothing.
         # Its preferences, however, may be a thief's.
-        items = [item for item in items if item.kind is not ItemKind.PREFERENCE]
+        items = [item for item in items if item.kind not in PREFERENCES]
     holders = envelope.readers_among(current)
     return [HeldItem(item, holders) for item in items if _is_valid(item, ceiling)]
 
@@ -263,7 +268,7 @@ def _is_valid(item: SharedItem, ceiling: int) -> bool:
     by name, so this prevents another value from overwriting the key.
     """
     name = item.name
-    if item.kind is ItemKind.PREFERENCE:
+    if item.kind in PREFERENCES:
         # Nobody could change a preference that a thief gave the highest version.
         return item.version <= ceiling
     if item.kind is ItemKind.COMPLETION:

@@ -10,7 +10,8 @@ never be online together.
 A device is known to have an item, and is one of its *holders*, if an entry that
 contains the item was encrypted for that device. The store records the holders in the
 transaction that writes the entry, so nothing is lost or repeated after a restart. Only
-one entry is written at a time, which paces a large transfer.
+one entry is written at a time, which paces a large transfer. The person's *choices*,
+such as mutes, only pass through here: the node keeps them and their holders in a file.
 
 The keys of direct messages do not fit in memory. The store therefore searches for the
 keys that such a device lacks (``FindUnsharedKeys``), and decrypts messages with the
@@ -117,7 +118,7 @@ class Handovers:
         }
         """The keys and preferences that are on disk, by kind and name."""
         self._unsent: dict[_ItemId, SharedItem] = {}
-        self._changed_preferences: dict[bytes, SharedItem] = {}
+        self._changed_preferences: dict[_ItemId, SharedItem] = {}
         """The preferences that have changed on this device, and that the rate limit has
         not yet allowed to be sent."""
         self._preference_limiter = TokenBucket(PREFERENCE_BURST, PREFERENCE_INTERVAL)
@@ -153,26 +154,14 @@ class Handovers:
         """The order key that this node has reached."""
         return self._state.clock.value
 
-    def preference_names(self) -> list[bytes]:
-        """Return the names of the preferences that are on disk."""
-        return list(self._held[ItemKind.PREFERENCE])
+    def read_position_names(self) -> list[bytes]:
+        """Return the names of the pages of read positions that are on disk."""
+        return list(self._held[ItemKind.READ_POSITION])
 
-    def stored_preference(self, name: bytes) -> bytes | None:
-        """Return the value of a preference on disk, or None if it has none."""
-        held = self._held[ItemKind.PREFERENCE].get(name)
-        return None if held is None else held.item.value
-
-    def unsaved_preference(self, name: bytes) -> bytes | None:
-        """
-        Return a preference's value if a local change to it is not yet on disk.
-
-        Returns None if there is no such change.
-        """
-        latest = self._latest_preference(name)
-        held = self._held[ItemKind.PREFERENCE].get(name)
-        if latest is None or (held is not None and held.item == latest):
-            return None
-        return latest.value
+    def read_position(self, name: bytes) -> bytes | None:
+        """Return the latest value of a page, even if it is not on disk yet."""
+        latest = self._latest_position(name)
+        return None if latest is None else latest.value
 
     def deletion_secrets(self, sender: PersonId, device: AuthorKey) -> Iterator[bytes]:
         """
@@ -272,19 +261,19 @@ class Handovers:
 
     def set_preferences(self, changed: events.SharePreferences) -> list[Effect]:
         """
-        Change preferences, and queue them to be sent to the owner's other devices.
+        Queue changed preferences to be sent to the owner's other devices.
 
-        Each new value gets a version that is higher than any this device has seen for
-        that preference, so that it replaces the older values.
+        A read position gets a version that is higher than any this device has seen for
+        it, so that it replaces the older values. A choice already has a version.
         """
-        for name, value in changed.values.items():
-            latest = self._latest_preference(name)
-            if latest is not None and latest.value == value:
-                continue
-            version = self._state.clock.tick(above=latest.version if latest else 0)
-            if len(self._changed_preferences) < MAX_ITEMS[ItemKind.PREFERENCE]:
-                item = SharedItem(ItemKind.PREFERENCE, name, value, version)
-                self._changed_preferences[name] = item
+        items = list(changed.choices)
+        for name, value in changed.read_positions.items():
+            latest = self._latest_position(name)
+            if latest is None or latest.value != value:
+                version = self._state.clock.tick(above=latest.version if latest else 0)
+                items.append(SharedItem(ItemKind.READ_POSITION, name, value, version))
+        for item in items:
+            self._changed_preferences[item.kind, item.name] = item
         return self._release_preferences()
 
     def advance(self) -> list[Effect]:
@@ -308,12 +297,12 @@ class Handovers:
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
 
-    def _latest_preference(self, name: bytes) -> SharedItem | None:
-        held = self._held[ItemKind.PREFERENCE].get(name)
+    def _latest_position(self, name: bytes) -> SharedItem | None:
+        held = self._held[ItemKind.READ_POSITION].get(name)
         candidates = [
             held.item if held else None,
-            self._unsent.get((ItemKind.PREFERENCE, name)),
-            self._changed_preferences.get(name),
+            self._unsent.get((ItemKind.READ_POSITION, name)),
+            self._changed_preferences.get((ItemKind.READ_POSITION, name)),
         ]
         known = (item for item in candidates if item is not None)
         return max(known, key=lambda item: (item.version, item.value), default=None)
@@ -395,6 +384,7 @@ class Handovers:
         new = [held.item for held in arrived if self._hold(held)]
         if write.is_local and _has_handover(write.batches):
             self._finish_sending()
+            result += report_choices(write.batches)
         elif not write.is_local:
             # The sender may not have known of our newest device.
             for item in new:
@@ -403,7 +393,7 @@ class Handovers:
         if arrived and self._generation() != self._shared_generation:
             self._share_own_secrets()
 
-        names = tuple(item.name for item in new if item.kind is ItemKind.PREFERENCE)
+        names = tuple(item.name for item in new if item.kind is ItemKind.READ_POSITION)
         if names:
             result.append(Notify(events.PreferencesChanged(names)))
         if any(item.kind is ItemKind.COMPLETION for item in new):
@@ -519,6 +509,13 @@ class Handovers:
         people = self._people
         read = partial(_read_message, people.owner, people, self._state.wall_ms)
         return [events.OpenMessages(read=read, wall_ms=self._state.wall_ms)]
+
+
+def report_choices(batches: Iterable[StoredBatch]) -> list[Effect]:
+    """Tell the node about the choices in some batches, if there are any."""
+    arrived = chain.from_iterable(stored.shared for stored in batches)
+    choices = tuple(held for held in arrived if held.item.kind is ItemKind.CHOICE)
+    return [Notify(events.ChoicesShared(choices))] if choices else []
 
 
 def _has_handover(batches: Iterable[StoredBatch]) -> bool:

@@ -201,26 +201,33 @@ class DelayedFile(CoalescedCall):
         clock: The reactor that times the delay.
         path: The file to write, or None to write nothing.
         get_value: Returns the file's content at the time of the write.
+        sync: Whether each write waits until the change is durable.
     """
 
     def __init__(
-        self, clock: IReactorTime, path: Path | None, get_value: Callable[[], Any]
+        self,
+        clock: IReactorTime,
+        path: Path | None,
+        get_value: Callable[[], Any],
+        *,
+        sync: bool = False,
     ) -> None:
         super().__init__(clock, self._write)
         self._path = path
         self._get_value = get_value
+        self._sync = sync
         self._is_failing = False
 
     def flush(self) -> None:
-        """Write the file immediately if a write is pending."""
-        if self.cancel():
+        """Write the file immediately if a write is pending or has failed."""
+        if self.cancel() or self._is_failing:
             self._write()
 
     def _write(self) -> None:
         if self._path is None:
             return
         try:
-            write_json(self._path, self._get_value())
+            write_json(self._path, self._get_value(), sync=self._sync)
         except StoreError as exc:
             if not self._is_failing:
                 log.error("{error}", error=str(exc))

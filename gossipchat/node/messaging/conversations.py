@@ -33,6 +33,7 @@ from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, de
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.people.choices import NOTIFY, OPEN, OpenState, Target
 from gossipchat.node.people.preferences import Bookmark, Preferences
 from gossipchat.store.read_positions import (
     ReadPosition,
@@ -131,6 +132,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     readable: Readable
     devices: tuple[AuthorKey, ...]
     bookmarks: Mapping[Conversation, Bookmark]
+    open_states: Mapping[Target, OpenState]
     read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
@@ -180,11 +182,11 @@ class ConversationList:
 
     def is_muted(self, conversation: Conversation) -> bool:
         """Return whether a conversation, or the other person in it, is muted."""
-        if conversation in self._preferences.muted_conversations:
+        if self._preferences.is_muted(conversation):
             return True
         if not isinstance(conversation, DirectConversation):
             return False
-        return conversation.other(self._access.person) in self._preferences.muted_people
+        return self._preferences.is_muted(conversation.other(self._access.person))
 
     @deferred
     async def refresh(
@@ -222,6 +224,7 @@ class ConversationList:
             readable=self._access.readable(),
             devices=self._access.devices,
             bookmarks=dict(self._preferences.bookmarks),
+            open_states=self._preferences.choices.all(OPEN),
             read_elsewhere=dict(self._preferences.read_elsewhere),
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
@@ -255,15 +258,18 @@ class ConversationList:
         The next unread count can then start from there.
         """
         bookmark = self._preferences.bookmark(conversation)
-        # Update only an existing bookmark. The number of bookmarks is limited, so a new
-        # one could evict a bookmark that the person has chosen.
-        if conversation in self._preferences.bookmarks and marker > bookmark.last_read:
+        # The number of bookmarks is limited, so a new one is worth having only for an
+        # open conversation.
+        is_open = self._preferences.choices.get(OPEN, conversation).is_open
+        may_write = is_open or conversation in self._preferences.bookmarks
+        if may_write and marker > bookmark.last_read:
             skipped = replace(bookmark, skipped_to=marker)
             self._preferences.set_bookmark(conversation, skipped)
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
         conversation = counted.summary.conversation
-        bookmark = self._preferences.bookmark(conversation)
+        choices = self._preferences.choices
+        is_open = choices.get(OPEN, conversation).is_open
         is_muted = self.is_muted(conversation)
         is_archived = False
         is_moderator = False
@@ -278,10 +284,10 @@ class ConversationList:
             name=self._access.name_of(conversation),
             topic=topic,
             is_joined=not is_archived
-            and self._is_joined(bookmark, unread, counted.closed_at),
-            is_open=bookmark.is_open,
+            and self._is_joined(unread, counted.closed_at, is_open=is_open),
+            is_open=is_open,
             is_muted=is_muted,
-            notify=bookmark.notify or NotifyLevel.MENTIONS,
+            notify=choices.get(NOTIFY, conversation),
             is_archived=is_archived,
             is_moderator=is_moderator,
             unread=len(unread.messages),
@@ -294,14 +300,14 @@ class ConversationList:
         )
 
     def _is_joined(
-        self, bookmark: Bookmark, unread: Unread, closed_at: int | None
+        self, unread: Unread, closed_at: int | None, *, is_open: bool
     ) -> bool:
         conversation = unread.query.conversation
         if isinstance(conversation, PrivateRoom):
             room = self._rooms.view(self._access.person, conversation)
             if room is None or room.state not in (RoomState.INVITED, RoomState.JOINED):
                 return False
-        if bookmark.is_open or max(unread.mentions, default=0) > (closed_at or 0):
+        if is_open or max(unread.mentions, default=0) > (closed_at or 0):
             return True
         if isinstance(conversation, DirectConversation):
             has_new_messages = unread.newest > (closed_at or 0)
@@ -448,13 +454,18 @@ def _count(
         )
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
-        closed_at = _closed_at(reader, summary, bookmark, unread)
+        open_state = inputs.open_states.get(conversation, OPEN.default)
+        closed_at = _closed_at(reader, summary, open_state, bookmark, unread)
         counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
     return counts
 
 
 def _closed_at(
-    reader: Reader, summary: ConversationSummary, bookmark: Bookmark, unread: Unread
+    reader: Reader,
+    summary: ConversationSummary,
+    open_state: OpenState,
+    bookmark: Bookmark,
+    unread: Unread,
 ) -> int | None:
     """
     Return the arrival number of the last message before a conversation was closed.
@@ -462,11 +473,14 @@ def _closed_at(
     Returns None if the person has not closed it. Arrival numbers are local to a node,
     so if it was closed on another device, the number is derived from an order key.
     """
-    if bookmark.closed_at is not None or bookmark.closed_order_key is None:
+    order_key = open_state.closed_order_key
+    if order_key is None:
+        return None
+    if order_key == bookmark.closed_order_key:
         return bookmark.closed_at
-    later = first_arrival_after(reader, summary.conversation, bookmark.closed_order_key)
+    later = first_arrival_after(reader, summary.conversation, order_key)
     closed_at = summary.newest if later is None else later - 1
-    last_shown = arrival_of(reader, summary.conversation, bookmark.closed_order_key)
+    last_shown = arrival_of(reader, summary.conversation, order_key)
     if last_shown is not None and max(unread.mentions, default=0) > last_shown:
         # A late message is new too, although it sorts before the closing.
         return min(closed_at, last_shown)
@@ -479,11 +493,16 @@ def _summarize(
     """
     Return summaries of the conversations in a person's list, including empty ones.
     """
-    chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations}
+    opened = {
+        target
+        for target, state in inputs.open_states.items()
+        if state.is_open and isinstance(target, Conversation)
+    }
+    chosen = {*inputs.readable.private_rooms, *inputs.muted_conversations, *opened}
     chosen.update(
         conversation
         for conversation, bookmark in inputs.bookmarks.items()
-        if bookmark.is_open or bookmark.read_until_ms is not None
+        if bookmark.read_until_ms is not None
     )
     if changed is None:
         stored = reader.conversations(inputs.readable)
@@ -502,8 +521,7 @@ def _summarize(
     private: list[ConversationSummary] = []
     for summary in sorted(summaries.values(), key=attrgetter("newest"), reverse=True):
         conversation = summary.conversation
-        is_open = inputs.bookmarks.get(conversation, Bookmark()).is_open
-        if is_open or conversation in inputs.muted_conversations:
+        if conversation in opened or conversation in inputs.muted_conversations:
             listed.append(summary)
         elif isinstance(conversation, PublicRoom):
             public.append(summary)

@@ -55,6 +55,7 @@ from gossipchat.node.messaging.conversations import ConversationList, Conversati
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.person_files import PersonFiles
 from gossipchat.node.messaging.rooms import RoomService
+from gossipchat.node.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.people.preferences import (
     Bookmark,
@@ -834,9 +835,7 @@ class PersonView:
     async def open(self, conversation: Conversation) -> None:
         """Mark a conversation as joined in the person's conversation list."""
         self._access.require(conversation)
-        bookmark = self._preferences.bookmark(conversation)
-        opened = replace(bookmark, is_open=True, closed_at=None, closed_order_key=None)
-        await self._set_bookmark(conversation, opened)
+        await self._choose(OPEN, conversation, OpenState(is_open=True))
 
     @deferred
     async def close(self, conversation: Conversation) -> None:
@@ -848,10 +847,9 @@ class PersonView:
             lambda reader: newest_order_key(reader, conversation)
         )
         bookmark = self._preferences.bookmark(conversation)
-        closed = replace(
-            bookmark, is_open=False, closed_at=newest, closed_order_key=order_key
-        )
-        await self._set_bookmark(conversation, closed)
+        closed = replace(bookmark, closed_at=newest, closed_order_key=order_key)
+        self._preferences.set_bookmark(conversation, closed)
+        await self._choose(OPEN, conversation, OpenState(closed_order_key=order_key))
 
     @deferred
     async def set_notifications(
@@ -861,8 +859,13 @@ class PersonView:
         Set which messages in a conversation trigger a notification for this person.
         """
         self._access.require(conversation)
-        bookmark = self._preferences.bookmark(conversation)
-        await self._set_bookmark(conversation, replace(bookmark, notify=level))
+        await self._choose(NOTIFY, conversation, level)
+
+    async def _choose(
+        self, choice: Choice[T], conversation: Conversation, value: T
+    ) -> None:
+        self._preferences.choices.set(choice, conversation, value)
+        await self._notify_watchers([conversation])
 
     @deferred
     async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:
@@ -965,7 +968,12 @@ class PersonView:
         Call a watcher with a person's ID whenever that person is muted or unmuted.
         """
         self._access.require_active()
-        return self._preferences.mute_watchers.add(watcher)
+
+        def report_person(target: MuteTarget) -> None:
+            if not isinstance(target, Conversation):
+                watcher(target)
+
+        return self._preferences.choices.watchers.add(report_person)
 
     def muted(self) -> list[MuteTarget]:
         """Return the muted conversations, followed by the muted people."""
@@ -978,14 +986,12 @@ class PersonView:
 
     def is_person_muted(self, person: PersonId) -> bool:
         """Return whether a person is muted."""
-        return person in self._preferences.muted_people
+        return self._preferences.is_muted(person)
 
     def is_muted(self, message: ChatMessage) -> bool:
         """Return whether a message's sender or conversation is muted."""
-        return (
-            message.sender in self._preferences.muted_people
-            or message.conversation in self._preferences.muted_conversations
-        )
+        is_muted = self._preferences.is_muted
+        return is_muted(message.sender) or is_muted(message.conversation)
 
     def is_mention(self, message: ChatMessage) -> bool:
         """

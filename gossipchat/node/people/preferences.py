@@ -1,13 +1,13 @@
 """
-The choices that each local person has made: open conversations, read markers and mutes.
+Each local person's read markers, and access to their ``Choices``.
 
-They are stored in one small JSON file per person. They are not in the database because
-it can be rebuilt from other nodes, and these choices cannot. Only the owner's linked
-devices get a copy (see ``shared_preferences``).
+Read markers are arrival numbers, so they mean something only on this node. They are in
+a JSON file of their own, because they change far more often than choices do.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeGuard
@@ -16,13 +16,23 @@ from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.interfaces import IReactorTime
 
-from gossipchat.chat.model.conversation import Conversation, NotifyLevel
+from gossipchat.chat.model.conversation import Conversation
 from gossipchat.errors import RefusedError, StoreError
+from gossipchat.identity.handles import ID_PATTERN
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import MAX_TIME_ERROR_MS
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Watchers
-from gossipchat.node.datadir.data_dir import DelayedFile, read_json, write_json
+from gossipchat.node.datadir.data_dir import DelayedFile, read_json
+from gossipchat.node.people.choices import (
+    MUTED,
+    OPEN,
+    SAVE_DELAY,
+    Choices,
+    ReadableRooms,
+    Subjects,
+    Target,
+)
 from gossipchat.store.read_positions import ReadPosition
 
 MAX_MUTED = 1000
@@ -35,37 +45,24 @@ MAX_GUEST_BOOKMARKS = 128
 """Maximum number of bookmarks for a guest. It is lower than ``MAX_BOOKMARKS``, because
 one person can connect as many different guests."""
 
-MAX_AGREED = 3 * MAX_BOOKMARKS
-"""Maximum number of entries in each of ``Preferences.agreed`` and
-``Preferences.read_elsewhere``, which track the state of linked devices."""
-
-SAVE_DELAY = 2.0
-"""Seconds for which changes to bookmarks are collected before being written. Markers
-move with every message read, and a lost update only makes messages unread again."""
-
-MuteTarget = Conversation | PersonId
+MuteTarget = Target
 """Something that can be muted."""
 
 
 class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """
-    A person's state in one conversation: whether it is open, and how far it is read.
-    """
+    """A person's place in one conversation, by this node's arrival numbers."""
 
-    is_open: bool = False
     closed_at: int | None = None
-    """The arrival number of the last message when the conversation was closed."""
+    """The arrival number of the last message when the person last closed the
+    conversation on this device."""
     closed_order_key: int | None = None
-    """The order key of the last message when the conversation was closed. If it was
-    closed on another device, this is set and ``closed_at`` is not."""
+    """The ``OpenState.closed_order_key`` that ``closed_at`` belongs to."""
     read_marker: int = 0
     """The arrival number of the last message that the person has read on this node."""
     skipped_to: int = 0
     """The arrival number up to which the person has read on their other devices."""
     read_until_ms: int | None = None
     """The read marker as a time, which is the form that IRC clients use."""
-    notify: NotifyLevel | None = None
-    """The notification level that the person has chosen, or None for the default."""
 
     @property
     def last_read(self) -> int:
@@ -89,41 +86,35 @@ class _Saved(Struct, frozen=True, kw_only=True):
     """The contents of a person's preferences file."""
 
     bookmarks: tuple[tuple[Conversation, Bookmark], ...] = ()
-    muted_conversations: tuple[Conversation, ...] = ()
-    muted_people: tuple[PersonId, ...] = ()
-    agreed: dict[str, bytes] = {}
     removal_keys: dict[str, int] = {}
 
 
 class Preferences:
     """
-    One person's bookmarks and mutes.
+    One person's bookmarks and choices.
 
     Args:
         reactor: The reactor that times delayed writes.
         path: The person's file, or None for a guest, who leaves nothing on disk.
         last_n: The highest arrival number in the database. A saved number above it
             belongs to a database that has since been replaced, and is reset.
+        choices: The person's choices.
 
     Attributes:
         bookmarks: The bookmarks, starting with the one that changed longest ago.
-        agreed: The values that this device last had in common with linked devices.
         read_elsewhere: What linked devices have read in each conversation.
-        watchers: Notified of each conversation or person whose preferences change.
-        mute_watchers: Notified of each person who is muted or unmuted.
+        watchers: Notified of each conversation whose bookmark changes.
     """
 
-    def __init__(self, reactor: IReactorTime, path: Path | None, last_n: int) -> None:
+    def __init__(
+        self, reactor: IReactorTime, path: Path | None, last_n: int, choices: Choices
+    ) -> None:
         saved: _Saved = read_json(path, _Saved) or _Saved()
-        self._path = path
         self._file = path and DelayedFile(reactor, path, self._snapshot)
         self._max_bookmarks = MAX_BOOKMARKS if path else MAX_GUEST_BOOKMARKS
-        self.muted_conversations = frozenset(saved.muted_conversations)
-        self.muted_people = frozenset(saved.muted_people)
-        self.agreed = saved.agreed
+        self.choices = choices
         self.read_elsewhere: dict[Conversation, tuple[ReadPosition, ...]] = {}
-        self.watchers: Watchers[MuteTarget] = Watchers()
-        self.mute_watchers: Watchers[PersonId] = Watchers()
+        self.watchers: Watchers[Conversation] = Watchers()
         self._removal_keys = saved.removal_keys
         self.bookmarks = {
             conversation: _limited_to(bookmark, last_n)
@@ -144,11 +135,14 @@ class Preferences:
             return
         self.bookmarks.pop(conversation, None)
         if len(self.bookmarks) >= self._max_bookmarks:
-            oldest = min(self.bookmarks, key=lambda each: self.bookmarks[each].is_open)
+            oldest = min(self.bookmarks, key=self._is_open)
             del self.bookmarks[oldest]
         self.bookmarks[conversation] = bookmark
         self._save_later()
         self.watchers.notify(conversation)
+
+    def _is_open(self, conversation: Conversation) -> bool:
+        return self.choices.get(OPEN, conversation).is_open
 
     def read_until_ms(self, conversation: Conversation) -> int | None:
         """
@@ -161,66 +155,36 @@ class Preferences:
 
     def is_muted(self, target: MuteTarget) -> bool:
         """Return whether a conversation or a person is on the mute list."""
-        return target in self.muted_conversations or target in self.muted_people
+        return target in self.choices.all(MUTED)
 
-    def set_muted(
-        self, target: MuteTarget, *, is_muted: bool, must_save: bool = True
-    ) -> None:
+    @property
+    def muted_conversations(self) -> frozenset[Conversation]:
+        """The conversations on the mute list."""
+        muted = self.choices.all(MUTED)
+        return frozenset(each for each in muted if isinstance(each, Conversation))
+
+    @property
+    def muted_people(self) -> frozenset[PersonId]:
+        """The people on the mute list."""
+        muted = self.choices.all(MUTED)
+        return frozenset(each for each in muted if not isinstance(each, Conversation))
+
+    def set_muted(self, target: MuteTarget, *, is_muted: bool) -> None:
         """
         Mute or unmute a conversation or a person. If this raises, nothing has changed.
-
-        Without ``must_save``, the change is written after ``SAVE_DELAY``.
 
         Raises:
             RefusedError: Too many conversations and people are muted.
             StoreError: The change could not be saved.
         """
-        conversations = self.muted_conversations
-        people = self.muted_people
-        if isinstance(target, Conversation):
-            conversations = (
-                conversations | {target} if is_muted else conversations - {target}
-            )
-        else:
-            people = people | {target} if is_muted else people - {target}
-        if is_muted and len(conversations) + len(people) > MAX_MUTED:
+        is_added = is_muted and not self.is_muted(target)
+        if is_added and len(self.choices.all(MUTED)) >= MAX_MUTED:
             raise RefusedError(
                 f"cannot mute more than {MAX_MUTED} rooms and people; unmute some first"
             )
-        if self._path and must_save:
-            saved = replace(
-                self._snapshot(),
-                muted_conversations=tuple(conversations),
-                muted_people=tuple(people),
-            )
-            write_json(self._path, saved)
-        self.muted_conversations = conversations
-        self.muted_people = people
-        if not must_save:
-            self._save_later()
-        self.watchers.notify(target)
-        if not isinstance(target, Conversation):
-            self.mute_watchers.notify(target)
+        self.choices.set(MUTED, target, is_muted, must_save=True)
 
     # --- Linked devices ---------------------------------------------------------------
-
-    def targets(self) -> list[MuteTarget]:
-        """Return every conversation and person that has a preference."""
-        return [*self.bookmarks, *self.muted_conversations, *self.muted_people]
-
-    def set_agreed(self, name: str, value: bytes) -> None:
-        """
-        Record the last value of a preference that all linked devices had in common.
-
-        An empty value stands for the default, and is not stored.
-        """
-        if value != self.agreed.get(name, b""):
-            self.agreed.pop(name, None)
-            if value:
-                self.agreed[name] = value
-            if len(self.agreed) > MAX_AGREED:
-                del self.agreed[next(iter(self.agreed))]
-            self._save_later()
 
     def set_read_elsewhere(
         self, conversation: Conversation, positions: tuple[ReadPosition, ...]
@@ -233,7 +197,7 @@ class Preferences:
         previous = self.read_elsewhere.pop(conversation, ())
         if positions:
             self.read_elsewhere[conversation] = positions
-        if len(self.read_elsewhere) > MAX_AGREED:
+        if len(self.read_elsewhere) > MAX_BOOKMARKS:
             del self.read_elsewhere[next(iter(self.read_elsewhere))]
         return positions != previous
 
@@ -252,11 +216,13 @@ class Preferences:
 
     def flush(self) -> None:
         """Write any changes that are waiting for ``SAVE_DELAY``."""
+        self.choices.file.flush()
         if self._file:
             self._file.flush()
 
     def cancel_write(self) -> None:
         """Discard any changes that are waiting for ``SAVE_DELAY``."""
+        self.choices.file.cancel()
         if self._file:
             self._file.cancel()
 
@@ -267,9 +233,6 @@ class Preferences:
     def _snapshot(self) -> _Saved:
         return _Saved(
             bookmarks=tuple(self.bookmarks.items()),
-            muted_conversations=tuple(self.muted_conversations),
-            muted_people=tuple(self.muted_people),
-            agreed=self.agreed,
             removal_keys=self._removal_keys,
         )
 
@@ -282,7 +245,17 @@ class PreferenceFiles:
         StoreError: The directory cannot be created.
     """
 
-    def __init__(self, reactor: IReactorTime, data_dir: Path, last_n: int) -> None:
+    def __init__(
+        self,
+        reactor: IReactorTime,
+        data_dir: Path,
+        last_n: int,
+        *,
+        rooms: ReadableRooms,
+        order_key: Callable[[], int],
+    ) -> None:
+        self._rooms = rooms
+        self._order_key = order_key
         self._reactor = reactor
         self._directory = data_dir / "conversations"
         self._last_n = last_n
@@ -294,17 +267,25 @@ class PreferenceFiles:
             ) from None
         # Read all files now. A read marker that is beyond the last message is outdated,
         # and that could no longer be detected once new messages have arrived.
-        self._loaded = {
-            PersonId(path.stem): Preferences(reactor, path, last_n)
-            for path in self._directory.glob("*.json")
-        }
+        self._loaded: dict[PersonId, Preferences] = {}
+        for path in self._directory.glob("*.json"):
+            if ID_PATTERN.fullmatch(path.stem):
+                self.of(PersonId(path.stem), is_guest=False)
 
     def of(self, person: PersonId, *, is_guest: bool) -> Preferences:
         """Return a person's preferences."""
         if person not in self._loaded:
-            path = None if is_guest else self._path(person)
-            self._loaded[person] = Preferences(self._reactor, path, self._last_n)
+            path, choices_path = (None, None) if is_guest else self._paths(person)
+            subjects = Subjects(person, self._rooms)
+            choices = Choices(self._reactor, choices_path, subjects, self._order_key)
+            preferences = Preferences(self._reactor, path, self._last_n, choices)
+            self._loaded[person] = preferences
         return self._loaded[person]
+
+    def handle_rooms_changed(self) -> None:
+        """Take into account that a private room has become readable or unreadable."""
+        for preferences in self._loaded.values():
+            preferences.choices.handle_rooms_changed()
 
     def delete(self, person: PersonId) -> None:
         """Delete the preferences of a person who has been removed."""
@@ -312,16 +293,19 @@ class PreferenceFiles:
         if preferences is not None:
             preferences.cancel_write()
             # IDs are never reused, so a file that stays behind is never read by anyone.
-            with suppress(OSError):
-                self._path(person).unlink()
+            for path in self._paths(person):
+                with suppress(OSError):
+                    path.unlink()
 
     def flush(self) -> None:
         """Write all pending changes."""
         for preferences in self._loaded.values():
             preferences.flush()
 
-    def _path(self, person: PersonId) -> Path:
-        return self._directory / f"{person}.json"
+    def _paths(self, person: PersonId) -> tuple[Path, Path]:
+        """Return the files of a person's bookmarks and of their choices."""
+        path = self._directory / f"{person}.json"
+        return path, path.with_suffix(".choices.json")
 
 
 def _limited_to(bookmark: Bookmark, last_n: int) -> Bookmark:

@@ -28,7 +28,7 @@ NOW_MS = 1_700_000_000_000
 CEILING = 2**60
 DEVICE = AuthorKey(bytes(32))
 KEY = bytes(range(32))
-MUTE = SharedItem(ItemKind.PREFERENCE, b"mute #ops", b"1", version=NOW_MS)
+MUTE = SharedItem(ItemKind.CHOICE, b"mute #ops", b"1", version=NOW_MS)
 KEYS = [
     message_key_item(EntryId(DEVICE, 1, 2), KEY),
     deletion_secret_item(DEVICE, KEY),

@@ -8,8 +8,10 @@ partitions need no setup.
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterable
 from itertools import count
+from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from twisted.internet.defer import Deferred
@@ -117,6 +119,14 @@ class Device(FakeNode):
         self.warning_sources.clear()
         self._refreshes = RefreshScheduler(self.clock, self._conversation_lists)
         self._start_chat(self.name, self._config)
+
+    def restore(self, backup: Path) -> None:
+        """Crash, and start again from a copy of the data directory."""
+        self.stop()
+        shutil.rmtree(self.settings.data)
+        shutil.copytree(backup, self.settings.data)
+        self._log = CompleteLog()
+        self.restart()
 
     def settle(self, seconds: float = 3.0) -> None:
         """Advance this device's clock in steps of 0.1 seconds, so that timers fire."""

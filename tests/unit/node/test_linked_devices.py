@@ -1,8 +1,10 @@
 """Tests that a person's linked devices behave as one, with the real chat and store."""
 
+import shutil
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
+from pathlib import Path
 from random import Random
 
 import pytest
@@ -581,6 +583,41 @@ def test_latest_preference_wins_on_both_devices_and_survives_a_crash(
     result_of(laptop.owner.unmute(bert))
     phone.pull(laptop)
     assert phone.owner.muted() == []
+
+
+def test_choices_outlive_the_database(team: Devices) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    result_of(phone.owner.mute(OPS))
+    laptop.pull(phone)
+
+    laptop.stop()
+    for path in laptop.settings.data.glob("messages.db*"):
+        path.unlink()
+    laptop.restart()
+
+    assert laptop.owner.muted() == [OPS]
+
+
+def test_restored_device_adopts_its_own_later_choices_instead_of_undoing_them(
+    team: Devices, tmp_path: Path
+) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    result_of(laptop.owner.mute(OPS))
+    laptop.stop()
+    shutil.copytree(laptop.settings.data, tmp_path / "backup")
+    laptop.restart()
+    result_of(laptop.owner.unmute(OPS))
+    result_of(laptop.owner.mute(LOBBY))
+    phone.pull(laptop)
+
+    laptop.restore(tmp_path / "backup")
+    assert laptop.owner.muted() == [OPS]
+    phone.pull(laptop)
+    laptop.pull(phone)
+
+    assert laptop.owner.muted() == phone.owner.muted() == [LOBBY]
 
 
 def test_reading_a_busy_room_writes_few_log_entries_to_sync_read_markers(

@@ -3,15 +3,19 @@
 from pathlib import Path
 
 import pytest
+from msgspec import msgpack
 from twisted.internet.task import Clock
 
+from gossipchat.chat.core.shared_items import HeldItem, ItemKind, SharedItem
 from gossipchat.chat.model.conversation import DirectConversation, PublicRoom
+from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
+from gossipchat.log.clock import COUNTER_BITS, MAX_PLAUSIBLE_WALL_MS
+from gossipchat.node.people.choices import OPEN, SAVE_DELAY, OpenState
 from gossipchat.node.people.preferences import (
     MAX_BOOKMARKS,
     MAX_MUTED,
-    SAVE_DELAY,
     Bookmark,
     PreferenceFiles,
     Preferences,
@@ -24,14 +28,26 @@ LOBBY = PublicRoom(RoomName("#lobby"))
 DIRECT = DirectConversation.between(ANNA, BERT)
 
 
+class NoRooms:
+    def __init__(self) -> None:
+        self.by_name: dict[RoomName, PrivateRoomSummary] = {}
+
+    def summary_of(self, id: bytes) -> None:
+        return None
+
+
+def files_in(data_dir: Path, clock: Clock, last_n: int) -> PreferenceFiles:
+    return PreferenceFiles(clock, data_dir, last_n, rooms=NoRooms(), order_key=int)
+
+
 def load(data_dir: Path, clock: Clock | None = None, last_n: int = 100) -> Preferences:
-    return PreferenceFiles(clock or Clock(), data_dir, last_n).of(ANNA, is_guest=False)
+    return files_in(data_dir, clock or Clock(), last_n).of(ANNA, is_guest=False)
 
 
 def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     clock = Clock()
     preferences = load(tmp_path, clock)
-    bookmark = Bookmark(is_open=True, read_marker=49, read_until_ms=7)
+    bookmark = Bookmark(read_marker=49, read_until_ms=7)
 
     preferences.set_bookmark(LOBBY, bookmark)
     assert load(tmp_path).bookmarks == {}
@@ -53,7 +69,7 @@ def test_read_markers_from_a_replaced_database_are_permanently_reset(
     preferences.flush()
     clock = Clock()
 
-    PreferenceFiles(clock, tmp_path, last_n=10)
+    files_in(tmp_path, clock, last_n=10)
     clock.advance(0)
 
     assert load(tmp_path, last_n=100).bookmark(LOBBY) == Bookmark(closed_at=0)
@@ -63,7 +79,8 @@ def test_state_of_the_oldest_closed_conversation_is_evicted_at_the_limit(
     tmp_path: Path,
 ) -> None:
     preferences = load(tmp_path)
-    preferences.set_bookmark(LOBBY, Bookmark(is_open=True))
+    preferences.choices.set(OPEN, LOBBY, OpenState(is_open=True))
+    preferences.set_bookmark(LOBBY, Bookmark(read_marker=1))
     rooms = [PublicRoom(RoomName(f"#r{number}")) for number in range(MAX_BOOKMARKS)]
 
     for room in rooms:
@@ -79,7 +96,7 @@ def test_invalid_preferences_file_is_treated_as_empty(
     tmp_path: Path, content: str
 ) -> None:
     load(tmp_path).set_muted(BERT, is_muted=True)
-    (tmp_path / "conversations" / f"{ANNA}.json").write_text(content)
+    (tmp_path / "conversations" / f"{ANNA}.choices.json").write_text(content)
 
     assert not load(tmp_path).muted_people
 
@@ -105,8 +122,8 @@ def test_mute_that_cannot_be_saved_changes_nothing(tmp_path: Path) -> None:
     assert not preferences.muted_people
 
 
-def test_number_of_mutes_is_limited() -> None:
-    preferences = Preferences(Clock(), path=None, last_n=0)
+def test_number_of_mutes_is_limited(tmp_path: Path) -> None:
+    preferences = files_in(tmp_path, Clock(), last_n=0).of(ANNA, is_guest=True)
     for number in range(MAX_MUTED):
         preferences.set_muted(PersonId(f"{number:032x}"), is_muted=True)
 
@@ -114,11 +131,36 @@ def test_number_of_mutes_is_limited() -> None:
         preferences.set_muted(LOBBY, is_muted=True)
 
 
+def test_choice_from_another_device_is_saved_before_merge_returns(
+    tmp_path: Path,
+) -> None:
+    """The log entry is stored next, after which the node would not fetch it again."""
+    mute = SharedItem(ItemKind.CHOICE, b"mute #lobby", msgpack.encode(True), version=1)
+
+    load(tmp_path).choices.merge([HeldItem(mute, frozenset())])
+
+    assert load(tmp_path).is_muted(LOBBY)
+
+
+def test_change_replaces_a_choice_from_a_device_whose_clock_is_far_ahead(
+    tmp_path: Path,
+) -> None:
+    version = MAX_PLAUSIBLE_WALL_MS << COUNTER_BITS
+    mute = SharedItem(ItemKind.CHOICE, b"mute #lobby", msgpack.encode(True), version)
+    preferences = load(tmp_path)
+    preferences.choices.merge([HeldItem(mute, frozenset())])
+
+    preferences.set_muted(LOBBY, is_muted=False)
+    preferences.choices.merge([HeldItem(mute, frozenset())])
+
+    assert not preferences.is_muted(LOBBY)
+
+
 def test_no_preferences_file_remains_for_a_guest_or_a_removed_person(
     tmp_path: Path,
 ) -> None:
     clock = Clock()
-    files = PreferenceFiles(clock, tmp_path, last_n=9)
+    files = files_in(tmp_path, clock, last_n=9)
     for person, is_guest in ((ANNA, False), (BERT, True)):
         preferences = files.of(person, is_guest=is_guest)
         preferences.set_muted(LOBBY, is_muted=True)
