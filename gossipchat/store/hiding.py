@@ -21,11 +21,10 @@ from contextlib import suppress
 from msgspec import msgpack
 
 from gossipchat.chat.core.discarded import digest_of, valid_names
-from gossipchat.chat.core.events import ApplyRemoval, StoredName
+from gossipchat.chat.core.events import ApplyRemoval, StoredName, records_in
 from gossipchat.chat.model.bodies import MessageKind, Redaction
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.tracker import records_in
 from gossipchat.errors import DecodeError
 from gossipchat.identity.person import OWNER
 from gossipchat.identity.statements import MAX_FORMER_DEVICE_NUMBER

@@ -21,10 +21,9 @@ from datetime import UTC, datetime
 from itertools import count
 from pathlib import Path
 
-from gossipchat.chat.core.events import RoomRecord
+from gossipchat.chat.core.events import RECORD_KINDS, RoomRecord
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.tracker import RECORD_KINDS
 from gossipchat.errors import DecodeError
 from gossipchat.log.batch import Batch
 from gossipchat.store import tables

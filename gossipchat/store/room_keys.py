@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from msgspec import msgpack
 
+from gossipchat.chat.core.decoding import key_id_of
 from gossipchat.chat.core.encryption import KeyId, MessageCipher, RoomKey
 from gossipchat.chat.core.events import (
     NO_GRANT,
@@ -36,7 +37,6 @@ from gossipchat.chat.core.shared_items import MAX_ROOM_KEYS_PER_ENTRY, SharedRoo
 from gossipchat.chat.model.bodies import Trait
 from gossipchat.chat.model.entries import EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.room_decryption import key_id_of
 from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed, trace_chains
 from gossipchat.store.database import (

@@ -9,10 +9,10 @@ from pathlib import Path
 from msgspec import field
 
 from gossipchat.chat.core.events import (
+    MAX_ROOM_NAMES,
     RememberRoom,
     StoredChat,
 )
-from gossipchat.chat.private_rooms.tracker import MAX_ROOM_NAMES
 from gossipchat.log.feed import Feed, FeedEnd
 from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering

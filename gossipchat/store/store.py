@@ -403,55 +403,23 @@ class Store:
         job = _Job(work=self._write_random_page, done=done, needs_sync=True)
         self._queue(self._write_queue, job)
 
-    def reveal(self, request: events.Reveal, done: Callback[events.Revealed]) -> None:
-        """Make the restored messages and released replies visible to queries."""
-        self._queue_write(lambda: self._tables.reveal(request), done)
-
-    def apply_removal(
-        self, request: events.ApplyRemoval, done: Callback[events.RemovalApplied]
+    def execute(
+        self,
+        request: events.StoreRequest,
+        done: Callable[[events.StoreResponse], None],
     ) -> None:
         """
-        Hide or restore the next few messages of a device that was removed from a team.
+        Do one step of chat's background work, after the writes that are queued.
 
-        The request says which of the device's entries are still valid.
+        ``done`` always receives a response, whose ``failed`` is set after an error.
         """
-        self._queue_write(lambda: self._tables.apply_removal(request), done)
 
-    def judge_actions(
-        self, request: events.JudgeActions, done: Callback[events.ActionsJudged]
-    ) -> None:
-        """Show or retract the next few actions whose verdicts may have changed."""
-        self._queue_write(lambda: self._tables.judge_actions(request), done)
+        def respond(result: events.StoreResponse | StoreError) -> None:
+            if isinstance(result, StoreError):
+                result = events.failure_of(request)
+            done(result)
 
-    def reread(self, request: events.Reread, done: Callback[events.RereadDone]) -> None:
-        """
-        Decode stored private-room messages again with the current room keys.
-
-        See ``LogTables.reread``.
-        """
-        self._queue_write(lambda: self._tables.reread(request), done)
-
-    def find_room_keys(
-        self, request: events.FindRoomKeys, done: Callback[events.RoomKeysFound]
-    ) -> None:
-        """Collect the next few keys of a private room that a recipient lacks."""
-        self._queue_write(lambda: self._tables.room_keys.find_keys(request), done)
-
-    def find_unshared_keys(
-        self, request: events.FindUnsharedKeys, done: Callback[events.UnsharedKeysFound]
-    ) -> None:
-        """
-        Collect the next few direct-message keys that the owner's other devices lack.
-        """
-        self._queue_write(lambda: self._tables.find_unshared_keys(request), done)
-
-    def open_messages(
-        self, request: events.OpenMessages, done: Callback[events.MessagesOpened]
-    ) -> None:
-        """
-        Decrypt the next few direct messages with keys from the owner's other devices.
-        """
-        self._queue_write(lambda: self._tables.open_messages(request), done)
+        self._queue_write(lambda: self._tables.execute(request), respond)
 
     def rename(self, change: Rename) -> None:
         """Move batches to another feed ID before any later write is applied."""

@@ -462,7 +462,25 @@ class LogTables:
 
     # --- Messages that are shown after their batch was stored -------------------------
 
-    def reveal(self, request: events.Reveal) -> events.Revealed:
+    def execute(self, request: events.StoreRequest) -> events.StoreResponse:
+        """Do one step of chat's background work."""
+        match request:
+            case events.Reveal():
+                return self._reveal(request)
+            case events.ApplyRemoval():
+                return self._apply_removal(request)
+            case events.JudgeActions():
+                return self._judge_actions(request)
+            case events.Reread():
+                return self._reread(request)
+            case events.FindRoomKeys():
+                return self.room_keys.find_keys(request)
+            case events.FindUnsharedKeys():
+                return self._shared.find_unshared(request, last_n=self.next_n - 1)
+            case events.OpenMessages():
+                return self._open_messages(request)
+
+    def _reveal(self, request: events.Reveal) -> events.Revealed:
         """
         Make the next few withheld messages visible, with new arrival numbers.
 
@@ -517,7 +535,7 @@ class LogTables:
             messages.append((feed_row, message))
         return messages
 
-    def reread(self, request: events.Reread) -> events.RereadDone:
+    def _reread(self, request: events.Reread) -> events.RereadDone:
         """
         Decrypt the next few messages of private rooms that may now decode differently.
 
@@ -551,7 +569,7 @@ class LogTables:
             has_held_replies=self._held.exist(),
         )
 
-    def judge_actions(self, request: events.JudgeActions) -> events.ActionsJudged:
+    def _judge_actions(self, request: events.JudgeActions) -> events.ActionsJudged:
         """Show the next few due actions that count, and retract those that do not."""
         results = self._actions.judge(request)
         self.written_bytes += WAL_BYTES_PER_ROW * len(results)
@@ -596,15 +614,7 @@ class LogTables:
             "DELETE FROM entries WHERE feed = ? AND seq = ?", (feed_row, message.id.seq)
         )
 
-    def find_unshared_keys(
-        self, request: events.FindUnsharedKeys
-    ) -> events.UnsharedKeysFound:
-        """
-        Collect the next few direct-message keys that the owner's other devices lack.
-        """
-        return self._shared.find_unshared(request, last_n=self.next_n - 1)
-
-    def open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
+    def _open_messages(self, request: events.OpenMessages) -> events.MessagesOpened:
         """
         Decrypt the next few direct messages with keys from the owner's other devices.
         """
@@ -691,7 +701,7 @@ class LogTables:
 
     # --- Messages of devices that have left a team's roster ---------------------------
 
-    def apply_removal(self, request: events.ApplyRemoval) -> events.RemovalApplied:
+    def _apply_removal(self, request: events.ApplyRemoval) -> events.RemovalApplied:
         """
         Hide or restore the next few messages of a device that was removed from a team.
 

@@ -9,6 +9,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from gossipchat.chat.core.deletions import is_allowed_in
+from gossipchat.chat.core.encryption import KeyId, key_id_in
 from gossipchat.chat.model.bodies import (
     Amendment,
     Body,
@@ -21,12 +22,18 @@ from gossipchat.chat.model.bodies import (
     text_of,
 )
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
-from gossipchat.chat.model.entries import MAX_TEXT_BYTES, MessagePayload, try_decode
+from gossipchat.chat.model.entries import (
+    MAX_TEXT_BYTES,
+    EntryKind,
+    MessagePayload,
+    try_decode,
+)
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.model.validation import clean_body, is_oversized
 from gossipchat.identity.person import AccountId, PersonId
+from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.types import AuthorKey, EntryId, Reference
 
@@ -114,6 +121,12 @@ def build_direct_message(
     return build_message(
         id, entry, payload, conversation=direct, sender=sender, senders=senders
     )
+
+
+def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
+    """Return the ID of an entry's key, or None if it is erased or no room message."""
+    is_encrypted = entry.kind == EntryKind.ROOM_MESSAGE and not entry.is_erased
+    return key_id_in(entry.body, batch.signed) if is_encrypted else None
 
 
 def formatting_of(body: Body) -> Spans | None:

@@ -37,6 +37,14 @@ NO_GRANT = b""
 """The grant under which ``RoomSource`` files the statements that found a room, and the
 snapshots that this node can decrypt. Their publisher counts as their creator."""
 
+RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
+"""The kinds of entry that are stored as ``RoomRecord``."""
+
+MAX_ROOM_NAMES = 4096
+"""Maximum number of names that are remembered as taken. Further rooms get a suffix that
+is long enough to be unique."""
+
+
 # --- Values that frontends show -------------------------------------------------------
 
 
@@ -129,6 +137,19 @@ class RoomRecord(NamedTuple):
     """The ID that the entry was signed with, even if it is now in a branch."""
     kind: str
     body: bytes
+
+
+def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
+    """
+    Return a batch's private room records: membership changes, keys and invitation data.
+    """
+    # A record is permanent. If its author could erase it, a node that received it late
+    # would compute different members.
+    return tuple(
+        RoomRecord(id=batch.signed.entry(seq), kind=entry.kind, body=entry.body)
+        for seq, entry in enumerate(batch.entries(), batch.first)
+        if entry.kind in RECORD_KINDS and not entry.is_erasable
+    )
 
 
 class RoomSender(NamedTuple):
@@ -442,7 +463,7 @@ class Revealed(Struct, frozen=True):
     The messages have new arrival numbers.
     """
 
-    messages: tuple[ChatMessage, ...]
+    messages: tuple[ChatMessage, ...] = ()
     has_due_messages: bool = False
     """Whether another ``Reveal`` is needed."""
     has_held_replies: bool = False
@@ -453,7 +474,7 @@ class Revealed(Struct, frozen=True):
 class RereadDone(Struct, frozen=True):
     """The response to ``Reread``."""
 
-    messages: tuple[ChatMessage, ...]
+    messages: tuple[ChatMessage, ...] = ()
     """The messages that now decode differently, with new arrival numbers."""
     ciphers: tuple[MessageCipher, ...] = ()
     """The keys that the store has used."""
@@ -529,7 +550,7 @@ class UnsharedKeysFound(Struct, frozen=True, kw_only=True):
     This is the response to ``FindUnsharedKeys``.
     """
 
-    devices: frozenset[AuthorKey]
+    devices: frozenset[AuthorKey] = frozenset()
     items: tuple[SharedItem, ...] = ()
     resume_after: int = 0
     is_finished: bool = False
@@ -552,19 +573,28 @@ class MessagesOpened(Struct, frozen=True, kw_only=True):
     failed: bool = False
 
 
-_FromDevices = SharePreferences | UnsharedKeysFound | MessagesOpened | RoomKeysFound
+StoreResponse = (
+    Revealed
+    | RemovalApplied
+    | ActionsJudged
+    | RereadDone
+    | RoomKeysFound
+    | UnsharedKeysFound
+    | MessagesOpened
+)
+"""The responses to a ``StoreRequest``."""
+
 _FromUsers = (
     WriteRequest | LocalTyping | SessionsChanged | ReceiptRequest | PeopleEdited
 )
 _FromNode = effects.Started | effects.LeaveRequest | effects.TimerFired | RosterChanged
-_FromStore = Persisted | PersistFailed | Revealed | RereadDone
+_FromStore = Persisted | PersistFailed | StoreResponse
 _FromPeers = effects.MemberIdentified | effects.MemberForgotten
 _FromLogs = effects.BatchesArrived | effects.RegisterChanged | effects.Rename
-_AboutRemovals = effects.ValidEntriesChanged | RemovalApplied | ActionsJudged
 Event = (
     _FromUsers
-    | _FromDevices
-    | _AboutRemovals
+    | SharePreferences
+    | effects.ValidEntriesChanged
     | _FromNode
     | _FromStore
     | _FromPeers
@@ -771,22 +801,38 @@ class Reveal(Struct, frozen=True):
     """Whether to also show the replies whose parents are still missing."""
 
 
+StoreRequest = (
+    Reveal
+    | ApplyRemoval
+    | JudgeActions
+    | Reread
+    | FindRoomKeys
+    | FindUnsharedKeys
+    | OpenMessages
+)
+"""The requests for one step of background work. See ``Store.execute``."""
+
+_RESPONSE_TYPES: dict[type[StoreRequest], type[StoreResponse]] = {
+    Reveal: Revealed,
+    ApplyRemoval: RemovalApplied,
+    JudgeActions: ActionsJudged,
+    Reread: RereadDone,
+    FindRoomKeys: RoomKeysFound,
+    FindUnsharedKeys: UnsharedKeysFound,
+    OpenMessages: MessagesOpened,
+}
+
+
+def failure_of(request: StoreRequest) -> StoreResponse:
+    """Return the response which says that the store could not carry out a request."""
+    return _RESPONSE_TYPES[type(request)](failed=True)
+
+
 _ToUsers = (
     effects.RequestCompleted | effects.RequestRejected | Deliver | DeliverBroadcasts
 )
 _ToNode = effects.StartTimer | effects.Notify
-_ToStore = (
-    Persist
-    | Reveal
-    | ApplyRemoval
-    | JudgeActions
-    | Reread
-    | RememberRoom
-    | FindRoomKeys
-    | FindUnsharedKeys
-    | OpenMessages
-    | PersistPeople
-)
+_ToStore = Persist | StoreRequest | RememberRoom | PersistPeople
 _ToPeers = effects.Publish | SendDatagram
 _ToLogs = (
     effects.BatchesPersisted | effects.BatchesNotPersisted | effects.BackfillRequest

@@ -17,7 +17,7 @@ from gossipchat.chat.core.decoding import (
     build_message,
     decode_payload,
 )
-from gossipchat.chat.core.events import Broadcast, RoomRecord, StoredBatch
+from gossipchat.chat.core.events import Broadcast, RoomRecord, StoredBatch, records_in
 from gossipchat.chat.core.shared_items import (
     HeldItem,
     SharedRoomKeys,
@@ -35,7 +35,7 @@ from gossipchat.chat.model.entries import (
 )
 from gossipchat.chat.model.markup import may_have_markup
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.tracker import PrivateRooms, records_in
+from gossipchat.chat.private_rooms.tracker import PrivateRooms
 from gossipchat.effects import HandlingFailed
 from gossipchat.errors import UsageError
 from gossipchat.identity.statements import NameStatement

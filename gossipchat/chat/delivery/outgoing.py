@@ -29,6 +29,7 @@ from gossipchat.chat.core.events import (
     SendRequest,
     StoredBatch,
     WriteRequest,
+    records_in,
 )
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.core.token_bucket import TokenBucket
@@ -54,7 +55,6 @@ from gossipchat.chat.model.entries import EntryDraft, EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Spans
 from gossipchat.chat.private_rooms.room_actions import RoomActions
-from gossipchat.chat.private_rooms.tracker import records_in
 from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
 from gossipchat.identity.person import PersonId

@@ -7,21 +7,14 @@ These functions change nothing, so the store can call them from its own thread.
 from msgspec.structs import replace
 
 from gossipchat.chat.core.decoding import Senders, build_message, decode_payload
-from gossipchat.chat.core.encryption import KeyId, MessageCipher, key_id_in
+from gossipchat.chat.core.encryption import MessageCipher
 from gossipchat.chat.core.events import KeyOwner
 from gossipchat.chat.core.room_roster import Standing
 from gossipchat.chat.model.bodies import Trait
-from gossipchat.chat.model.entries import EntryKind, MessagePayload
+from gossipchat.chat.model.entries import MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.identity.person import PersonId
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry
-
-
-def key_id_of(batch: Batch, entry: Entry) -> KeyId | None:
-    """Return the ID of an entry's key, or None if it is erased or no room message."""
-    is_encrypted = entry.kind == EntryKind.ROOM_MESSAGE and not entry.is_erased
-    return key_id_in(entry.body, batch.signed) if is_encrypted else None
 
 
 def decrypt_entry(

@@ -11,11 +11,12 @@ from collections.abc import Callable
 
 from msgspec.structs import replace
 
+from gossipchat.chat.core.decoding import key_id_of
 from gossipchat.chat.core.encryption import KeyId, MessageCipher, NodeCipher, RoomKey
 from gossipchat.chat.core.events import KeyOwner, RoomSender
 from gossipchat.chat.core.state import ChatState
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.private_rooms.room_decryption import decrypt_entry, key_id_of
+from gossipchat.chat.private_rooms.room_decryption import decrypt_entry
 from gossipchat.effects import BackfillRequest, Gap
 from gossipchat.log.batch import Batch
 from gossipchat.memory import MIB, LruCache

@@ -32,6 +32,7 @@ from msgspec.structs import replace
 from gossipchat.chat.core import events
 from gossipchat.chat.core.encryption import NodeCipher, RoomKey
 from gossipchat.chat.core.events import (
+    MAX_ROOM_NAMES,
     CheckedRoom,
     Effect,
     KeyOwner,
@@ -50,12 +51,8 @@ from gossipchat.chat.private_rooms.room_keys import RoomKeys
 from gossipchat.chat.private_rooms.room_loader import RoomLoader, Steps
 from gossipchat.effects import Notify
 from gossipchat.errors import RefusedError, StoreError, UsageError
-from gossipchat.log.batch import Batch
 from gossipchat.memory import MIB, LruCache, MemoryCap, MemoryUsage
 from gossipchat.types import AuthorKey, EntryId, RoomName, new_private_room_name
-
-RECORD_KINDS = (EntryKind.ROOM_CHANGE, EntryKind.ROOM_KEY, EntryKind.ROOM_SNAPSHOT)
-"""The kinds of entry that are stored as ``RoomRecord``."""
 
 MAX_CACHE_BYTES = 48 * MIB
 """Memory for loaded rooms. A room of 200 people takes about 8 MiB after ten years."""
@@ -79,10 +76,6 @@ STEPS_PER_CHECK = 10
 
 MAX_UNSAVED_CHECKS = 32
 """Number of checked rooms at which the checks wait for the store to save them."""
-
-MAX_ROOM_NAMES = 4096
-"""Maximum number of names that are remembered as taken. Further rooms get a suffix that
-is long enough to be unique."""
 
 
 class PrivateRooms:
@@ -533,19 +526,6 @@ class PrivateRooms:
         if room is None or room.name is None or standing is None:
             return None
         return KeyOwner(room=PrivateRoom(room.name), standing=standing)
-
-
-def records_in(batch: Batch) -> tuple[RoomRecord, ...]:
-    """
-    Return a batch's private room records: membership changes, keys and invitation data.
-    """
-    # A record is permanent. If its author could erase it, a node that received it late
-    # would compute different members.
-    return tuple(
-        RoomRecord(id=batch.signed.entry(seq), kind=entry.kind, body=entry.body)
-        for seq, entry in enumerate(batch.entries(), batch.first)
-        if entry.kind in RECORD_KINDS and not entry.is_erasable
-    )
 
 
 def _keys_among(records: Iterable[RoomRecord]) -> Iterable[tuple[RoomRecord, RoomKey]]:

@@ -318,13 +318,7 @@ class Driver:
             TrustLink: self._trust_link,
             # Disk
             chat.Persist: self._persist,
-            chat.Reveal: self._reveal,
-            chat.ApplyRemoval: self._apply_removal,
-            chat.JudgeActions: self._judge_actions,
-            chat.Reread: self._reread,
-            chat.FindRoomKeys: self._find_room_keys,
-            chat.FindUnsharedKeys: self._find_unshared_keys,
-            chat.OpenMessages: self._open_messages,
+            **dict.fromkeys(get_args(chat.StoreRequest), self._execute),
             chat.RememberRoom: self._remember,
             PersistPeople: self._remember,
             effects.Rename: self._rename_feed,
@@ -488,39 +482,8 @@ class Driver:
             self._disk_error_logged_at = started_at
             log.error("cannot store messages: {reason}", reason=reason)
 
-    def _reveal(self, request: chat.Reveal) -> None:
-        failed = chat.Revealed(messages=(), failed=True)
-        self._store.reveal(request, partial(self._feed_result, on_error=failed))
-
-    def _apply_removal(self, request: chat.ApplyRemoval) -> None:
-        failed = chat.RemovalApplied(failed=True)
-        self._store.apply_removal(request, partial(self._feed_result, on_error=failed))
-
-    def _judge_actions(self, request: chat.JudgeActions) -> None:
-        failed = chat.ActionsJudged(failed=True)
-        self._store.judge_actions(request, partial(self._feed_result, on_error=failed))
-
-    def _reread(self, request: chat.Reread) -> None:
-        failed = chat.RereadDone(messages=(), failed=True)
-        self._store.reread(request, partial(self._feed_result, on_error=failed))
-
-    def _find_room_keys(self, request: chat.FindRoomKeys) -> None:
-        failed = chat.RoomKeysFound(failed=True)
-        self._store.find_room_keys(request, partial(self._feed_result, on_error=failed))
-
-    def _find_unshared_keys(self, request: chat.FindUnsharedKeys) -> None:
-        failed = chat.UnsharedKeysFound(devices=request.devices, failed=True)
-        done = partial(self._feed_result, on_error=failed)
-        self._store.find_unshared_keys(request, done)
-
-    def _open_messages(self, request: chat.OpenMessages) -> None:
-        failed = chat.MessagesOpened(failed=True)
-        self._store.open_messages(request, partial(self._feed_result, on_error=failed))
-
-    def _feed_result(self, result: Event | GossipChatError, *, on_error: Event) -> None:
-        self.feed_from_thread(
-            on_error if isinstance(result, GossipChatError) else result
-        )
+    def _execute(self, request: chat.StoreRequest) -> None:
+        self._store.execute(request, self.feed_from_thread)
 
     def _load(self, load: replication.Load) -> None:
         def on_result(result: object) -> None:

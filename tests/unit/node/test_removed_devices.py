@@ -12,9 +12,8 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.events import MessagesHidden, RoomRecord
+from gossipchat.chat.core.events import MessagesHidden, RoomRecord, records_in
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.chat.private_rooms.tracker import records_in
 from gossipchat.identity.person import PersonKind
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.chains import CutoffTip

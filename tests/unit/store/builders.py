@@ -21,6 +21,7 @@ from gossipchat.chat.core.events import (
     Reveal,
     Revealed,
     StoredBatch,
+    StoreRequest,
 )
 from gossipchat.chat.model import bodies
 from gossipchat.chat.model.bodies import SendableBody
@@ -249,8 +250,13 @@ class BlockingStore:
         )
         has_more = persisted.has_due_actions
         while has_more:
-            has_more = call_and_wait(self.raw.judge_actions, judge).has_more
+            has_more = self.execute(judge).has_more
         return persisted
+
+    def execute(self, request: StoreRequest) -> Any:
+        response = call_and_wait(self.raw.execute, request)
+        assert not response.failed
+        return response
 
     def remember(self, *facts: Fact) -> None:
         call_and_wait(self.raw.remember, facts)
@@ -264,7 +270,7 @@ class BlockingStore:
 
     def reveal(self, wall_ms: int) -> Revealed:
         request = Reveal(wall_ms=wall_ms)
-        return cast(Revealed, call_and_wait(self.raw.reveal, request))
+        return cast(Revealed, self.execute(request))
 
     def enforce(self, **settings: Any) -> list[FloorRaised]:
         """

@@ -197,7 +197,7 @@ class Node:
                 | events.FindUnsharedKeys()
                 | events.OpenMessages()
             ):
-                return [self._run_team_step(item)]
+                return [self.tables.execute(item)]
             case events.FindRoomKeys():
                 return self._find_room_keys(item)
             case events.RememberRoom() | PersistPeople():
@@ -226,9 +226,9 @@ class Node:
         self, request: events.Persist | events.Reread | events.Reveal
     ) -> list[events.Event]:
         if isinstance(request, events.Reveal):
-            return [self.tables.reveal(request)]
+            return [self.tables.execute(request)]
         if isinstance(request, events.Reread):
-            return [self.tables.reread(request)] if self.runs_rereads else []
+            return [self.tables.execute(request)] if self.runs_rereads else []
         if self.is_disk_full:
             return [events.PersistFailed(request.number, "the disk is full")]
         return [self.tables.put(request)]
@@ -238,15 +238,6 @@ class Node:
             return []
         self.key_searches_left -= 1
         return [self.tables.room_keys.find_keys(request)]
-
-    def _run_team_step(self, request: Any) -> events.Event:
-        if isinstance(request, events.ApplyRemoval):
-            return self.tables.apply_removal(request)
-        if isinstance(request, events.JudgeActions):
-            return self.tables.judge_actions(request)
-        if isinstance(request, events.FindUnsharedKeys):
-            return self.tables.find_unshared_keys(request)
-        return self.tables.open_messages(request)
 
     def _replicate(self, item: Any) -> Iterable[Any]:
         match item:

@@ -188,7 +188,7 @@ def test_writes_fail_but_reads_succeed_while_a_required_file_cannot_be_saved(
     assert store.raw.failure == "cannot write the roster"
     assert store.texts() == []
     only_reads = OpenMessages(read=lambda *_: None, wall_ms=0)
-    call_and_wait(store.raw.open_messages, only_reads)
+    assert not call_and_wait(store.raw.execute, only_reads).failed
     assert not store.raw.ok
 
     store.raw.before_commit = lambda: None

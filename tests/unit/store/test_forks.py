@@ -18,7 +18,6 @@ from tests.unit.store.builders import (
     DUE,
     WALL,
     BlockingStore,
-    call_and_wait,
     corrupt_batches,
     make_author,
     make_entry,
@@ -98,7 +97,7 @@ def test_reply_quotes_the_branch_that_its_sender_saw(store: BlockingStore) -> No
     store.write(
         make_entry(body=Say(text="yes", reply_to=reference)), by=make_author(BOB)
     )
-    call_and_wait(store.raw.reveal, Reveal(WALL, ends_reply_wait=True))
+    store.execute(Reveal(WALL, ends_reply_wait=True))
 
     def reply() -> tuple[Reference | None, str]:
         (message,) = [each for each in store.messages() if each.text == "yes"]

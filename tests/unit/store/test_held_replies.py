@@ -14,7 +14,6 @@ from tests.unit.store.builders import (
     BOB,
     DUE,
     BlockingStore,
-    call_and_wait,
     make_author,
     make_entry,
     persist_request_with,
@@ -40,7 +39,7 @@ def thread(length: int) -> list[Batch]:
 def reveal_all(store: BlockingStore, *, ends_reply_wait: bool = False) -> None:
     request = Reveal(wall_ms=DUE, ends_reply_wait=ends_reply_wait)
     while True:
-        revealed: Revealed = call_and_wait(store.raw.reveal, request)
+        revealed: Revealed = store.execute(request)
         is_waiting = ends_reply_wait and revealed.has_held_replies
         if not revealed.has_due_messages and not is_waiting:
             return

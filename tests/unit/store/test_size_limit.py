@@ -14,10 +14,9 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from gossipchat.chat.core.encryption import Envelope, RoomKey
-from gossipchat.chat.core.events import Persist, RememberRoom
+from gossipchat.chat.core.events import Persist, RememberRoom, records_in
 from gossipchat.chat.core.room_roster import RoomTerms
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
-from gossipchat.chat.private_rooms.tracker import records_in
 from gossipchat.errors import ConfigError, StoreError
 from gossipchat.identity.person import OWNER, person_id
 from gossipchat.identity.roster.statements import TeamRank
