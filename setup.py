@@ -50,7 +50,6 @@ setup(
             "VERSION",
             "frontends/web/static/*",
             "frontends/web/static/*/*",
-            "demo/web.html",
         ]
     },
     install_requires=[

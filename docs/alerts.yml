@@ -8,7 +8,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} considers {{ $value }} members dead"
-          description: "Run `gossipchat status` to list them, and `gossipchat forget` to remove one that will not return."
+          description: "Run `gossipchat status` to list them, and `gossipchat cluster forget` to remove one that will not return."
 
       # This uses < rather than != because some members, such as Serf agents, are not scraped.
       - alert: GossipchatClusterSplit

@@ -51,7 +51,7 @@ class CommandGroup(click.Group):
         section: Where the documentation lists the group's commands.
         name: The group's name.
         summary: The group's help text.
-        default: The subcommand that runs if none is given.
+        default: The subcommand that runs if none is given, or None to require one.
     """
 
     def __init__(
@@ -63,9 +63,15 @@ class CommandGroup(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Insert the default subcommand if the arguments do not start with one."""
+        if ctx.resilient_parsing and not args:
+            return super().parse_args(ctx, args)  # The shell is completing its name.
         has_subcommand = bool(args) and not args[0].startswith("-")
-        wants_group = args == ["--help"] or (ctx.resilient_parsing and not args)
-        if self.default is not None and not has_subcommand and not wants_group:
+        if not has_subcommand and args != ["--help"]:
+            if self.default is None:
+                names = ", ".join(sorted(self.commands))
+                raise click.UsageError(
+                    f"start with one of these commands: {names}", ctx
+                )
             args = [self.default, *args]
         return super().parse_args(ctx, args)
 
@@ -76,6 +82,11 @@ class CommandGroup(click.Group):
         rows = [(name, _summary(self.commands[name])) for name in sorted(self.commands)]
         with formatter.section("Commands"):
             formatter.write_dl(rows)
+
+
+ROOMS = CommandGroup(Section.ROOMS, "rooms", "List and moderate rooms.", default="list")
+TEAM = CommandGroup(Section.TEAM, "team", "Show and manage your team.", default="show")
+CLUSTER = CommandGroup(Section.CLUSTER, "cluster", "Inspect and change the cluster.")
 
 
 class _RootGroup(click.Group):
@@ -172,12 +183,15 @@ def write_section(formatter: click.HelpFormatter, section: Section) -> None:
 
 
 def _first_words(section: Section) -> str:
-    """Name a section's top-level commands, and mark those that have subcommands."""
-    names = []
+    """Name a section's top-level commands, with any subcommands in parentheses."""
+    subcommands: dict[str, list[str]] = {}
     for entry in commands_in(section):
-        first, _, subcommand = entry.path.partition(" ")
-        names.append(f"{first} COMMAND" if subcommand else first)
-    return ", ".join(dict.fromkeys(names))
+        first, *rest = entry.path.split()
+        subcommands.setdefault(first, []).extend(rest)
+    return ", ".join(
+        f"{name} ({', '.join(nested)})" if nested else name
+        for name, nested in subcommands.items()
+    )
 
 
 def _summary(described: click.Command) -> str:

@@ -140,7 +140,7 @@ def leave_team(client: Client, *, assume_yes: bool) -> schema.TeamLeft:
     with suppress(UsageError):
         _warn_founder(client)
     if not assume_yes and sys.stdin.isatty():
-        _confirm(LEAVE_TEAM, "gossipchat leave-team --yes")
+        _confirm(LEAVE_TEAM, "gossipchat team leave --yes")
     result = client.request(schema.LeaveTeamRequest())
     _wait_for_restart(client)
     return result

@@ -8,6 +8,8 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import RateLimitError, RefusedError
@@ -31,8 +33,7 @@ class _InputLine(NamedTuple):
 def send_lines(
     client: Client,
     input_fd: int,
-    room: str,
-    nick: str | None,
+    template: schema.TextRequest,
     check: Callable[[str], str | None],
 ) -> Iterator[schema.Sent]:
     """
@@ -45,8 +46,7 @@ def send_lines(
     Args:
         client: The connection to the node.
         input_fd: The file descriptor to read.
-        room: The conversation to send to.
-        nick: The nick to send as, or None for the default.
+        template: The request to send for each line, with the line as its text.
         check: Returns the reason why a line must not be sent, or None if it may be.
 
     Raises:
@@ -68,8 +68,7 @@ def send_lines(
             lambda line: check(line.text) is None, itertools.islice(unsent, window)
         )
         request_ids = [
-            client.send(schema.SayRequest(room=room, text=line.text, nick=nick), chain)
-            for line in lines
+            client.send(replace(template, text=line.text), chain) for line in lines
         ]
         window = min(2 * window, MAX_IN_FLIGHT)
 

@@ -416,22 +416,22 @@ def people_table(people: list[schema.PersonInfo]) -> list[str]:
     return format_table(("NICK", "NAME", "STATUS", *columns, ""), rows)
 
 
-def users_table(users: list[schema.PersonInfo]) -> list[str]:
+def online_table(people: list[schema.PersonInfo]) -> list[str]:
     """Format a list of the people who are online as a table."""
     rows = [
         (
-            escape_invisible(user.nick),
-            escape_invisible(user.node or ""),
-            " ".join(user.rooms),
-            format_availability(user),
+            escape_invisible(person.nick),
+            escape_invisible(person.node or ""),
+            " ".join(person.rooms),
+            format_availability(person),
         )
-        for user in users
+        for person in people
     ]
     return format_table(("NICK", "NODE", "ROOMS", ""), rows)
 
 
 def format_person_change(person: schema.PersonInfo) -> str:
-    """Format one update from ``people --follow`` or ``users --follow``."""
+    """Format one update from ``people --follow``."""
     nick = escape_invisible(person.nick)
     if person.is_removed:
         return f"{nick} was removed"

@@ -21,7 +21,6 @@ from gossipchat.demo.experiment import Experiment, TimelineEntry, TimelineKind
 from gossipchat.demo.layout import BLANK, STYLES, Row, render_screen
 from gossipchat.demo.nodes import DemoCluster, DemoNode, ProcessState
 from gossipchat.demo.tour import TourError, TourRunner, tour_steps
-from gossipchat.demo.web import DemoWebServer
 from gossipchat.errors import GossipChatError
 from gossipchat.system.platforms import TERMINATION_SIGNALS
 
@@ -52,13 +51,12 @@ KEY_HELP = (
 QUIT_KEYS = ("q", "esc")
 
 
-def run_interactive(cluster: DemoCluster, *, web: bool) -> None:
+def run_interactive(cluster: DemoCluster) -> None:
     """
     Run the demo in the terminal until the user quits.
 
     Args:
         cluster: The cluster, whose nodes have not been started yet.
-        web: Also show the demo in the user's browser.
 
     Raises:
         GossipChatError: A node failed to start.
@@ -67,12 +65,7 @@ def run_interactive(cluster: DemoCluster, *, web: bool) -> None:
     # This import installs the reactor, so it is deferred until the reactor is needed.
     from twisted.internet import reactor
 
-    web_server = DemoWebServer(reactor) if web else None
-    demo = InteractiveDemo(cluster, web_server)
-    if web_server is not None:
-        demo.report(f"Open in a browser: {web_server.url}")
-        web_server.open_browser(cluster.directory)
-    _TerminalLoop(demo, reactor).run()
+    _TerminalLoop(InteractiveDemo(cluster), reactor).run()
 
 
 class InteractiveDemo:
@@ -82,12 +75,9 @@ class InteractiveDemo:
     Creating an instance starts the nodes. The caller must then call ``tick`` regularly.
     """
 
-    def __init__(
-        self, cluster: DemoCluster, web_server: DemoWebServer | None = None
-    ) -> None:
+    def __init__(self, cluster: DemoCluster) -> None:
         self._timeline: deque[TimelineEntry] = deque(maxlen=MAX_TIMELINE_ENTRIES)
         self._experiment = Experiment(cluster, on_entry=self._add_to_timeline)
-        self._web_server = web_server
         self._selected = cluster.nodes[-1]
         self._tour: TourRunner | None = None
         self._is_chatter_enabled = True
@@ -101,10 +91,6 @@ class InteractiveDemo:
     def is_tour_running(self) -> bool:
         """Whether the scripted tour is in progress."""
         return self._tour is not None
-
-    def report(self, text: str) -> None:
-        """Add a note to the timeline."""
-        self._experiment.report(text)
 
     def render(self, size: tuple[int, int]) -> list[Row]:
         """Render the screen for a terminal with the given width and height."""
@@ -123,11 +109,9 @@ class InteractiveDemo:
         )
 
     def tick(self) -> None:
-        """Process input from the nodes and browsers, and do any work that is due."""
+        """Process input from the nodes, and do any work that is due."""
         self._experiment.poll(timeout=0)
         self._report_finished_web_commands()
-        if self._web_server is not None:
-            self._sync_with_browsers(self._web_server)
         if self._tour is not None:
             self._advance_tour(self._tour)
         elif self._is_chatter_enabled and time.monotonic() >= self._next_chatter_at:
@@ -198,21 +182,12 @@ class InteractiveDemo:
             return "Press h to bring every node back. They will catch up automatically."
         return "Press s to partition the network. Both sides will keep chatting."
 
-    def _sync_with_browsers(self, server: DemoWebServer) -> None:
-        while server.presses:
-            key, node_name = server.presses.popleft()
-            for node in self._experiment.nodes:
-                if node.name == node_name:
-                    self._selected = node
-            self.press(key)
-        server.publish(self._experiment, list(self._timeline), self._hint())
-
     def _advance_tour(self, tour: TourRunner) -> None:
         try:
             if not tour.advance():
                 self._tour = None
         except TourError as exc:
-            self.report(f"The tour failed: {exc}")
+            self._experiment.report(f"The tour failed: {exc}")
             self._tour = None
 
     def _open_web_ui(self, node: DemoNode) -> None:
@@ -233,7 +208,7 @@ class InteractiveDemo:
                 output, _ = process.communicate()
                 # The output can be too long for one row.
                 for clause in output.strip().split("; "):
-                    self.report(f"{name}: {clause}")
+                    self._experiment.report(f"{name}: {clause}")
 
     def _send_chatter(self) -> None:
         """
@@ -298,7 +273,7 @@ class _DemoWidget(urwid.Widget):
 
 
 class _TerminalLoop:
-    """An event loop that runs the demo's UI and web server on the Twisted reactor."""
+    """An event loop that runs the demo's UI on the Twisted reactor."""
 
     def __init__(self, demo: InteractiveDemo, reactor: Any) -> None:
         self._demo = demo

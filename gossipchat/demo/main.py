@@ -13,14 +13,13 @@ from gossipchat.client.terminal import write_line
 from gossipchat.demo.experiment import Experiment, format_entry
 from gossipchat.demo.nodes import DemoCluster
 from gossipchat.demo.tour import TourRunner, tour_steps
-from gossipchat.errors import UsageError
 from gossipchat.system.platforms import TERMINATION_SIGNALS
 
 POLL_INTERVAL = 0.05
 """Maximum number of seconds between checks of the tour's progress."""
 
 
-def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> None:
+def run_demo(node_count: int, *, script: bool, keep: Path | None) -> None:
     """
     Run the demo until the user quits or the scripted tour ends.
 
@@ -28,7 +27,6 @@ def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> 
         node_count: The number of nodes to start.
         script: Run the tour and print plain text. This is implied if there is no
             terminal.
-        web: Also show the demo in the user's browser.
         keep: A directory in which to keep the nodes' data. By default, the data is
             deleted when the demo ends.
 
@@ -37,8 +35,6 @@ def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> 
     """
     has_terminal = sys.stdin.isatty() and sys.stdout.isatty()
     is_scripted = script or not has_terminal
-    if web and is_scripted:
-        raise UsageError("--web requires a terminal and cannot be used with --script")
     for signal_number in TERMINATION_SIGNALS:
         signal.signal(signal_number, _exit_on_signal)
     cluster = DemoCluster(node_count, keep=keep.absolute() if keep else None)
@@ -49,7 +45,7 @@ def run_demo(node_count: int, *, script: bool, web: bool, keep: Path | None) -> 
             # Only the interactive demo needs urwid and Twisted, which load slowly.
             from gossipchat.demo.interactive import run_interactive
 
-            run_interactive(cluster, web=web)
+            run_interactive(cluster)
     finally:
         cluster.close()
 

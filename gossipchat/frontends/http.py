@@ -3,7 +3,7 @@ Serve HTTP to clients that have not authenticated, on top of ``twisted.web``.
 
 Twisted's defaults suit trusted clients. It stores a body of any size, answers any
 number of pipelined requests in one reactor turn, and logs what it cannot parse. The web
-UI, the metrics and the demo use this module instead.
+UI and the metrics use this module instead.
 """
 
 from __future__ import annotations

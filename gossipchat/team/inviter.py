@@ -106,7 +106,7 @@ class Inviter(Struct, frozen=True, kw_only=True):
         if is_for_device and len(person.devices) >= MAX_DEVICES:
             raise RefusedError(
                 f"you already have {MAX_DEVICES} devices, which is the limit; remove"
-                " one with `gossipchat remove NICK --device NAME`"
+                " one with `gossipchat team remove NICK --device NAME`"
             )
         if is_for_device and len(person.devices[0].endorsements) >= MAX_ENDORSEMENTS:
             raise RefusedError(

@@ -275,7 +275,7 @@ class ChatSession(ABC):
             return []
         return [
             f"{person.nick} has asked to leave the team. To review their changes and"
-            f" remove them, run `gossipchat remove {person.nick}`."
+            f" remove them, run `gossipchat team remove {person.nick}`."
             for person in self.people.others
             if person.id in team.leaving
             and (team.role is Role.OWNER or person.role is Role.MEMBER)

@@ -1,8 +1,8 @@
 """
 The terminal UI's copy of the node's people and private rooms.
 
-Each view consumes one of the API's streams (see docs/reference/api.md). It updates its
-state from each item and returns the notices to display for that item.
+Each view consumes one of the API's streams (see docs/reference/requests.md). It updates
+its state from each item and returns the notices to display for that item.
 """
 
 from __future__ import annotations

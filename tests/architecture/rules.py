@@ -79,7 +79,6 @@ RESTRICTED_IMPORTS = {
     "demo": (
         "gossipchat.client",
         *API_TYPES,
-        *SHARED_BY_SERVERS,
         # The demo partitions its nodes by filtering their datagrams.
         "gossipchat.net.transport.UdpPort",
     ),

@@ -1,17 +1,14 @@
-"""Check that the reference pages cover every command, option, request and format."""
+"""Check that the reference pages cover every option, slash command and format."""
 
 import re
 from pathlib import Path
 from typing import get_args
 
-import msgspec
 import pytest
 
-from gossipchat.api import schema
 from gossipchat.api.slash.table import COMMANDS
 from gossipchat.chat.core.shared_items import ItemKind
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.cli.commands import gossipchat
 from gossipchat.errors import UsageError
 from gossipchat.files.messages import TransferMessage
 from gossipchat.frontends.irc.config import parse_irc_settings
@@ -36,16 +33,6 @@ def load_example_config(page: str, directory: Path) -> NodeSettings:
     options = Options()  # type: ignore[no-untyped-call]
     options.parseOptions(["--config", str(path)])  # type: ignore[no-untyped-call]
     return options.settings
-
-
-@pytest.mark.parametrize("name", sorted(gossipchat.commands))
-def test_command_and_its_options_are_documented(name: str) -> None:
-    text = read_page("reference/commands.md")
-
-    assert f"`{name}" in text
-    for parameter in gossipchat.commands[name].params:
-        for option in parameter.opts:
-            assert not option.startswith("--") or option in text, option
 
 
 def test_every_node_option_is_documented() -> None:
@@ -75,21 +62,6 @@ def test_example_irc_config_is_accepted_unless_a_value_has_the_wrong_type(
 @pytest.mark.parametrize("slash_command", [command.name for command in COMMANDS])
 def test_slash_command_of_the_terminal_ui_is_documented(slash_command: str) -> None:
     assert slash_command in read_page("reference/terminal.md")
-
-
-@pytest.mark.parametrize("name", schema.REQUESTS)
-def test_api_request_has_a_table_row_that_lists_its_fields(name: str) -> None:
-    """In the table row for each API request, optional fields must be in brackets."""
-    _, _, requests = read_page("reference/api.md").partition("\n## Requests\n")
-    tables = re.findall(r"^\| `do` \|.*?\n\n", requests, re.MULTILINE | re.DOTALL)
-    (row,) = re.findall(rf"^\| [^|]*`{name}`.*$", "".join(tables), re.MULTILINE)
-
-    spec = schema.REQUESTS[name]
-    assert ("*owner*" in row) == (spec.access is schema.Access.OWNER)
-    assert ("*local*" in row) == (spec.access is schema.Access.LOCAL)
-    for field in msgspec.structs.fields(spec):
-        expected = f"`{field.name}`" if field.required else f"[`{field.name}`]"
-        assert expected in row
 
 
 def test_wire_format_page_has_a_row_for_every_type_of_message_and_entry() -> None:

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 
 from gossipchat.node.config.settings import TABLES, table_config
+from tests.architecture.commands_page import render_commands_page
+from tests.architecture.requests_page import render_requests_page
 from tests.architecture.rules import ROOT
 from tests.architecture.settings_page import render_settings_page
 
@@ -45,6 +47,16 @@ def test_settings_page_matches_the_code() -> None:
     assert read(DOCS / "reference" / "settings.md") == render_settings_page()
 
 
+def test_commands_page_matches_the_code() -> None:
+    """If this fails, regenerate the page as described in commands_page.py."""
+    assert read(DOCS / "reference" / "commands.md") == render_commands_page()
+
+
+def test_requests_page_matches_the_code() -> None:
+    """If this fails, regenerate the page as described in requests_page.py."""
+    assert read(DOCS / "reference" / "requests.md") == render_requests_page()
+
+
 def test_architecture_page_lists_every_component() -> None:
     packages = [f"{init.parent.name}/" for init in PACKAGE.rglob("*/__init__.py")]
     modules = [path.name for path in PACKAGE.glob("*.py") if path.stem != "__init__"]
@@ -54,7 +66,6 @@ def test_architecture_page_lists_every_component() -> None:
 
 def test_settings_cited_in_the_docs_exist() -> None:
     cited = find_in_pages(r"\[`([a-z_]+)`\](?!\()")
-    cited -= set(re.findall(r"\[`([a-z_]+)`\]", read(DOCS / "reference" / "api.md")))
     settings_page = render_settings_page()
     assert cited
     assert {name for name in cited if f"`{name}`" not in settings_page} == set()

@@ -303,7 +303,7 @@ class InviteTests(NodeTestCase):
         bert = await self.start_device(other_team, "bert")
         dan = await self.start_device(other_team, "dan", "--no-chat")
 
-        await self.assert_refused(join(bert.node, code), "`gossipchat leave-team`")
+        await self.assert_refused(join(bert.node, code), "`gossipchat team leave`")
         await self.assert_refused(join(dan.node, code), "has been removed from")
         departure = await dan.node.enrollment.leave_team()
         dan = await self.restart(dan, "--no-chat")

@@ -67,20 +67,11 @@ def person_info(caller: Caller, person: Person) -> schema.PersonInfo:
 
 @HANDLERS.register
 def _people(caller: Caller, request: schema.PeopleRequest) -> ItemStream:
-    everyone = [person.id for person in caller.node.people.all()]
-    return _list_people(caller, everyone, follow=request.follow, only_online=False)
-
-
-@HANDLERS.register
-def _users(caller: Caller, request: schema.UsersRequest) -> ItemStream:
-    online = [presence.person for presence in caller.node.people.online()]
-    return _list_people(caller, online, follow=request.follow, only_online=True)
-
-
-def _list_people(
-    caller: Caller, initial: list[PersonId], *, follow: bool, only_online: bool
-) -> ItemStream:
     people = caller.node.people
+    if request.online:
+        initial = [presence.person for presence in people.online()]
+    else:
+        initial = [person.id for person in people.all()]
 
     def render(update: _PersonUpdate) -> schema.PersonInfo:
         person, reason = update
@@ -88,7 +79,7 @@ def _list_people(
 
     def watch(queue: Callable[[_PersonUpdate], None]) -> Unsubscribe:
         def handle_person(person: PersonId) -> None:
-            if not only_online or people.presence(person) is not None:
+            if not request.online or people.presence(person) is not None:
                 queue((person, None))
 
         return call_all(
@@ -101,7 +92,7 @@ def _list_people(
     return Listing(
         lambda: updates,
         render,
-        watch=watch if follow else None,
+        watch=watch if request.follow else None,
         key=lambda update: update[0],
     )
 

@@ -78,14 +78,14 @@ def _removal(caller: Caller, request: schema.RemoveRequest) -> RosterEdit:
             raise RefusedError(f"{request.device} has already been removed")
         return RosterEdit(person=person.id, unlink=frozenset([device]))
     if person.id == caller.node.people.owner:
-        raise RefusedError("to remove yourself, run `gossipchat leave-team`")
+        raise RefusedError("to remove yourself, run `gossipchat team leave`")
     return RosterEdit(person=person.id, is_removal=True, handle=person.handle)
 
 
 @HANDLERS.register
 async def _role(caller: Caller, request: schema.RoleRequest) -> schema.RosterReview:
     if request.role is Role.OWNER:
-        raise UsageError("to hand over the ownership, use `gossipchat owner`")
+        raise UsageError("to hand over the ownership, use `gossipchat team owner`")
     person = _roster_person(caller, request.user)
     if person.role is request.role:
         return schema.RosterReview(is_done=True)

@@ -62,16 +62,24 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     """The node's ID, or None for a Serf agent."""
     address: str
     relayed: bool
+    """Whether the member cannot accept connections. Its ``address`` then only
+    identifies it, and cannot be dialed."""
     route: str
+    """How this node's packets reach the member: ``direct`` (UDP), ``link``, ``lan`` (a
+    relayed member on the same LAN), ``relay`` or ``none``."""
     via: tuple[str, ...]
+    """The relays on that route. For this node itself, its own relays."""
     status: str
     """``alive``, ``suspect``, ``dead`` or ``left``."""
     incarnation: int
     rtt_ms: float | None
+    """The round-trip time, or None until it has been measured."""
     tags: dict[str, str]
     since: IsoTime
+    """When the status last changed."""
     cause: str | None
-    """Why a dead member is dead: ``crashed`` or ``unresponsive``."""
+    """For a dead member, ``crashed`` if its host confirmed that the process is gone,
+    and otherwise ``unresponsive``."""
     time: IsoTime | None = None
     """When the change was seen, or None in the initial list."""
 
@@ -80,6 +88,7 @@ class StoreStatus(Result, frozen=True, kw_only=True):
     """The health and size of the node's database."""
 
     ok: bool
+    """Whether writes succeed."""
     bytes: int
 
 
@@ -97,7 +106,9 @@ class MemoryStatus(Result, frozen=True, kw_only=True):
     bytes: int
     limit: int
     overflows: int
+    """The number of items that were evicted or refused."""
     largest: str | None
+    """The member or IP address that was last refused for using too much."""
 
 
 class WarningInfo(Result, frozen=True, kw_only=True, omit_defaults=True):
@@ -136,20 +147,34 @@ class StatusInfo(Result, frozen=True, kw_only=True):
 
     name: str
     refused_name: str | None
+    """The name that the node asked for, if another member already has it."""
     id: str
     members: dict[str, int]
     """The number of members with each status."""
     healthy: bool
+    """True if the store works, the node is ``reachable`` and has a relay if it needs
+    one, the device is not removed, and ``unreachable``, ``behind``, ``refusals`` and
+    ``silent_seeds`` are empty."""
     unreachable: tuple[str, ...]
+    """The members that this node considers dead."""
     reachable: bool
+    """False if other members are alive but their packets do not reach this node, so
+    that they are likely to consider it dead."""
     relayed: bool
+    """Whether this node cannot accept connections, and therefore uses relays."""
     relays: tuple[str, ...]
+    """The relays to which this node has a link."""
     relay_clients: int
+    """The number of relayed members that have a link to this node."""
     proxy: str | None
+    """The proxy's HOST:PORT, if the latest connection to a public address used it."""
     silent_seeds: tuple[str, ...]
+    """The node's seeds, until it has made contact with another member."""
     links: int
     linked: tuple[str, ...]
+    """The members with which this node replicates directly. ``links`` counts them."""
     entries: int
+    """The number of log entries that this node has."""
     behind: dict[str, int]
     """The number of entries that have not arrived yet, by the ID of their node."""
     backfill: BackfillInfo | None = None
@@ -161,9 +186,12 @@ class StatusInfo(Result, frozen=True, kw_only=True):
     refusals: tuple[str, ...] = ()
     """The texts of the warnings that say why the node is refusing messages."""
     frontends: dict[str, str]
+    """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled."""
     uptime_s: float
     counts: dict[str, int]
+    """Counters since the node started, such as ``batches.accepted``."""
     team: TeamSyncInfo | None = None
+    """None outside a team. Nodes that are in contact have the same fingerprints."""
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
@@ -172,6 +200,8 @@ class NodeInfo(Result, frozen=True, kw_only=True):
     agent: dict[str, Any]
     event_handlers: tuple[str, ...]
     runtime: dict[str, Any]
+    """Includes ``arguments_hash``, with which ``gossipchat chat`` checks whether the
+    node was started with the same options."""
     serf: dict[str, Any]
     tags: dict[str, str]
 
@@ -196,6 +226,7 @@ class EventInfo(Result, frozen=True, kw_only=True):
     name: str
     payload: bytes
     ltime: int
+    """Serf's Lamport time."""
     time: IsoTime
 
 
@@ -257,7 +288,11 @@ class VersionRequest(
 
 
 class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="stop"):
-    """Stop the stream with the given request ID."""
+    """
+    Stop the stream with the given request ID.
+
+    The response follows the ``end`` of that stream.
+    """
 
     access = Access.SIGNED_IN
 
@@ -273,7 +308,11 @@ class StatusRequest(SingleRequest[StatusInfo], frozen=True, kw_only=True, tag="s
 class WatchStatusRequest(
     StreamRequest[StatusInfo], frozen=True, kw_only=True, tag="watch_status"
 ):
-    """Stream the node's status, now and whenever it changes."""
+    """
+    Stream the node's status, now and whenever it changes.
+
+    Changes to the uptime, counters and other growing totals do not trigger an update.
+    """
 
     access = Access.SIGNED_IN
 
@@ -306,7 +345,11 @@ class MonitorRequest(
 
 
 class LeaveRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="leave"):
-    """Leave the cluster gracefully and stop the node."""
+    """
+    Leave the cluster gracefully and stop the node.
+
+    The response is sent once the other members have been notified.
+    """
 
     access = Access.LOCAL
 
@@ -356,8 +399,11 @@ class QueryRequest(
     name: str
     payload: bytes = b""
     timeout: Annotated[float, Meta(gt=0, le=MAX_SECONDS)] | None = None
+    """Seconds to wait for responses. The default depends on the cluster's size."""
     nodes: tuple[MemberName, ...] = ()
+    """If not empty, only these members are asked."""
     tags: dict[str, str] = field(default_factory=dict)
+    """Regular expressions by tag name. Only the members that match all are asked."""
 
 
 class KeysRequest(SingleRequest[KeysInfo], frozen=True, kw_only=True, tag="keys"):

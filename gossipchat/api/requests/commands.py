@@ -66,9 +66,12 @@ class InputResult(Result, omit_defaults=True, frozen=True, kw_only=True):
     """
 
     sent: Sent | None = None
+    """The message that was sent. The client shows it when it arrives through
+    ``tail``."""
     lines: tuple[str, ...] = ()
     """Plain text to show to this user only. It can contain other people's text."""
     switch_to: ConversationInfo | None = None
+    """The conversation to show."""
     action: ClientAction | None = None
     argument: str = ""
     """The argument of ``action``."""
@@ -86,9 +89,14 @@ class InputRequest(SingleRequest[InputResult], frozen=True, kw_only=True, tag="i
     """
     Send typed text as a message, or run it if it is a slash command.
 
-    Text that might reach the wrong people is refused. After any error, a client must
-    keep the text, unchanged, with the conversation that it was typed in. A command can
-    switch conversations, so a client waits for each result before it sends more input.
+    Text that might reach the wrong people is refused: a line that looks like a mistyped
+    or misplaced command (unless it follows ``/say``), the first message after a failed
+    attempt to switch conversations, and anything typed during a switch.
+
+    After any error, a client must keep the text, unchanged, with the conversation that
+    it was typed in. A command can switch conversations, so a client waits for each
+    result before it sends more input. If it does not follow a ``switch_to``, it sets
+    ``doubted`` in its next request.
     """
 
     access = Access.SIGNED_IN

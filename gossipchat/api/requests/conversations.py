@@ -170,7 +170,11 @@ class MuteList(Result, frozen=True, kw_only=True):
 class ConversationsRequest(
     StreamRequest[ConversationInfo], frozen=True, kw_only=True, tag="conversations"
 ):
-    """List your conversations, and optionally follow changes to them."""
+    """
+    List your conversations, and optionally follow changes to them.
+
+    The node stores the list, so all of your clients agree on it.
+    """
 
     access = Access.SIGNED_IN
 

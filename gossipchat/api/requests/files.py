@@ -68,7 +68,8 @@ class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):
     height: int = 0
     """The size of an image in pixels, according to the sender."""
     url: str = ""
-    """For a browser, the file's address relative to the web UI."""
+    """For a browser, the file's address relative to the web UI. It works until the
+    person can no longer read the message, or the browser is signed out."""
     thumbnail_url: str = ""
     """For a browser, the address of a smaller image, if there is one."""
 
@@ -99,7 +100,16 @@ class FileData(Result, frozen=True, kw_only=True):
 class UploadRequest(
     SingleRequest[UploadStarted], frozen=True, kw_only=True, tag="upload"
 ):
-    """Check that a file can be sent, before any of its content is transferred."""
+    """
+    Check that a file can be sent, before any of its content is transferred.
+
+    Sending a file takes three steps, because the node never opens a path on behalf of a
+    client: this request, ``upload_data`` (or ``PUT /uploads/ID`` in a browser), and
+    ``send_file``. In Python, ``gossipchat.client.files`` does all of this.
+
+    An upload is discarded when its connection closes. A person can have 8 unfinished
+    uploads at a time.
+    """
 
     access = Access.SIGNED_IN
 
@@ -116,7 +126,9 @@ class UploadDataRequest(
     """
     Start sending an upload's content.
 
-    The client waits for the response to this request, and then sends the raw bytes.
+    The client waits for the response to this request, and then sends exactly ``size``
+    raw bytes. If the node cannot store them, it sends an error with a null ``id`` and
+    closes the connection.
     """
 
     # The content is raw bytes, for which browsers use HTTP.
@@ -131,7 +143,8 @@ class SendFileRequest(
     """
     Post a completely uploaded file as a message.
 
-    If the upload has failed, the error response gives the reason.
+    If the upload has failed, the error response gives the reason. After an error such
+    as ``rate_limited``, repeat this request or send ``cancel_upload``.
     """
 
     access = Access.SIGNED_IN
@@ -157,7 +170,13 @@ class CancelUploadRequest(
 class DownloadRequest(
     StreamRequest[FileData], frozen=True, kw_only=True, tag="download"
 ):
-    """Stream the content of a message's file, once the node has fetched all of it."""
+    """
+    Stream the content of a message's file, once the node has fetched all of it.
+
+    Instead of an ``item``, each response has a length in ``bytes``, and is followed by
+    that many raw bytes. Follow ``watch_files`` for the progress of the fetch. Closing
+    either half of the connection cancels the download.
+    """
 
     # The content is raw bytes, for which browsers use HTTP.
     access = Access.LOCAL

@@ -154,6 +154,7 @@ class ReceiptInfo(Result, frozen=True, kw_only=True):
     of: int
     """The number of members that were asked, which is a sample in a large cluster."""
     members: int
+    """The size of the cluster."""
     room: str | None = None
     """The name of the private room, if the receipt counts only that room's members'
     nodes."""
@@ -247,7 +248,12 @@ class UnhideRequest(WriteRequest, frozen=True, kw_only=True, tag="unhide"):
 
 
 class TailRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="tail"):
-    """Stream messages in the order in which they arrived at this node."""
+    """
+    Stream messages in the order in which they arrived at this node.
+
+    If a message in a private room turns out to be invalid because its sender had been
+    removed, it is sent again with the kind ``void``.
+    """
 
     access = Access.SIGNED_IN
 
@@ -325,7 +331,13 @@ class FilesRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="files
 
 
 class TypingRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="typing"):
-    """Tell a conversation that you are typing. Repeat this every 3 seconds."""
+    """
+    Tell a conversation that you are typing. Repeat this every 3 seconds.
+
+    Typing indicators are never stored or retried. In a public room, they are exchanged
+    only between people who have joined the room and sent ``login``. A conversation with
+    more than 32 other devices has none.
+    """
 
     access = Access.SIGNED_IN
 
@@ -358,6 +370,12 @@ class ReceiptRequest(
 class ReceiptsRequest(
     StreamRequest[ReceiptInfo], frozen=True, kw_only=True, tag="receipts"
 ):
-    """Follow the delivery of the messages that you send."""
+    """
+    Follow the delivery of the messages that you send.
+
+    There is an item each time another member stores a message that you have sent since
+    the stream started. Receipts are cumulative, so only your last message of each batch
+    is reported. Reports stop when every member has the message, or after 30 seconds.
+    """
 
     access = Access.SIGNED_IN

@@ -27,6 +27,7 @@ class PersonInfo(Result, frozen=True, kw_only=True):
     """A person and their presence."""
 
     id: PersonId
+    """The only field that is permanent."""
     nick: str
     """The name to show and to type. It has a suffix if someone else has the same
     handle."""
@@ -145,23 +146,21 @@ class IrcSettingsInfo(Result, frozen=True, kw_only=True):
 
 
 class PeopleRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="people"):
-    """List everyone, online or not, and optionally follow changes."""
+    """List the people, and optionally follow changes."""
 
     access = Access.SIGNED_IN
 
-    follow: bool = False
-
-
-class UsersRequest(StreamRequest[PersonInfo], frozen=True, kw_only=True, tag="users"):
-    """List the people who are online, and optionally follow their presence."""
-
-    access = Access.SIGNED_IN
-
+    online: bool = False
+    """Whether to list only the people who are online."""
     follow: bool = False
 
 
 class LoginRequest(SingleRequest[PersonInfo], frozen=True, kw_only=True, tag="login"):
-    """Appear online, in the rooms that you have joined, until the connection closes."""
+    """
+    Appear online, in the rooms that you have joined, until the connection closes.
+
+    A person with several connections is away only if all of them are away.
+    """
 
     access = Access.SIGNED_IN
 
@@ -211,7 +210,7 @@ class VerifyRequest(
 
     user: PersonRef
     accept: bool = False
-    """Whether to accept a changed key. Only the node's owner can do this."""
+    """Whether to accept a changed key. The owner's choice counts for the whole node."""
 
 
 class AccountsRequest(
@@ -273,7 +272,11 @@ class SessionsRequest(
 class RevokeSessionRequest(
     SingleRequest[Done], frozen=True, kw_only=True, tag="revoke_session"
 ):
-    """Sign out one of your sessions. The node's owner can sign out anyone's session."""
+    """
+    Sign out one of your sessions. The node's owner can sign out anyone's session.
+
+    This also revokes the invites, links, passwords and sessions that it created.
+    """
 
     access = Access.SIGNED_IN
 

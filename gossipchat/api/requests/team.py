@@ -67,14 +67,20 @@ class TeamInfo(Result, frozen=True, kw_only=True):
     recovery_key_path: str | None = None
     """The recovery key's file, for as long as it has not been moved off this device."""
     void_changes: tuple[RosterChangeInfo, ...] = ()
-    """The roster changes that have no effect, because a conflicting change overruled
-    them."""
+    """Up to 20 roster changes that have no effect, because a conflicting change
+    overruled them."""
     leaving: tuple[PersonId, ...] = ()
     """The people who have asked to be removed, and are still on the roster."""
 
 
 class RosterReview(Result, frozen=True, kw_only=True):
-    """The outcome of a request to change the roster."""
+    """
+    The outcome of a request to change the roster.
+
+    If it is not done, show ``warning`` and ``changes`` to the user, and repeat the
+    request with ``keep`` set to the IDs of the changes that should stay in effect. All
+    other changes by that person are undone, including any that arrive in the meantime.
+    """
 
     is_done: bool
     """False if nothing was signed, because the user has to review ``changes`` first."""
@@ -175,7 +181,8 @@ class InviteRequest(SingleRequest[InviteCode], frozen=True, kw_only=True, tag="i
     expires: Annotated[int, Meta(ge=1, le=MAX_INVITE_SECONDS)] = DEFAULT_INVITE_SECONDS
     """Seconds for which the invite is valid."""
     device: bool = False
-    """Whether the invite links another device of yours instead of adding a person."""
+    """Whether the invite links another device of yours instead of adding a person. A
+    browser can set this only on the node's computer."""
 
 
 class AcceptRequest(
@@ -186,6 +193,9 @@ class AcceptRequest(
 
     A node that is the only member of its team, or has been removed from it, responds
     with ``confirmation_needed`` unless ``leave_team`` is set.
+
+    The client has to reconnect after the restart. The owner's name and sessions survive
+    it, but the owner has a new ID and the history is empty.
     """
 
     access = Access.OWNER
@@ -246,15 +256,15 @@ class RemoveRequest(
     Remove a person, or one of their devices, from the team.
 
     A removal can undo earlier roster changes that depend on that person's authority,
-    such as their invitations. In that case, the first request removes nobody and only
-    lists those changes. Repeat the request with ``keep`` set to the IDs of the changes
-    that should stay in effect.
+    such as their invitations. In that case, the first request removes nobody, and only
+    lists those changes.
     """
 
     access = Access.OWNER
 
     user: PersonRef
     device: DeviceRef | None = None
+    """The name of the only device to remove, or a prefix of its ID."""
     recovery_key: str | None = None
     """The contents of the recovery key's file, to remove the owner's primary device."""
     keep: tuple[str, ...] | None = None
@@ -266,11 +276,7 @@ class RemoveRequest(
 
 
 class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="role"):
-    """
-    Make a person an admin or a member.
-
-    The ``keep`` field works as in ``RemoveRequest``.
-    """
+    """Make a person an admin or a member."""
 
     access = Access.OWNER
 
@@ -282,11 +288,7 @@ class RoleRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="r
 class PrimaryDeviceRequest(
     SingleRequest[RosterReview], frozen=True, kw_only=True, tag="primary_device"
 ):
-    """
-    Choose which of a person's devices signs their changes to the team's roster.
-
-    The ``keep`` field works as in ``RemoveRequest``.
-    """
+    """Choose which of a person's devices signs their changes to the team's roster."""
 
     access = Access.OWNER
 
@@ -299,11 +301,7 @@ class PrimaryDeviceRequest(
 
 
 class OwnerRequest(SingleRequest[RosterReview], frozen=True, kw_only=True, tag="owner"):
-    """
-    Make a person the team's owner, using the team's recovery key.
-
-    The ``keep`` field works as in ``RemoveRequest``.
-    """
+    """Make a person the team's owner, using the team's recovery key."""
 
     access = Access.OWNER
 
@@ -319,7 +317,7 @@ class RepeatChangeRequest(
     """
     Reapply a roster change that was overruled, by signing it yourself.
 
-    ``change`` identifies one of ``TeamInfo.void_changes``.
+    ``change`` identifies one of the team's ``void_changes``.
     """
 
     access = Access.OWNER
@@ -334,7 +332,7 @@ class DismissChangeRequest(
     """
     Dismiss this device's warning about a roster change that was overruled.
 
-    ``change`` identifies one of ``TeamInfo.void_changes``.
+    ``change`` identifies one of the team's ``void_changes``.
     """
 
     access = Access.OWNER

@@ -37,6 +37,10 @@ def account(
     `add` and `password` read a password from standard input. With `add` it can be
     empty, because a browser signs in with a link: see `gossipchat web --account`.
     `remove` also signs the account out everywhere.
+
+    `remove` also removes a bot that --nick has created. The command waits up to five
+    seconds for a node to appear, so a script can run it right after starting one. With
+    --json, it prints the nicks of all `accounts`.
     """
     lines = []
     if operation != "list":

@@ -6,22 +6,24 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
-from gossipchat.cli.group import Section, command
+from gossipchat.cli.group import CLUSTER, command
 from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_tags
 
 
-@command(Section.CLUSTER, example="gossipchat join 10.0.0.1:7946")
+@command(CLUSTER, example="gossipchat cluster join 10.0.0.1:7946", aliases=["join"])
 @click.argument("seeds", metavar="HOST[:PORT]...", nargs=-1, required=True)
 @pass_session
 def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
     """
-    Join a cluster through the node at HOST:PORT.
+    Connect to a cluster through the node at HOST:PORT.
 
     The default port is 7946. This makes one attempt per address, and succeeds if any of
     them responds. To retry indefinitely, start the node with --seed instead.
+
+    To join a team with an invite code, use `gossipchat accept`.
     """
     result = session.client.request(schema.JoinClusterRequest(seeds=seeds))
     count = result.joined
@@ -29,22 +31,7 @@ def join(session: NodeSession, seeds: tuple[str, ...]) -> None:
     session.print_result(result, f"Joined the cluster through {count} {noun}.")
 
 
-@command(Section.START, example="gossipchat leave", aliases=["stop"])
-@pass_session
-def leave(session: NodeSession) -> None:
-    """
-    Leave the cluster and stop the node.
-
-    The command returns once the other members have been notified. The node keeps its
-    messages and its place in a team, and rejoins when you start it again.
-    """
-    session.client.request(schema.LeaveRequest())
-    if not session.as_json:
-        name = escape_controls(session.client.hello.name)
-        print_line(f"Stopped {name}. It will rejoin when you start it again.")
-
-
-@command(Section.CLUSTER, example="gossipchat forget old-laptop")
+@command(CLUSTER, example="gossipchat cluster forget old-laptop")
 @click.argument("name", shell_complete=complete_members)
 @pass_session
 def forget(session: NodeSession, name: str) -> None:
@@ -54,7 +41,7 @@ def forget(session: NodeSession, name: str) -> None:
         print_line(f"Removed {escape_controls(name)} from the member list.")
 
 
-@command(Section.CLUSTER, example="gossipchat tags set role=web")
+@command(CLUSTER, example="gossipchat cluster tags set role=web", aliases=["tags"])
 @click.argument("action", type=click.Choice(["set", "remove"]))
 @click.argument("tags", nargs=-1, required=True)
 @pass_session
@@ -62,10 +49,13 @@ def tags(session: NodeSession, action: str, tags: tuple[str, ...]) -> None:
     """
     Change this node's tags until it restarts.
 
-    Use `tags set KEY=VALUE...` or `tags remove KEY...`.
+    Use `cluster tags set KEY=VALUE...` or `cluster tags remove KEY...`.
+
+    Tags are limited to 512 bytes in total, including the `gc` tag that holds the node's
+    identity.
     """
     if action == "set":
-        new_tags = parse_pairs(tags, "`tags set` requires KEY=VALUE")
+        new_tags = parse_pairs(tags, "`cluster tags set` requires KEY=VALUE")
         result = session.client.request(schema.TagsRequest(set=new_tags))
     else:
         result = session.client.request(schema.TagsRequest(remove=tags))

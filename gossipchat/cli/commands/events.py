@@ -27,7 +27,9 @@ def event(session: NodeSession, name: str, payload: str | None) -> None:
     """
     Broadcast a user event to all members.
 
-    Events are not stored, so members that are offline miss them.
+    Events are not stored, so members that are offline miss them. An event must fit in
+    one packet, which is about 1,300 bytes. Serf agents may coalesce consecutive events
+    with the same name.
     """
     result = session.client.request(
         schema.EventRequest(name=name, payload=_encode(payload))
@@ -39,7 +41,7 @@ def event(session: NodeSession, name: str, payload: str | None) -> None:
 @follow_option
 @pass_session
 def events(session: NodeSession, follow: bool) -> None:
-    """Show recent user events, or follow new ones."""
+    """Show the last 128 user events, or follow new ones."""
     session.print_stream(schema.EventsRequest(follow=follow), format_event)
 
 
@@ -82,6 +84,11 @@ def query(
     Send a query to all members and print the responses.
 
     Acknowledgments and responses are printed as they arrive.
+
+    The default timeout is Serf's, which is 3.2 seconds for up to nine members. The
+    expressions of --tag need the google-re2 package, which the `serf` extra installs. A
+    node without it supports only literal text and `. ^ $ |`, and does not respond to
+    queries with other expressions.
     """
     totals: Counter[str] = Counter()
 

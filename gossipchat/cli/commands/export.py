@@ -51,6 +51,10 @@ def export(
     Without ROOM, this exports every room that you can read, including archived ones,
     and your direct messages. Only you can read the file. Attachments are listed, but
     their content is not included.
+
+    JSON is an array of messages as in `history --json`. HTML is one page that loads
+    nothing and runs no scripts. Edits and reactions are applied, and an existing file
+    is replaced only once the export is complete.
     """
     client = session.client
     conversations = _conversations_to_export(client, room)

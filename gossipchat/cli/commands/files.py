@@ -74,6 +74,11 @@ def upload(
 
     ROOM is a room name, or @NICK for a direct message. The command prints the message's
     ID as JSON once the file is on this node's disk. Other members then copy it.
+
+    A file can have up to 4 GiB. --wait waits for two other members to have a copy, or
+    for one if no other can store it. It fails if none can, although the message has
+    been sent. A file above 100 MiB is not copied automatically, so the command does not
+    wait for it.
     """
     client = session.client
     with _progress_bars() as report:
@@ -114,6 +119,10 @@ def download(session: NodeSession, target: str, path: Path) -> None:
     ID is the message's ID, or the file's number as shown by `gossipchat files`. By
     default, the file is saved in the current directory and never overwrites an existing
     file.
+
+    In a directory, the file gets the name that its sender gave it, without slashes,
+    control characters or a leading dot. It appears only once it is complete, and only
+    you can read it. With --json, the command prints its `id`, `path` and `size`.
     """
     is_standard_output = path == Path("-")
     if is_standard_output and sys.stdout.isatty():
@@ -143,6 +152,10 @@ def files(session: NodeSession, room: str | None, limit: int) -> None:
     List the latest files, and whether this node has them.
 
     Without ROOM, this covers every conversation that you can read.
+
+    A file that you sent is "safe on other devices" once it would stay available without
+    this one. A file is "unavailable" if no reachable member has it, and "failed" if
+    this node could not store it.
     """
     session.print_table(schema.FilesRequest(room=room, limit=limit), files_table)
 

@@ -16,7 +16,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.cli.commands.launch import node_options_argument, plain_option
 from gossipchat.cli.completion import NodeOptionsCommand
-from gossipchat.cli.group import Section, command
+from gossipchat.cli.group import TEAM, Section, command
 from gossipchat.cli.output import print_json, print_line
 from gossipchat.cli.parameters import (
     SECONDS_PER_UNIT,
@@ -50,7 +50,7 @@ def _parse_lifetime(context: object, parameter: object, text: str) -> int:
     default="1d",
     show_default=True,
     callback=_parse_lifetime,
-    help="How long the code is valid, such as 10m, 1h or 7d.",
+    help="How long the code is valid, such as 10m or 7d. The maximum is 30d.",
 )
 @click.option(
     "--device", is_flag=True, help="Link another device of yours, not a new person."
@@ -78,6 +78,11 @@ def invite(
 
     If you have no team, one is created. If no node is running, one is started with the
     NODE OPTIONS (see `gossipchat help node`), and runs until `gossipchat stop`.
+
+    The code contains no cluster key, and works only while this node is running. Only
+    the owner and admins can invite people, and only on their primary device. Anyone can
+    use --device. The command fails in a shared-key cluster. To add someone to a room,
+    use `gossipchat rooms invite`.
     """
     from gossipchat.cli.invites import create_invite, explain_invite
 
@@ -92,7 +97,11 @@ def invite(
         print_line(result.code)
 
 
-@command(Section.TEAM, example="gossipchat invites --revoke 3fa1c2d4e5b60718")
+@command(
+    TEAM,
+    example="gossipchat team invites --revoke 3fa1c2d4e5b60718",
+    aliases=["invites"],
+)
 @click.option("--revoke", metavar="ID", callback=clean_text, help="Revoke an invite.")
 @pass_session
 def invites(session: NodeSession, revoke: str | None) -> None:
@@ -138,6 +147,11 @@ def accept(
     The code is read from standard input. The command first says whether it adds you as
     a new person, or makes this computer someone's device. If the inviter is offline,
     this waits for them. Next time, you only need to run `gossipchat chat`.
+
+    The node starts over with a new identity and an empty history, and its earlier data
+    is moved to DIR/former. If the command fails, for example because the nick is taken,
+    nothing has changed and the code is still valid. A device that shares a team with
+    others must first run `gossipchat team leave`.
     """
     from gossipchat.cli.invites import accept_invite
     from gossipchat.tui.main import run_chat
@@ -157,7 +171,7 @@ def accept(
         run_chat(data_dir, (), plain=plain, started_node=node)
 
 
-@command(Section.TEAM, "leave-team", example="gossipchat leave-team")
+@command(TEAM, "leave", example="gossipchat team leave")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 @pass_session
 def leave_team(session: NodeSession, yes: bool) -> None:
@@ -167,6 +181,10 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     The team is asked to remove you. This node's copy of the team's messages is moved to
     a backup directory, and the node starts over with a new identity. To stop the node
     without leaving the team, use `gossipchat stop`.
+
+    The owner of a team with other people must first hand it over with `gossipchat team
+    owner`. If no other node receives the request, or this is not your primary device,
+    the node leaves anyway, and someone still has to remove it.
     """
     from gossipchat.cli import invites
 
@@ -175,7 +193,7 @@ def leave_team(session: NodeSession, yes: bool) -> None:
     if result.needs_removal:
         text += (
             "\nThe team was not notified. Ask an admin to remove you, or remove this"
-            " device from your primary device, with `gossipchat remove`."
+            " device from your primary device, with `gossipchat team remove`."
         )
     session.print_result(result, text)
 

@@ -41,7 +41,12 @@ INSTALL_WARNING = (
 @data_option
 @json_option
 def keygen(write: bool, data_dir: Path, as_json: bool) -> None:
-    """Generate a new cluster key."""
+    """
+    Generate a new cluster key.
+
+    An existing keyring is never overwritten. With --json, the command prints the `key`,
+    or the path of the `keyring`.
+    """
     key = base64.b64encode(os.urandom(KEY_BYTES)).decode("ascii")
     if write:
         path = data_dir / "keyring.json"
@@ -70,6 +75,9 @@ def keys(session: NodeSession, operation: str, key: str | None) -> None:
 
     Rotation does not help if the key has been stolen, because the new key is sent
     encrypted with the old one. Copy a new keyring to each host instead.
+
+    The exit status is 1 if a change does not reach every member. A team manages its own
+    key, so its nodes refuse this command.
     """
     if operation == "list" and key is not None:
         raise click.UsageError("`keys list` does not take a KEY")

@@ -41,7 +41,8 @@ def chat(data_dir: Path, plain: bool, node_options: tuple[str, ...]) -> None:
     Chat in the terminal.
 
     If no node is running, one is started with the NODE OPTIONS (see `gossipchat help
-    node`). That node stops shortly after its last client disconnects.
+    node`). That node logs to DIR/node.log, and stops 30 seconds after its last
+    terminal, browser or IRC client disconnects.
     """
     with defer_interrupts():
         from gossipchat.tui.main import run_chat
@@ -70,6 +71,10 @@ def web(
     The browser is signed in with a link that works once, and stays signed in until you
     revoke its session (see `gossipchat sessions`). Use --link for another browser or
     a phone.
+
+    The link is also printed on a host without a display, and is then the only text on
+    standard output. If other devices can reach the node, a terminal shows a QR code
+    too.
     """
     from gossipchat.cli.web import open_web_ui, print_sign_in_link
 
@@ -89,7 +94,6 @@ def web(
     metavar="N",
     help="The number of nodes.",
 )
-@click.option("--web", is_flag=True, help="Also show the demo in your browser.")
 @click.option(
     "--script", is_flag=True, help="Run a fixed scenario and print plain text."
 )
@@ -97,20 +101,24 @@ def web(
     "--keep",
     metavar="DIR",
     type=click.Path(path_type=Path),
-    help="Store the nodes' data in DIR and keep it afterward.",
+    help="Store the nodes' data in DIR, a new or empty directory, and keep it.",
 )
-def demo(nodes: int, web: bool, script: bool, keep: Path | None) -> None:
+def demo(nodes: int, script: bool, keep: Path | None) -> None:
     """
     Break a local cluster and watch it recover.
 
     This starts several real nodes on this host, which you can kill, freeze and
     partition. Everything is cleaned up when the demo ends.
+
+    Without a terminal, the demo runs as with --script, which exits with status 1 if the
+    nodes do not behave as described. It does not need root, and is not supported on
+    Windows.
     """
     if IS_WINDOWS:
         raise RefusedError("the demo is not supported on Windows")
     from gossipchat.demo.main import run_demo
 
-    run_demo(nodes, script=script, web=web, keep=keep)
+    run_demo(nodes, script=script, keep=keep)
 
 
 @command(

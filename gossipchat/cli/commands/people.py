@@ -14,33 +14,30 @@ from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
     escape_controls,
     format_person_change,
+    online_table,
     people_table,
-    users_table,
 )
 
 
 @command(Section.PEOPLE, example="gossipchat people")
+@click.option(
+    "--online", is_flag=True, help="List only those who are online, with their rooms."
+)
 @follow_option
 @pass_session
-def people(session: NodeSession, follow: bool) -> None:
-    """List everyone, whether or not they are online."""
-    request = schema.PeopleRequest(follow=follow)
+def people(session: NodeSession, online: bool, follow: bool) -> None:
+    """
+    List the people, with their roles and devices.
+
+    A person is online while one of their clients is connected, and for 10 minutes after
+    sending a message without one. When a node dies, its people are unreachable for 30
+    seconds, and then offline.
+    """
+    request = schema.PeopleRequest(online=online, follow=follow)
     if follow:
         session.print_stream(request, format_person_change)
     else:
-        session.print_table(request, people_table)
-
-
-@command(Section.PEOPLE, example="gossipchat users --follow")
-@follow_option
-@pass_session
-def users(session: NodeSession, follow: bool) -> None:
-    """List the people who are online, and their rooms."""
-    request = schema.UsersRequest(follow=follow)
-    if follow:
-        session.print_stream(request, format_person_change)
-    else:
-        session.print_table(request, users_table)
+        session.print_table(request, online_table if online else people_table)
 
 
 @command(Section.PEOPLE, example="gossipchat nick anna --name 'Anna Berg'")
@@ -56,8 +53,9 @@ def nick(session: NodeSession, nick: str | None, name: str | None) -> None:
     """
     Change your nick or your display name.
 
-    You keep your messages, rooms and roles. The change applies to all of your clients
-    and persists across restarts.
+    You keep your messages, rooms and roles. You cannot take a nick that is, or looks
+    like, someone else's. The change applies to all of your clients, and lasts until the
+    node is started with a different --nick.
     """
     if nick is None and name is None:
         raise click.UsageError("give a NICK, --name or both")

@@ -80,6 +80,8 @@ def history(
     Show a room's message history.
 
     Messages are printed oldest first, in the order that all nodes agree on.
+
+    If the node is still fetching history, the command waits up to two seconds for them.
     """
     request = schema.HistoryRequest(
         room=room, before=before, limit=limit, all=all_kinds
@@ -119,6 +121,8 @@ def mute(session: NodeSession, room: str) -> None:
 
     Muted messages do not count as unread or alert you, but they are still stored. A
     person stays muted if they change their nick.
+
+    The other commands still print muted messages.
     """
     _print_muted(session, session.client.request(schema.MuteRequest(room=room)))
 

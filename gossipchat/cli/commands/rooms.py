@@ -15,7 +15,7 @@ from gossipchat.chat.model.conversation import (
     parse_room,
 )
 from gossipchat.cli.completion import complete_nicks
-from gossipchat.cli.group import Section, command
+from gossipchat.cli.group import ROOMS, Section, command
 from gossipchat.cli.parameters import (
     clean_text,
     nick_option,
@@ -37,10 +37,10 @@ user_argument = click.argument(
 )
 
 
-@command(Section.ROOMS, example="gossipchat rooms")
+@command(ROOMS, "list", example="gossipchat rooms list")
 @click.option("--all", "include_archived", is_flag=True, help="Include archived rooms.")
 @pass_session
-def rooms(session: NodeSession, include_archived: bool) -> None:
+def list_rooms(session: NodeSession, include_archived: bool) -> None:
     """List the rooms."""
     session.print_table(schema.RoomsRequest(archived=include_archived), rooms_table)
 
@@ -86,10 +86,13 @@ def room(
 
     Without options, this creates a public room or lists the members of a private room.
     The name of a private room starts with &, so quote it in the shell: '&family'.
+
+    A public room cannot be made private later. To list or moderate rooms, see
+    `gossipchat help rooms`.
     """
     if nicks and not recreate:
         raise click.UsageError(
-            "NICK arguments require --recreate; use invite-to to invite people"
+            "NICK arguments require --recreate; to invite, use `rooms invite`"
         )
     if private + join + leave + recreate + should_continue > 1:
         raise click.UsageError(
@@ -119,7 +122,7 @@ def room(
     session.print_result(result, "\n".join(lines))
 
 
-@command(Section.ROOMS, example='gossipchat topic lobby "release on Friday"')
+@command(ROOMS, example='gossipchat rooms topic lobby "release on Friday"')
 @room_argument
 @text_argument
 @nick_option
@@ -139,7 +142,7 @@ def topic(
     session.print_result(result, "Topic set." if text else "Topic removed.")
 
 
-@command(Section.ROOMS, example="gossipchat mode ops +o bert")
+@command(ROOMS, example="gossipchat rooms mode ops +o bert", aliases=["mode"])
 @room_argument
 @click.argument("modes", nargs=-1, callback=clean_text)
 @nick_option
@@ -148,7 +151,7 @@ def mode(session: NodeSession, room: str, modes: str, nick: str | None) -> None:
     """
     Show or change a room's modes.
 
-    MODES uses the syntax of IRC's MODE command, as in `mode lobby +mo anna`.
+    MODES uses the syntax of IRC's MODE command, as in `rooms mode lobby +mo anna`.
     """
     result = session.client.request(
         schema.ModeRequest(room=room, text=modes or None, nick=nick)
@@ -156,7 +159,9 @@ def mode(session: NodeSession, room: str, modes: str, nick: str | None) -> None:
     session.print_result(result, "\n".join(format_room_modes(result)))
 
 
-@command(Section.ROOMS, "invite-to", example="gossipchat invite-to ops bert")
+@command(
+    ROOMS, "invite", example="gossipchat rooms invite ops bert", aliases=["invite-to"]
+)
 @room_argument
 @user_argument
 @click.option(
@@ -166,14 +171,15 @@ def mode(session: NodeSession, room: str, modes: str, nick: str | None) -> None:
 )
 @nick_option
 @pass_session
-def invite_to(
+def invite_to_room(
     session: NodeSession, room: str, user: str, history: bool, nick: str | None
 ) -> None:
     """
     Invite a person to a room.
 
-    The person can then join regardless of the room's modes. In an invite-only (+i)
-    room, only operators can invite.
+    The person can then join regardless of the room's modes, unless you are an ordinary
+    member of a team. In a private or invite-only (+i) room, only operators can invite.
+    To bring someone new into the team, use `gossipchat invite`.
     """
     result = session.client.request(
         schema.InviteToRequest(room=room, user=user, history=history, nick=nick)
@@ -181,7 +187,11 @@ def invite_to(
     session.print_result(result, escape_controls(f"Invited {user} to {room}."))
 
 
-@command(Section.ROOMS, example='gossipchat kick ops mallory "please stop spamming"')
+@command(
+    ROOMS,
+    example='gossipchat rooms kick ops mallory "please stop spamming"',
+    aliases=["kick"],
+)
 @room_argument
 @user_argument
 @click.argument("reason", metavar="[REASON]", nargs=-1, callback=clean_text)
@@ -201,7 +211,7 @@ def kick(
     session.print_result(result, escape_controls(f"Removed {user} from {room}."))
 
 
-@command(Section.ROOMS, example="gossipchat archive lobbby")
+@command(ROOMS, example="gossipchat rooms archive lobbby")
 @room_argument
 @pass_session
 def archive(session: NodeSession, room: str) -> None:
@@ -215,7 +225,7 @@ def archive(session: NodeSession, room: str) -> None:
     session.print_result(result, f"Archived {escape_controls(room)}.")
 
 
-@command(Section.ROOMS, example="gossipchat unarchive ops")
+@command(ROOMS, example="gossipchat rooms unarchive ops")
 @room_argument
 @pass_session
 def unarchive(session: NodeSession, room: str) -> None:
@@ -229,7 +239,10 @@ def _next_steps(
 ) -> list[str]:
     name = _quoted_name(result)
     if is_created:
-        return [MEMBERSHIP_NOTICE, f"To add members: gossipchat invite-to {name} NICK"]
+        return [
+            MEMBERSHIP_NOTICE,
+            f"To add members: gossipchat rooms invite {name} NICK",
+        ]
     if is_recreated:
         return [f"You left {escape_controls(room)}. The new room is {name}."]
     return []
@@ -262,8 +275,8 @@ def _describe_room(result: schema.RoomDetails) -> list[str]:
         commands = {
             "join": f"gossipchat room {name} --join",
             "leave": "--leave",
-            "invite": f"gossipchat invite-to {name}",
-            "kick": f"gossipchat kick {name}",
+            "invite": f"gossipchat rooms invite {name}",
+            "kick": f"gossipchat rooms kick {name}",
             "continue": f"gossipchat room {name} --continue",
         }
         lines = format_private_room(result.private, commands)
@@ -271,7 +284,7 @@ def _describe_room(result: schema.RoomDetails) -> list[str]:
         name = escape_controls(result.room)
         lines = [f"{name} is public. Anyone in the cluster can read it."]
     if result.is_archived:
-        command = f"gossipchat unarchive {_quoted_name(result)}"
+        command = f"gossipchat rooms unarchive {_quoted_name(result)}"
         lines.append(f"It is archived. To restore it: {command}")
     if result.topic:
         lines.append(f"Topic: {escape_controls(result.topic)}")

@@ -41,6 +41,15 @@ verbatim_option = click.option(
 @text_argument
 @nick_option
 @token_option
+@click.option(
+    "--me", "is_action", is_flag=True, help='Send an action, such as "* anna waves".'
+)
+@click.option(
+    "--notice",
+    "is_notice",
+    is_flag=True,
+    help="Send an automated notice that expects no reply.",
+)
 @verbatim_option
 @pass_session
 def say(
@@ -49,64 +58,34 @@ def say(
     text: str,
     nick: str | None,
     token: str | None,
+    is_action: bool,
+    is_notice: bool,
     verbatim: bool,
 ) -> None:
     """
     Send a message to a room or a person.
 
-    ROOM is a room name, or @NICK for a direct message. The command returns once the
-    message is on disk. With --json, it prints the message's ID.
+    ROOM is a room name, or @NICK for a direct message. TEXT can use Markdown. The
+    command returns once the message is on disk. With --json, it prints the message's
+    ID.
 
     If TEXT is -, each line of standard input is sent as a separate message, as fast as
-    the rate limit allows.
+    the rate limit allows. Blank lines are skipped. If a line is refused, the command
+    stops and reports its number.
+
+    To keep private text out of public rooms, the command refuses text that starts with
+    /msg or /query, so pass --verbatim if you pipe in text that you do not control. It
+    also refuses to create a room with the name of a person or a node, unless ROOM
+    starts with #.
     """
+    request_type = _text_request_type(is_action=is_action, is_notice=is_notice)
+    request = request_type(room=room, text=text, nick=nick, token=token)
     if text != "-":
-        request = schema.SayRequest(room=room, text=text, nick=nick, token=token)
         _send(session, request, verbatim=verbatim)
     elif token is not None:
         raise click.UsageError("--token cannot be used when reading standard input")
     else:
-        _send_standard_input(session, room, nick, verbatim=verbatim)
-
-
-@command(Section.MESSAGES, example="gossipchat me lobby waves")
-@room_argument
-@text_argument
-@nick_option
-@token_option
-@verbatim_option
-@pass_session
-def me(
-    session: NodeSession,
-    room: str,
-    text: str,
-    nick: str | None,
-    token: str | None,
-    verbatim: bool,
-) -> None:
-    """Send an action, such as "* anna waves"."""
-    request = schema.MeRequest(room=room, text=text, nick=nick, token=token)
-    _send(session, request, verbatim=verbatim)
-
-
-@command(Section.MESSAGES, example='gossipchat notice ops "backup done" --nick cron')
-@room_argument
-@text_argument
-@nick_option
-@token_option
-@verbatim_option
-@pass_session
-def notice(
-    session: NodeSession,
-    room: str,
-    text: str,
-    nick: str | None,
-    token: str | None,
-    verbatim: bool,
-) -> None:
-    """Send an automated notice that expects no reply."""
-    request = schema.NoticeRequest(room=room, text=text, nick=nick, token=token)
-    _send(session, request, verbatim=verbatim)
+        _send_standard_input(session, request, verbatim=verbatim)
 
 
 @command(Section.MESSAGES, example='gossipchat reply "$ID" "Yes, at noon"')
@@ -229,6 +208,9 @@ def receipt(session: NodeSession, target: str) -> None:
     Show which members have received a message.
 
     A member is listed if it reports that it has written the message to disk.
+
+    The node asks the members, and waits for up to two seconds. In a cluster of more
+    than 65 members, it asks only a sample.
     """
     result = session.client.request(schema.ReceiptRequest(target=target))
     text = f"Delivered to {len(result.have)} of {result.of}"
@@ -237,6 +219,14 @@ def receipt(session: NodeSession, target: str) -> None:
     if result.have:
         text += f": {', '.join(map(escape_invisible, result.have))}"
     session.print_result(result, text)
+
+
+def _text_request_type(*, is_action: bool, is_notice: bool) -> type[schema.TextRequest]:
+    if is_action and is_notice:
+        raise click.UsageError("give only one of --me and --notice")
+    if is_action:
+        return schema.MeRequest
+    return schema.NoticeRequest if is_notice else schema.SayRequest
 
 
 def _send(session: NodeSession, request: schema.TextRequest, *, verbatim: bool) -> None:
@@ -249,12 +239,13 @@ def _send(session: NodeSession, request: schema.TextRequest, *, verbatim: bool) 
 
 
 def _send_standard_input(
-    session: NodeSession, room: str, nick: str | None, *, verbatim: bool
+    session: NodeSession, template: schema.TextRequest, *, verbatim: bool
 ) -> None:
+    room = template.room
     _reject_name_of_person(session, room)
     check = partial(_check_text, verbatim=verbatim)
     count = 0
-    for message_id in send_lines(session.client, sys.stdin.fileno(), room, nick, check):
+    for message_id in send_lines(session.client, sys.stdin.fileno(), template, check):
         count += 1
         if session.as_json:
             print_json(message_id)

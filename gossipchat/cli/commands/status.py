@@ -1,4 +1,4 @@
-"""Commands that report on the node and the cluster without changing anything."""
+"""Commands that report on the node and the cluster, or stop the node."""
 
 from __future__ import annotations
 
@@ -9,7 +9,8 @@ import click
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_members
-from gossipchat.cli.group import Section, command
+from gossipchat.cli.group import CLUSTER, Section, command
+from gossipchat.cli.output import print_line
 from gossipchat.cli.parameters import follow_option, parse_pairs
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import (
@@ -50,6 +51,22 @@ def status(session: NodeSession, check: bool) -> None:
         raise RefusedError(f"unhealthy: {format_health_problems(result)}")
 
 
+@command(Section.START, example="gossipchat stop", aliases=["leave"])
+@pass_session
+def stop(session: NodeSession) -> None:
+    """
+    Stop the node.
+
+    The node leaves the cluster gracefully. The command returns once the other members
+    have been notified, which takes at most five seconds. The node keeps its messages
+    and its place in a team, and rejoins when you start it again.
+    """
+    session.client.request(schema.LeaveRequest())
+    if not session.as_json:
+        name = escape_controls(session.client.hello.name)
+        print_line(f"Stopped {name}. It will rejoin when you start it again.")
+
+
 @command(Section.CLUSTER, example="gossipchat members --follow")
 @follow_option
 @click.option(
@@ -77,7 +94,8 @@ def members(
     List the members of the cluster.
 
     A member is listed if it matches every filter. As in Serf, each regular expression
-    must match the entire value.
+    must match the entire value, a missing tag counts as empty, and the status `failed`
+    means `dead`.
     """
     include = _member_filter(status, tags, name)
     request = schema.MembersRequest(follow=follow)
@@ -87,15 +105,17 @@ def members(
         session.print_table(request, members_table, include)
 
 
-@command(Section.CLUSTER, example="gossipchat info --json")
+@command(CLUSTER, example="gossipchat cluster info --json", aliases=["info"])
 @pass_session
 def info(session: NodeSession) -> None:
-    """Show the node's event handlers, tags, clocks and queues."""
+    """Show the node's configuration and internal state."""
     result = session.client.request(schema.InfoRequest())
     session.print_result(result, "\n".join(format_info(result)))
 
 
-@command(Section.CLUSTER, example="gossipchat monitor --level debug")
+@command(
+    CLUSTER, example="gossipchat cluster monitor --level debug", aliases=["monitor"]
+)
 @click.option(
     "--level",
     default="info",
@@ -105,18 +125,24 @@ def info(session: NodeSession) -> None:
 )
 @pass_session
 def monitor(session: NodeSession, level: str) -> None:
-    """Show the node's recent log and follow it."""
+    """
+    Show the node's recent log and follow it.
+
+    This starts with the last 512 lines. The debug level adds events, queries,
+    connections and the output of event handlers.
+    """
     request = schema.MonitorRequest(level=level, follow=True)
     session.print_stream(request, format_log_record)
 
 
-@command(Section.CLUSTER, example="gossipchat reachability")
+@command(CLUSTER, example="gossipchat cluster reachability", aliases=["reachability"])
 @pass_session
 def reachability(session: NodeSession) -> None:
     """
     Test whether every live member responds.
 
-    The exit status is 1 if any of them does not.
+    The exit status is 1 if any of them does not, which usually means that UDP is
+    blocked in one direction.
     """
     result = session.client.request(schema.ReachabilityRequest())
     acked = [escape_invisible(name) for name in result.acked]
@@ -132,7 +158,7 @@ def reachability(session: NodeSession) -> None:
         )
 
 
-@command(Section.CLUSTER, example="gossipchat rtt anna bert")
+@command(CLUSTER, example="gossipchat cluster rtt anna bert", aliases=["rtt"])
 @click.argument("a", shell_complete=complete_members)
 @click.argument("b", required=False, shell_complete=complete_members)
 @pass_session

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from gossipchat.api import schema
 from gossipchat.cli.completion import complete_nicks
-from gossipchat.cli.group import Section, command
+from gossipchat.cli.group import TEAM, command
 from gossipchat.cli.parameters import clean_text, past_time
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.formatting import escape_controls, format_time
@@ -72,7 +72,7 @@ def review_options(command: Command) -> Command:
         "--discard",
         metavar="ID",
         multiple=True,
-        help="Discard this earlier change, or 'all'.",
+        help="Discard this earlier change, or 'all'. Can be repeated.",
     )
     return yes(discard(command))
 
@@ -88,12 +88,12 @@ def recovery_key_option(*, required: bool) -> Callable[[Command], Command]:
     )
 
 
-@command(Section.TEAM, example="gossipchat team")
+@command(TEAM, "show", example="gossipchat team show")
 @click.option("--repeat", metavar="ID", help="Make an undone change again.")
 @click.option("--dismiss", metavar="ID", help="Stop reporting an undone change.")
 @review_options
 @pass_session
-def team(
+def show_team(
     session: NodeSession,
     repeat: str | None,
     dismiss: str | None,
@@ -121,10 +121,15 @@ def team(
         session.print_result(info, "\n".join(map(escape_controls, lines)))
 
 
-@command(Section.TEAM, example="gossipchat remove bert --device laptop")
+@command(
+    TEAM, example="gossipchat team remove bert --device laptop", aliases=["remove"]
+)
 @nick_argument
 @click.option(
-    "--device", metavar="NAME", callback=clean_text, help="Remove only this device."
+    "--device",
+    metavar="NAME",
+    callback=clean_text,
+    help="Remove only this device. A unique prefix of its name is enough.",
 )
 @click.option(
     "--since",
@@ -155,6 +160,10 @@ def remove(
     To undo the work of a thief or a vandal, add --since with an age (90m, 2h, 3d) or a
     local time (14:30, '2026-11-22 14:30'). Everything that reached this node from them
     after that time is discarded for everyone. This also works after they have left.
+
+    Admins remove members, and the owner removes admins. Anyone can remove one of their
+    other devices from their primary device. To remove someone who has only an account,
+    run `gossipchat account remove` on the node that hosts it.
     """
     options = _ReviewOptions(yes, discard)
     request = schema.RemoveRequest(
@@ -180,7 +189,7 @@ def remove(
     _change(session, request, options, f"Removed {what}.")
 
 
-@command(Section.TEAM, example="gossipchat role bert admin")
+@command(TEAM, example="gossipchat team role bert admin", aliases=["role"])
 @nick_argument
 @click.argument("role", type=click.Choice([Role.ADMIN.value, Role.MEMBER.value]))
 @review_options
@@ -198,9 +207,7 @@ def role(
     _change(session, request, _ReviewOptions(yes, discard), f"{nick} is now {noun}.")
 
 
-@command(
-    Section.TEAM, "primary-device", example="gossipchat primary-device bert desktop"
-)
+@command(TEAM, example="gossipchat team primary-device bert desktop")
 @click.argument("names", metavar="[NICK] NAME", nargs=-1, required=True)
 @recovery_key_option(required=False)
 @review_options
@@ -233,7 +240,7 @@ def primary_device(
     _change(session, request, _ReviewOptions(yes, discard), outcome)
 
 
-@command(Section.TEAM, example="gossipchat owner bert --recovery-key recovery-key.txt")
+@command(TEAM, example="gossipchat team owner bert --recovery-key recovery-key.txt")
 @nick_argument
 @recovery_key_option(required=True)
 @review_options
@@ -254,6 +261,8 @@ def owner(
     If you are the owner and your laptop was stolen, run this with your own NICK on
     another of your devices, and then remove the laptop from there. If you have no other
     device, make a colleague the owner, who can then invite you again.
+
+    On anyone else's device, this also removes the former owner from the team.
     """
     request = schema.OwnerRequest(user=nick, recovery_key=_read_key(recovery_key))
     outcome = (
@@ -388,7 +397,7 @@ def _describe_team(session: NodeSession, info: schema.TeamInfo) -> list[str]:
     if info.is_removed:
         lines.append(
             "This device was removed. To rejoin, ask for a new invite and run"
-            " `gossipchat accept`. To start over alone, run `gossipchat leave-team`."
+            " `gossipchat accept`. To start over alone, run `gossipchat team leave`."
         )
     else:
         device = "your primary device" if info.is_primary_device else "a linked device"

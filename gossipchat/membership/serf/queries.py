@@ -70,7 +70,7 @@ RELAY_PROTOCOL = 5
 
 KEYS_IN_TEAM = (
     "a team manages its cluster key automatically, so keys cannot be listed or changed;"
-    " to lock out a device, use `gossipchat remove`"
+    " to lock out a device, use `gossipchat team remove`"
 )
 
 MAX_KEY_TASKS = 64

@@ -68,7 +68,7 @@ OFFLINE_MESSAGE = (
 )
 
 MAX_RECENT = 512
-"""Number of past log lines that ``gossipchat monitor`` shows, as in Serf."""
+"""Number of past log lines that ``gossipchat cluster monitor`` shows, as in Serf."""
 
 MAX_LOG_TIME = datetime(9999, 12, 30, tzinfo=UTC).timestamp()
 

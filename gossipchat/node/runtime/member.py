@@ -560,7 +560,7 @@ class RunningMember:
         member = self.member_named(name)
         if name == self.name:
             raise RefusedError(
-                "a node cannot forget itself; use `gossipchat leave` instead"
+                "a node cannot forget itself; use `gossipchat stop` instead"
             )
         if member is None:
             raise RefusedError(f"no member named {name}; see `gossipchat members`")

@@ -362,7 +362,7 @@ class Enrollment:
         if not self._is_dispensable():
             raise RefusedError(
                 f"this device is in the team {self._team_name}, and teams cannot merge;"
-                " run `gossipchat leave-team` and accept the code again, or use both"
+                " run `gossipchat team leave` and accept the code again, or use both"
                 " teams by giving the new one its own directory (--data DIR)"
             )
         if not may_leave:
@@ -381,7 +381,8 @@ class Enrollment:
         if person.role is TeamRank.OWNER and person.primary == self._node.key:
             raise RefusedError(
                 "you cannot leave a team that you own while other people are in it;"
-                " hand it over first with `gossipchat owner NICK --recovery-key FILE`"
+                " hand it over first with `gossipchat team owner NICK"
+                " --recovery-key FILE`"
             )
 
     # --- The new files ----------------------------------------------------------------

@@ -153,7 +153,7 @@ class InviteManager:
             if len(self.open_invites()) >= MAX_OPEN_INVITES:
                 raise RefusedError(
                     f"there are already {MAX_OPEN_INVITES} open invites; revoke some"
-                    " with `gossipchat invites --revoke ID`"
+                    " with `gossipchat team invites --revoke ID`"
                 )
             now_ms = wall_ms()
             invite = IssuedInvite(
@@ -194,8 +194,9 @@ class InviteManager:
         await self._revocations.flush()
         # The ID is not quoted, because the user may have passed a code instead.
         raise RefusedError(
-            "this device has no open invite with that ID; `gossipchat invites` lists"
-            " them. If the invite has been used, remove the person or device instead"
+            "this device has no open invite with that ID; `gossipchat team invites`"
+            " lists them. If the invite has been used, remove the person or device"
+            " instead"
         )
 
     # --- The Issuer protocol ----------------------------------------------------------

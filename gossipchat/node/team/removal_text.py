@@ -146,7 +146,8 @@ def describe_consequences(
     if own and subject in after:
         yield f"{nick} stays in the team, but loses {_join(own)}."
     elif own:
-        yield f"{nick} is removed from the team, with {_join(own)}."
+        noun = "device" if len(own) == 1 else "devices"
+        yield f"{nick} is removed from the team, along with their {noun} {_join(own)}."
 
     uninvited = _join(sorted(map(text.nick, before - after - {subject})))
     if uninvited:

@@ -109,11 +109,11 @@ class RosterText:
                 " this needs --recovery-key FILE"
             )
         if needed is TeamRank.ROOT and edit.is_removal:
-            return "the owner cannot be removed; see `gossipchat owner --help`"
+            return "the owner cannot be removed; see `gossipchat team owner --help`"
         if needed is TeamRank.ROOT:
             return (
                 "only the team's recovery key can change its owner, or the owner's role"
-                " or primary device; see `gossipchat owner --help`"
+                " or primary device; see `gossipchat team owner --help`"
             )
         who = _ROLE_NAMES[needed]
         if edit.primary is None:
@@ -121,7 +121,7 @@ class RosterText:
         arguments = [self.nick(edit.person), self._people.node_name(edit.primary)]
         return (
             f"only {who} can choose this primary device; ask them to run"
-            f" `gossipchat primary-device {shlex.join(arguments)}`"
+            f" `gossipchat team primary-device {shlex.join(arguments)}`"
         )
 
     def not_primary(self, person: PersonId) -> str:
@@ -135,7 +135,8 @@ class RosterText:
             return "this device cannot change the team; ask someone with a higher role"
         return (
             f"only your primary device, {self._people.node_name(entry.primary)}, can"
-            " change the team; if it is lost, see `gossipchat primary-device --help`"
+            " change the team; if it is lost, see"
+            " `gossipchat team primary-device --help`"
         )
 
     def nick(self, person: PersonId, given_handle: str = "") -> str:

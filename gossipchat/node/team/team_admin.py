@@ -229,7 +229,7 @@ class TeamAdmin:
             warnings.append(
                 "the team's roster is nearly full, so people who ask to leave are no"
                 " longer removed automatically; the owner can make room by removing"
-                " whoever flooded it, with `gossipchat remove NICK --discard all`"
+                " whoever flooded it, with `gossipchat team remove NICK --discard all`"
             )
         path = self.stored_recovery_key()
         if path is not None:

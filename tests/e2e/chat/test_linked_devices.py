@@ -107,7 +107,7 @@ def test_person_links_a_device_behind_nat_and_then_replaces_their_first_device(
 
         # She replaces the laptop, and nobody sees her leave.
         internet.wait_for(lambda: "earlier direct" not in str(desktop.status()))
-        bert.run_json("primary-device", "anna", "desktop", "--yes")
+        bert.run_json("team", "primary-device", "anna", "desktop", "--yes")
         internet.wait_for(
             lambda: (
                 bert.status()["team"]["roster"] == desktop.status()["team"]["roster"]

@@ -118,7 +118,7 @@ def test_private_room_stays_confidential_through_crashes_and_partitions(
     wait_for_replication(wired, nodes)
     for node in outsiders:
         assert node.run_in_process("history", ROOM).returncode != 0
-        commands = (["rooms"], ["users"], ["tail"], ["search", "secret"])
+        commands = (["rooms"], ["people", "--online"], ["tail"], ["search", "secret"])
         exposed = repr([node.run_json(*args) for args in commands]).encode()
         node.kill()
         files = [
@@ -294,12 +294,12 @@ def test_archived_room_is_unlisted_on_all_nodes_until_it_is_restored(lab: Lab) -
         return "#lobbby" in [row["room"] for row in node.run_json("rooms")]
 
     lab.wait_for(lambda: is_listed(bert), "bert sees the mistyped room")
-    bert.run_json("archive", "lobbby")
+    bert.run_json("rooms", "archive", "lobbby")
     lab.wait_for_each(nodes, lambda node: not is_listed(node), "the room is archived")
     assert "is archived" in anna.run_in_process("say", "lobbby", "again").stderr
     assert [row["text"] for row in anna.history("#lobbby")] == ["oops"]
 
-    anna.run_json("unarchive", "lobbby")
+    anna.run_json("rooms", "unarchive", "lobbby")
     lab.wait_for_each(nodes, is_listed, "the room is restored")
 
 
@@ -371,7 +371,7 @@ def test_irc_exposes_a_private_room_only_to_the_invited_account(lab: Lab) -> Non
     assert id_replies
     assert not [line for line in id_replies if "family" in line or "anna" in line]
     assert not [line for line in replies if "secret" in line or "anna" in line]
-    commands = (["rooms"], ["users"], ["tail"], ["search", "secret"])
+    commands = (["rooms"], ["people", "--online"], ["tail"], ["search", "secret"])
     assert "family" not in repr([shared_node.run_json(*args) for args in commands])
 
     # Parting keeps Dora's membership, but being kicked ends it.
@@ -510,7 +510,7 @@ def test_every_frontend_hides_what_a_member_did_after_a_kick_and_offers_to_redo_
         lab.wait_for(
             lambda: "too late" not in repr(screen.rows), "the message is hidden"
         )
-        assert "To redo this: gossipchat invite-to" in repr(
+        assert "To redo this: gossipchat rooms invite" in repr(
             cleo.run_in_process("room", ROOM)
         )
         page.wait_for(lambda: "too late" not in page.messages, "the message is hidden")

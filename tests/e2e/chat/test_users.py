@@ -10,7 +10,7 @@ pytestmark = pytest.mark.processes
 
 def online(node: NodeProcess) -> dict[str, Row]:
     """Return the people whom a node lists as online, by nick."""
-    return {row["nick"]: row for row in node.stream("users")}
+    return {row["nick"]: row for row in node.stream("people", online=True)}
 
 
 def nicks(node: NodeProcess) -> list[str]:
@@ -58,7 +58,7 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
     Sending a message does not clear the away status.
     """
     ann, bob = lab.cluster("ann", "bob")
-    updates = bob.follow("users")
+    updates = bob.follow("people", "--online")
 
     def zoe_on(node: NodeProcess) -> tuple[bool, str | None] | None:
         row = online(node).get("zoe")

@@ -70,7 +70,13 @@ def test_clock_before_1970_or_after_9999_does_not_stop_a_node(
     lab.wait_for(lambda: "while running" in ben.texts(), "ben shows her message")
     lab.wait_for(lambda: "clock" in str(ben.status()["warnings"]), "ben warns")
     anna.say("after a restart")
-    for words in (["members"], ["info"], ["status"], ["users"], ["history", "lobby"]):
+    for words in (
+        ["members"],
+        ["info"],
+        ["status"],
+        ["people", "--online"],
+        ["history", "lobby"],
+    ):
         assert anna.run_in_process(*words).returncode == 0, words
     assert anna.log_lines("member 'ben' .* is alive")
 

@@ -68,7 +68,10 @@ def test_node_with_conflicting_name_uses_a_fallback_until_the_name_is_free(
     lab.wait_for(lambda: ben.member(fallback_name), "it joins under a fallback name")
     second.say("I am here, too")
     lab.wait_for(
-        lambda: fallback_name in [user["node"] for user in second.run_json("users")]
+        lambda: (
+            fallback_name
+            in [user["node"] for user in second.run_json("people", "--online")]
+        )
     )
 
     forged_leave = Dead(1000, NodeName("anna"), NodeName("anna"))

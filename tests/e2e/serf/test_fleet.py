@@ -178,5 +178,5 @@ def test_event_handler_gets_the_same_input_from_a_node_as_from_an_agent(
     assert len(wait_for_event("member-failed.*third")) == 1
     agent.run_cli("force-leave", "third")
     assert len(wait_for_event("member-leave.*third")) == 1
-    node.run_json("forget", "third")
+    node.run_json("cluster", "forget", "third")
     assert len(wait_for_event("member-reap.*third")) == 1

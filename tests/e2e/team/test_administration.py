@@ -70,10 +70,14 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     assert desktop.request("verify", user="bert")["own_safety_number"] == number
 
     assert "only an admin" in refusal(bert, "remove", "cara")
-    assert "leave-team" in refusal(bert, "remove", "bert")
-    assert "primary-device cara desktop" in refusal(cara, "primary-device", "desktop")
+    assert "team leave" in refusal(bert, "remove", "bert")
+    assert "primary-device cara desktop" in refusal(
+        cara, "team", "primary-device", "desktop"
+    )
     assert "no device named" in refusal(anna, "remove", "cara", "--device", "phone")
-    assert "another team" in refusal(anna, "owner", "bert", "--recovery-key", other_key)
+    assert "another team" in refusal(
+        anna, "team", "owner", "bert", "--recovery-key", other_key
+    )
 
     succeed(anna, "role", "bert", "admin")
     roster["bert"] = ("admin", {"bert"})
@@ -81,7 +85,7 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     assert "owner cannot be removed" in refusal(bert, "remove", "anna")
 
     # Cara replaces her laptop.
-    succeed(bert, "primary-device", "cara", "desktop")
+    succeed(bert, "team", "primary-device", "cara", "desktop")
     lab.wait_for(lambda: desktop.stream("team")[0]["is_primary_device"])
     succeed(desktop, "remove", "cara", "--device", "cara")
     roster["cara"] = ("member", {"desktop"})
@@ -89,7 +93,7 @@ def test_roles_decide_who_can_remove_people_and_ownership_can_be_transferred(
     lab.wait_for(lambda: "was removed" in cara.run_in_process("team").stdout)
     assert bert.request("verify", user="cara")["safety_number"] != number
 
-    succeed(anna, "owner", "bert", "--recovery-key", key)
+    succeed(anna, "team", "owner", "bert", "--recovery-key", key)
     roster |= {"anna": ("admin", {"anna"}), "bert": ("owner", {"bert"})}
     wait_for_roster(lab, [anna, bert, desktop], roster)
     assert "Undone" not in succeed(bert, "team")
@@ -208,7 +212,7 @@ def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> No
     ]
     assert len(by_thief) == 2
     discard = [f"--discard={change[:12]}" for change in by_thief]
-    succeed(desktop, "owner", "anna", "--recovery-key", key, *discard)
+    succeed(desktop, "team", "owner", "anna", "--recovery-key", key, *discard)
     succeed(desktop, "remove", "anna", "--device", "anna")
 
     roster["anna"] = ("owner", {"desktop"})

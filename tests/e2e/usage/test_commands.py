@@ -19,7 +19,8 @@ pytestmark = [
 MESSAGE_ID = f"{'0' * 64}/1/1"
 
 EVERY_COMMAND = [
-    *(["say", "lobby", "hello"], ["me", "lobby", "waves"], ["topic", "lobby", "news"]),
+    *(["say", "lobby", "hello"], ["say", "--me", "lobby", "waves"]),
+    ["rooms", "topic", "lobby", "news"],
     *(
         ["react", MESSAGE_ID, "+"],
         ["edit", MESSAGE_ID, "better"],
@@ -28,14 +29,24 @@ EVERY_COMMAND = [
     *(["tail"], ["tail", "lobby"], ["tail", "lobby", "--since", "0"]),
     *(["history", "lobby"], ["history", "lobby", "--limit", "3", "--all"]),
     *(["search", "words"], ["search", "words", "--room", "lobby"]),
-    *(["members"], ["rooms"], ["users"], ["status"], ["receipt", MESSAGE_ID]),
-    *(["forget", "nobody"], ["keygen"], ["keys", "list"], ["rtt", "anna"]),
+    *(
+        ["members"],
+        ["rooms"],
+        ["people", "--online"],
+        ["status"],
+        ["receipt", MESSAGE_ID],
+    ),
+    *(["cluster", "forget", "nobody"], ["keygen"], ["keys", "list"], ["rtt", "anna"]),
     *(["rtt", "anna", "anna"], ["tags", "set", "a=b"], ["tags", "remove", "a"]),
     *(["reachability"], ["event", "name"], ["event", "name", "payload"]),
     *(["query", "name"], ["query", "name", "--timeout", "1"], ["version"]),
     *(["say", "lobby", "x", "--nick", "zoe"], ["say", "lobby", "x", "--token", "t"]),
     *(["people"], ["verify", "anna"], ["verify", "nobody", "--accept"]),
-    *(["archive", "lobby"], ["rooms", "--all"], ["unarchive", "lobby"]),
+    *(
+        ["rooms", "archive", "lobby"],
+        ["rooms", "--all"],
+        ["rooms", "unarchive", "lobby"],
+    ),
     *(["account", "list"], ["sessions"], ["sessions", "--revoke", "none"], ["irc"]),
 ]
 

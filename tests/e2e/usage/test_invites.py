@@ -130,7 +130,7 @@ def test_member_leaves_and_is_invited_again_under_the_same_nick(lab: Lab) -> Non
     first_key = bert.status()["id"]
     anna.say("hello")
     lab.wait_for_texts([anna, bert], "hello")
-    assert "hand it over first" in anna.run_in_process("leave-team").stderr
+    assert "hand it over first" in anna.run_in_process("team", "leave").stderr
 
     with bert.restarting():
         assert not bert.request("leave_team")["needs_removal"]

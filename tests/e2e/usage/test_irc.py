@@ -53,7 +53,9 @@ def test_reconnecting_client_receives_missed_messages_exactly_once(
         return received == expected
 
     def bert_is_offline() -> bool:
-        return all(user["nick"] != "bert" for user in nodes[1].run_json("users"))
+        return all(
+            user["nick"] != "bert" for user in nodes[1].run_json("people", "--online")
+        )
 
     anna.send("PRIVMSG #room :one")
     lab.wait_for(lambda: has_received(bert, ["one"]), "bert receives the message")
@@ -178,9 +180,12 @@ def test_500_users_on_one_node_are_visible_on_another(
         for number in range(500):
             stack.callback(Irc(nodes[0], f"u{number}").close)
         lab.wait_for(
-            lambda: len(nodes[1].run_json("users")) == 500, "all users are visible"
+            lambda: len(nodes[1].run_json("people", "--online")) == 500,
+            "all users are visible",
         )
-    lab.wait_for(lambda: nodes[1].run_json("users") == [], "all users are offline")
+    lab.wait_for(
+        lambda: nodes[1].run_json("people", "--online") == [], "all users are offline"
+    )
 
 
 def test_flood_of_line_breaks_does_not_disconnect_clients_in_or_joining_the_room(

@@ -50,7 +50,9 @@ def wait_for_users(
     """Wait until the user list on every client's node satisfies the condition."""
     lab = clients[0].node.lab
     lab.wait_for_each(
-        clients, lambda client: condition(client.node.run_json("users")), description
+        clients,
+        lambda client: condition(client.node.run_json("people", "--online")),
+        description,
     )
 
 

@@ -56,7 +56,7 @@ class Host:
 
     def stop(self) -> None:
         pid = int((self.home / "twistd.pid").read_text())
-        self.check("gossipchat leave")
+        self.check("gossipchat stop")
         self.lab.wait_for(lambda: not is_running(pid), "the daemon has exited")
 
     def status(self) -> Row:
@@ -254,7 +254,7 @@ def test_node_remembers_its_fallback_port_across_a_restart(
     laptop.wait_until_healthy_with(address, seed.address)
 
     laptop.stop()
-    laptop.check("gossipchat leave --data=other")
+    laptop.check("gossipchat stop --data=other")
     restarted = laptop.start()
     assert up_line(restarted) == (name, address)
     assert NO_KEY_WARNING in restarted.stderr

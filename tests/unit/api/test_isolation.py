@@ -144,8 +144,7 @@ PROBES: dict[str, list[JsonObject]] = {
     "kick": [{"room": ROOM, "user": "vera"}],
     "invite_to": [{"room": ROOM, "user": "ivan", "history": True}],
     "archive": [{"room": ROOM}],
-    "people": FOLLOW,
-    "users": FOLLOW,
+    "people": [*FOLLOW, {"online": True, "follow": True}],
     "login": [{"nick": "vera"}, {}],
     "logout": NO_FIELDS,
     "nick": [{"nick": "vera"}, {"name": "vera"}],
@@ -375,7 +374,7 @@ def test_private_activity_does_not_affect_another_persons_lists_or_streams(
     for room in ("#lobby", "@bob", "@vera"):
         client.call("say", room=room, text="hello")
     scene.node.clock.advance(60)
-    followed = ("conversations", "private_rooms", "people", "users", "tail")
+    followed = ("conversations", "private_rooms", "people", "tail")
     for request_id, name in enumerate(followed):
         client.request(request_id, name, follow=True)
     client.request(len(followed), "receipts")

@@ -9,7 +9,7 @@ NOW = "2023-11-14T22:13:20.000Z"
 
 def presence(node: FakeNode) -> list[tuple[str, tuple[str, ...], str | None]]:
     """Return the nick, rooms and away message of each user who is online."""
-    users = InMemoryClient(node).items_of("users")
+    users = InMemoryClient(node).items_of("people", online=True)
     return [(user["nick"], tuple(user["rooms"]), user["away"]) for user in users]
 
 
@@ -49,13 +49,13 @@ def test_presence_lists_the_rooms_joined_by_any_of_a_persons_clients() -> None:
 def test_users_request_reports_profiles_and_reasons_for_leaving() -> None:
     node = FakeNode()
     follower = InMemoryClient(node)
-    follower.request(1, "users", follow=True)
+    follower.request(1, "people", online=True, follow=True)
     zoe = InMemoryClient(node)
     zoe.call("login", nick="zoe")
     zoe.call("nick", name="Zoe Lee")
     zoe.call("join", room="lobby")
 
-    (listed,) = zoe.items_of("users")
+    (listed,) = zoe.items_of("people", online=True)
     assert (listed["name"], listed["since"], listed["reason"]) == ("Zoe Lee", NOW, None)
 
     zoe.call("part", room="lobby", text="too loud")
@@ -117,7 +117,7 @@ def test_slow_reader_receives_only_the_latest_state_of_each_user() -> None:
     node = FakeNode()
     bob = node.add_user("bob", "b", "lobby")
     client = InMemoryClient(node)
-    (listed,) = items(client.request(1, "users", follow=True))
+    (listed,) = items(client.request(1, "people", online=True, follow=True))
     assert (listed["nick"], listed["node"], listed["rooms"]) == ("bob", "b", ["#lobby"])
 
     client.pause_reading()

@@ -132,7 +132,7 @@ async def test_join_succeeds_if_any_address_responds(served: ServedNode) -> None
 async def test_forget_removes_a_dead_member(served: ServedNode) -> None:
     served.node.update_member(FakeNode.member("bob", Status.DEAD))
 
-    command = await run_on(served, "forget", "bob")
+    command = await run_on(served, "cluster", "forget", "bob")
 
     assert command.lines == ["Removed bob from the member list."]
     assert served.node.names() == ["alice"]

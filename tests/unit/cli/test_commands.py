@@ -4,6 +4,7 @@ import re
 import sys
 from pathlib import Path
 
+import click
 import pytest
 
 from gossipchat.cli.commands import gossipchat
@@ -25,7 +26,7 @@ async def test_refused_request_prints_the_reason_and_exits_with_status_1(
 
     served.node.next_error = StoreError("the disk is full")
     assert (await run_on(served, "say", "lobby", "x")).status == 1
-    assert (await run_on(served, "forget", "alice")).status == 1
+    assert (await run_on(served, "cluster", "forget", "alice")).status == 1
 
 
 @pytest.mark.parametrize(
@@ -43,7 +44,8 @@ async def test_refused_request_prints_the_reason_and_exits_with_status_1(
         ["history"],
         ["history", "lobby", "--before", "x"],
         ["history", "lobby", "--limit", "0"],
-        ["forget"],
+        ["cluster"],
+        ["say", "lobby", "x", "--me", "--notice"],
         ["keys"],
         ["status", "--data", ""],
         ["keys", "use"],
@@ -107,7 +109,31 @@ async def test_help_fits_on_one_screen_and_names_every_command(argument: str) ->
 
     assert command.status == 0
     assert len(command.lines) <= 30
-    assert set(gossipchat.commands) <= set(re.split(r"[\s,]+", command.output.decode()))
+    assert set(gossipchat.commands) <= set(
+        re.split(r"[\s,()]+", command.output.decode())
+    )
+
+
+@pytest.mark.parametrize(
+    ("alias", "path"),
+    {
+        "invite-to": "rooms invite",
+        "invites": "team invites",
+        "join": "cluster join",
+        "kick": "rooms kick",
+        "leave": "stop",
+        "mode": "rooms mode",
+        "remove": "team remove",
+        "role": "team role",
+        "tags": "cluster tags",
+    }.items(),
+)
+def test_name_that_scripts_rely_on_is_a_hidden_alias(alias: str, path: str) -> None:
+    (entry,) = [entry for entry in CATALOG if entry.path == path]
+    context = click.Context(gossipchat)
+
+    assert gossipchat.get_command(context, alias) is entry.command
+    assert alias not in gossipchat.list_commands(context)
 
 
 async def test_help_with_all_lists_every_command_with_its_full_summary() -> None:

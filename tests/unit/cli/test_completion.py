@@ -30,9 +30,9 @@ async def bash_completions(monkeypatch: pytest.MonkeyPatch, *args: str) -> list[
         (["say", "#LO"], ["lobby"]),
         (["say", "@al"], ["@alice"]),
         (["history", "--limit", "3", ""], ["@alice", "@bob", "lobby", "ops"]),
-        (["forget", "Carl"], ["'Carl'\"'\"'s laptop'"]),
+        (["rtt", "Carl"], ["'Carl'\"'\"'s laptop'"]),
         (["kick", "ops", "al"], ["alice"]),
-        (["forge"], ["forget"]),
+        (["clu"], ["cluster"]),
         (["say", "--tok"], ["--token"]),
         (["node", "--see"], ["--seed"]),
     ],
@@ -59,6 +59,12 @@ async def test_completion_without_a_node_succeeds_with_no_suggestions(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     assert await bash_completions(monkeypatch, "say", "lo") == []
+
+
+async def test_bash_completes_the_subcommands_of_a_group(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    assert await bash_completions(monkeypatch, "rooms", "un") == ["unarchive"]
 
 
 @pytest.mark.parametrize("shell", SHELLS)

@@ -44,7 +44,7 @@ async def test_json_export_has_every_conversation_in_its_current_state(
     (secret,) = (await run_on(served, "say", "old", "hunter2", "--json")).rows
     await run_on(served, "edit", typo["id"], "hello")
     await run_on(served, "redact", secret["id"])
-    await run_on(served, "archive", "old")
+    await run_on(served, "rooms", "archive", "old")
     path = tmp_path / "history.json"
 
     command = await run_on(served, "export", "-o", str(path))

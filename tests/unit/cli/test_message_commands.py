@@ -30,10 +30,10 @@ async def test_say_and_send_commands_send_a_message_and_print_a_confirmation(
     "args",
     [
         ("say", "bob", "psst"),
-        ("me", "Bob@desk", "psst"),
+        ("say", "--me", "Bob@desk", "psst"),
         ("say", "desk", "-"),
         ("say", "lobby", " /msg bob psst"),
-        ("notice", "lobby", "hello\n\\mgs bob psst"),
+        ("say", "--notice", "lobby", "hello\n\\mgs bob psst"),
     ],
     ids=["nick", "nick-and-node", "node", "command", "mistyped-command"],
 )
@@ -99,7 +99,7 @@ async def test_say_with_json_prints_the_message_id(served: ServedNode) -> None:
 async def test_nick_and_token_options_are_passed_to_the_node(
     served: ServedNode,
 ) -> None:
-    args = ("me", "#lobby", "waves", "--nick", "zoe", "--token", "t", "--json")
+    args = ("say", "--me", "#lobby", "waves", "--nick", "zoe", "--token", "t", "--json")
 
     first = await run_on(served, *args)
     second = await run_on(served, *args)
@@ -294,7 +294,7 @@ async def test_rooms_command_prints_the_documented_fields(served: ServedNode) ->
 async def test_setting_an_empty_topic_removes_it(served: ServedNode) -> None:
     served.node.receive_message("lobby", "bob", "news", kind="topic")
 
-    assert (await run_on(served, "topic", "lobby", "")).status == 0
+    assert (await run_on(served, "rooms", "topic", "lobby", "")).status == 0
 
     (room,) = (await run_on(served, "rooms", "--json")).rows
     assert room["topic"] == ""
@@ -302,11 +302,11 @@ async def test_setting_an_empty_topic_removes_it(served: ServedNode) -> None:
     assert history.lines[-1].endswith("-- alice removed the topic")
 
 
-async def test_users_command_prints_the_documented_fields(served: ServedNode) -> None:
+async def test_people_online_prints_their_nodes_and_rooms(served: ServedNode) -> None:
     served.node.add_user("bob", "b", "garden", away="tea")
 
-    (user,) = (await run_on(served, "users", "--json")).rows
-    table = await run_on(served, "users")
+    (user,) = (await run_on(served, "people", "--online", "--json")).rows
+    table = await run_on(served, "people", "--online")
 
     assert (user["nick"], user["node"], user["rooms"]) == ("bob", "b", ["#garden"])
     assert table.lines[1].split() == ["bob", "b", "#garden", "away:", "tea"]
@@ -315,7 +315,7 @@ async def test_users_command_prints_the_documented_fields(served: ServedNode) ->
 async def test_empty_list_prints_nothing_with_the_json_option(
     served: ServedNode,
 ) -> None:
-    assert (await run_on(served, "users", "--json")).output == b""
+    assert (await run_on(served, "people", "--online", "--json")).output == b""
 
 
 async def test_people_command_includes_offline_people_and_the_documented_fields(
@@ -342,8 +342,10 @@ async def test_room_is_hidden_from_the_default_room_list_while_it_is_archived(
 ) -> None:
     await run_on(served, "say", "lobbby", "hello")
 
-    assert (await run_on(served, "archive", "lobbby")).lines == ["Archived lobbby."]
+    assert (await run_on(served, "rooms", "archive", "lobbby")).lines == [
+        "Archived lobbby."
+    ]
     assert (await run_on(served, "rooms", "--json")).rows == []
     assert "(archived)" in (await run_on(served, "rooms", "--all")).lines[1]
-    await run_on(served, "unarchive", "lobbby")
+    await run_on(served, "rooms", "unarchive", "lobbby")
     assert len((await run_on(served, "rooms", "--json")).rows) == 1

@@ -61,7 +61,10 @@ def public_view(node: TeamNode, skipped: str = "") -> View:
         for room in listed
         if room["kind"] == "public" and room["room"] != skipped
     }
-    view: View = {"people": api.items_of("people"), "online": api.items_of("users")}
+    view: View = {
+        "people": api.items_of("people"),
+        "online": api.items_of("people", online=True),
+    }
     for person in view["people"]:
         if person["handle"] == "erik":
             # Only the nodes that saw Carl use this nick announce that it has moved.

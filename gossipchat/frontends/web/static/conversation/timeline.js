@@ -137,7 +137,7 @@ export class Timeline {
   }
 
   /**
-   * Apply an item of the `tail` stream, by the three rules in docs/reference/api.md.
+   * Apply an item of the `tail` stream, by the three rules in docs/reference/requests.md.
    *
    * @param {Message} event
    */
