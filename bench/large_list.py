@@ -38,6 +38,7 @@ from bench.harness.local_node import (
     running_reactor,
 )
 from bench.harness.results import markdown_table, save_results
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.node.chat_node import ChatNode
@@ -81,11 +82,11 @@ def main(argv: Sequence[str] | None = None) -> None:
 def measure(size: int, idle_time: float) -> list[TaskCost]:
     """Run all tasks on a new node in a cluster of ``size`` members, including it."""
     with running_reactor(), running_node() as node:
-        socket_path = Path(node.settings.data) / "api.sock"
-        frontend = SocketFrontend(node, socket_path, reactor)
+        socket_path = Path(node.member.settings.data) / "api.sock"
+        frontend = SocketFrontend(ChatApi(node), socket_path, reactor)
         frontend.startService()
         command = [sys.executable, "-m", crowd.__name__, str(size - 1)]
-        command += [*map(str, node.address), str(socket_path.parent)]
+        command += [*map(str, node.member.address), str(socket_path.parent)]
         with subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as process:
@@ -108,14 +109,14 @@ class _Session:
         self._commands = process.stdin
         self._replies = process.stdout
         self._size = size
-        self._state = node.peer.membership.state
+        self._state = node.member.peer.membership.state
 
     def run(self, idle_time: float) -> list[TaskCost]:
         host, port = self._replies.readline().split()
         os.set_blocking(self._replies.fileno(), False)
 
         costs = [self._measure("Alone, for 1 s", _elapsed(1))]
-        self._node.driver.feed(JoinClusterRequest(Address(host, int(port))))
+        self._node.member.driver.feed(JoinClusterRequest(Address(host, int(port))))
         costs.append(self._measure("Join", self._has_live(self._size)))
         costs.append(
             self._measure_command("Settle", "start_probing", _elapsed(SETTLE_TIME))
@@ -151,7 +152,7 @@ class _Session:
         return self._measure(task, is_finished)
 
     def _measure(self, task: str, is_finished: Callable[[], bool]) -> TaskCost:
-        counters = self._node.transport.counters
+        counters = self._node.member.transport.counters
         packets_before = counters["packets.sent"]
         started_at = time.monotonic()
         cpu_before = time.process_time()

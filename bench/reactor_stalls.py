@@ -170,7 +170,7 @@ def measure_flood(
 ) -> IterationStats:
     """Flood a new node with unencrypted datagrams for a number of CPU seconds."""
     with running_node(encrypted=encrypted) as node:
-        flood_options = ["--flood", flood, "--port", str(node.address.port)]
+        flood_options = ["--flood", flood, "--port", str(node.member.address.port)]
         flooder = subprocess.Popen([sys.executable, __file__, *flood_options])
         try:
             while _datagrams_received(node) < DISTINCT_DATAGRAMS:
@@ -197,7 +197,7 @@ def measure_task(prepare: PrepareTask) -> IterationStats:
 
 
 def _datagrams_received(node: ChatNode) -> int:
-    counters: dict[str, int] = node.transport.counters
+    counters: dict[str, int] = node.member.transport.counters
     return counters["packets.received"]
 
 

@@ -11,8 +11,10 @@ another as an event. Types that belong to a single state machine are in its own
 ``events`` module.
 """
 
+from __future__ import annotations
+
 from collections.abc import Callable, Hashable
-from typing import Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from msgspec import Struct
 
@@ -21,6 +23,9 @@ from gossipchat.log.chains import ValidRanges
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName
 from gossipchat.wire.frames import InviteFrame, MembershipFrame, TeamFrame
+
+if TYPE_CHECKING:
+    from gossipchat.identity.roster.evaluation import TeamRoster
 
 EffectT = TypeVar("EffectT")
 
@@ -218,6 +223,21 @@ class PauseFetching(Struct, frozen=True, kw_only=True):
 
     peer: AuthorKey
     is_paused: bool
+
+
+# --- Messages from the team -----------------------------------------------------------
+
+
+class RosterChanged(Struct, frozen=True, kw_only=True):
+    """
+    The team's roster has changed.
+
+    ``TeamPeer`` delivers this to the other state machines, and then to the node's
+    observers. It does not occur in a shared-key cluster.
+    """
+
+    roster: TeamRoster
+    previous: TeamRoster
 
 
 # --- Messages from replication --------------------------------------------------------

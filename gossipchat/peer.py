@@ -19,11 +19,8 @@ driver to carry out. This is the path of a chat message from one node to another
 Routing lies between these three and the network. Their network effects pass through it
 on the way to the driver, and it passes network events up to them.
 
-In a team, a fifth state machine maintains the roster and the cluster key. The others
-follow the roster through ``RosterChanged``. A sixth, admission, holds back each new
-link until its peer is known to be on the roster.
-
-The state machine for file transfers is created when the node first meets a file.
+Chat and file transfers are optional, and this module does not load them. In a team,
+``TeamPeer`` adds two more state machines.
 
 Elsewhere in the code, a lowercase *peer* is the node at the other end of a link.
 """
@@ -31,16 +28,11 @@ Elsewhere in the code, a lowercase *peer* is the node at the other end of a link
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache, partial
-from typing import TYPE_CHECKING, Any, cast, get_args
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeAlias, get_args
 
 from gossipchat import effects
-from gossipchat.admission import events as admission
-from gossipchat.admission.machine import EvidenceOffer, LinkAdmission
-from gossipchat.chat.core import events as chat
 from gossipchat.effects import Count, MemberIdentified, Moment, Notify, guarded
-from gossipchat.files import events as files
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, PacketReceived, SendPacket, Status
 from gossipchat.membership.identity import KIND_TAG
@@ -51,9 +43,6 @@ from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.replication.machine import Replication
 from gossipchat.routing import events as routing
 from gossipchat.routing.machine import Routing
-from gossipchat.routing.transfers import TransferRoutes
-from gossipchat.team import events as team_events
-from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, NodeName
 from gossipchat.wire import datagrams
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
@@ -68,19 +57,23 @@ from gossipchat.wire.frames import (
 from gossipchat.wire.memberlist import encode
 
 if TYPE_CHECKING:
-    # A node that runs without chat does not need to load it.
+    from gossipchat.admission import events as admission
+    from gossipchat.chat.core import events as chat
     from gossipchat.chat.machine import Chat
+    from gossipchat.files import events as files
     from gossipchat.files.machine import FileTransfers
+    from gossipchat.team import events as team_events
+    from gossipchat.team.machine import TeamMachine
 
-Event = (
+Event: TypeAlias = """(
     membership.Event
     | replication.Event
     | chat.Event
     | team_events.TeamEvent
     | admission.Intercepted
     | files.Event
-)
-Effect = (
+)"""
+Effect: TypeAlias = """(
     membership.Effect
     | replication.Effect
     | chat.Effect
@@ -90,24 +83,14 @@ Effect = (
     | admission.TrustLink
     | files.DiskEffect
     | files.ConnectionEffect
-)
-
-InternalEffect = routing.Effect | team_events.Effect | admission.Effect
-"""The effects of the routing, team and admission state machines. ``Peer`` handles some
-of them itself instead of returning them to the driver."""
+)"""
 
 MEMBERSHIP = "membership"
 REPLICATION = "replication"
 CHAT = "chat"
 ROUTING = "routing"
 TEAM = "team"
-ADMISSION = "admission"
 FILES = "files"
-
-ROSTER_FOLLOWERS = (CHAT, REPLICATION, MEMBERSHIP, ROUTING, ADMISSION, FILES)
-"""The state machines that handle ``RosterChanged``, in the order of delivery. Chat must
-know the new roster before replication reports which of a removed device's entries are
-still valid."""
 
 ROUTES: dict[type, str] = {
     # Effects of chat.
@@ -122,8 +105,6 @@ ROUTES: dict[type, str] = {
     # Effects of the team.
     effects.CloseLink: REPLICATION,
     effects.PauseFetching: REPLICATION,
-    # Effects of admission.
-    team_events.OfferStatementsRequest: TEAM,
     # Effects of replication.
     effects.BatchesArrived: CHAT,
     effects.RegisterChanged: CHAT,
@@ -140,8 +121,6 @@ ROUTES: dict[type, str] = {
 
 OUTGOING = frozenset(get_args(routing.Outgoing))
 INCOMING = frozenset(get_args(routing.Incoming))
-INTERCEPTED = frozenset(get_args(admission.Intercepted))
-FILE_EVENTS = frozenset(get_args(files.Event))
 
 NON_REPLICATION_FRAMES = (
     MembershipFrame | RoutingFrame | TeamFrame | AdmissionFrame | InviteFrame
@@ -158,14 +137,16 @@ class Peer:
     To query the state, use ``membership``, ``replication`` or ``chat`` directly.
     """
 
+    team: TeamMachine | None = None
+    """The team state machine, which only a ``TeamPeer`` has."""
+
     def __init__(
         self,
         membership: Membership,
         replication: Replication,
         chat: Chat | None,
         routing: Routing | None = None,
-        team: TeamMachine | None = None,
-        transfer_secret: bytes = bytes(32),
+        files: FileTransfers | None = None,
     ) -> None:
         """
         Combine the state machines.
@@ -175,17 +156,15 @@ class Peer:
             replication: The replication state machine.
             chat: The chat state machine, or None for a node that runs without chat.
             routing: The routing state machine, or None to use the network directly.
-            team: The team state machine, or None for a node that is not in a team.
-            transfer_secret: Random bytes for the transfer state machine.
+            files: The state machine for file transfers, or None to transfer no files.
         """
-        self._transfer_secret = transfer_secret
-        self._files: FileTransfers | None = None
+        self._files = files
         self._routing = routing
-        self.team = team
-        self._admission = LinkAdmission(team) if team else None
         self.membership = membership
         self.replication = replication
         self._chat = chat
+        # A check against a large union tries each of its members in turn.
+        self._owners: dict[type, str] = {}
         # Both tables cover the other members that have an identity key, including dead
         # ones. A key can have several names; the most recently updated one comes last.
         self._keys_by_name: dict[NodeName, AuthorKey] = {}
@@ -219,19 +198,11 @@ class Peer:
             *self.membership.memory_usage(),
             *self.replication.memory_usage(),
             *chat_usage,
-            *(self.team.memory_usage() if self.team else ()),
             *(self._files.memory_usage() if self._files else ()),
         ]
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Handle an event, and return the resulting effects in execution order."""
-        if type(event) in FILE_EVENTS:
-            return self._deliver(event, moment, FILES)
-        if self._admission is not None and type(event) in INTERCEPTED:
-            return self._deliver(event, moment, ADMISSION)
-        return self._handle_admitted(event, moment)
-
-    def _handle_admitted(self, event: Event, moment: Moment) -> list[Effect]:
         if self._routing is not None and type(event) in INCOMING:
             return self._deliver(event, moment, ROUTING)
         return self._dispatch(event, moment)
@@ -256,58 +227,49 @@ class Peer:
             case effects.LeaveRequest():
                 # Replication gets the request later, in _route_notification.
                 return self._deliver(event, moment, CHAT, MEMBERSHIP)
-        return self._deliver(event, moment, _owner_of(type(event)))
+        if type(event) not in self._owners:
+            self._owners[type(event)] = self._owner_of(event)
+        return self._deliver(event, moment, self._owners[type(event)])
+
+    def _owner_of(self, event: object) -> str:
+        """Return the state machine that is responsible for this type of event."""
+        if isinstance(event, replication.Event):
+            return REPLICATION
+        if self._files is not None and isinstance(event, self._files.EVENTS):
+            return FILES
+        if self._chat is not None and isinstance(event, self._chat.EVENTS):
+            return CHAT
+        return MEMBERSHIP
 
     # --- Routing between the state machines -------------------------------------------
 
     def _deliver(self, event: Any, moment: Moment, *machines: str) -> list[Effect]:
         """Pass an event to each state machine in turn, and route their effects."""
         result: list[Effect] = []
-        produced: Sequence[Effect | InternalEffect]
         for machine in machines:
-            if machine == MEMBERSHIP:
-                produced = self.membership.handle(event, moment.now)
-            elif machine == REPLICATION:
-                produced = self.replication.handle(event, moment.now)
-            elif machine == ROUTING:
-                router = self._routing
-                produced = router.handle(event, moment.now) if router else []
-            elif machine == ADMISSION:
-                gate = self._admission
-                produced = gate.handle(event, moment.now) if gate else []
-            elif machine == TEAM:
-                produced = self.team.handle(event, moment.now) if self.team else []
-            elif machine == FILES:
-                produced = self._handle_for_files(event, moment.now)
-            else:
-                produced = self._chat.handle(event, moment) if self._chat else []
-            for effect in produced:
+            for effect in self._run(machine, event, moment):
                 result += self._route(machine, effect, moment)
         return result
 
-    def _handle_for_files(self, event: Any, now: float) -> list[files.Effect]:
-        if self._files is None:
-            if self._routing is None or type(event) in (
-                MemberIdentified,
-                RosterChanged,
-            ):
-                return []
-            # A node that never meets a file does not need to load this.
-            from gossipchat.files.machine import FileTransfers
+    def _run(self, machine: str, event: Any, moment: Moment) -> Sequence[object]:
+        """Return a state machine's effects, or none if the node does not have it."""
+        if machine == MEMBERSHIP:
+            return self.membership.handle(event, moment.now)
+        if machine == REPLICATION:
+            return self.replication.handle(event, moment.now)
+        if machine == ROUTING and self._routing is not None:
+            return self._routing.handle(event, moment.now)
+        if machine == CHAT and self._chat is not None:
+            return self._chat.handle(event, moment)
+        if machine == FILES and self._files is not None:
+            return self._files.handle(event, moment.now)
+        return ()
 
-            members = TransferRoutes(self._routing.state)
-            self._files = FileTransfers(members, self._transfer_secret)
-        return self._files.handle(event, now)
-
-    def _route(
-        self, source: str, effect: Effect | InternalEffect, moment: Moment
-    ) -> list[Effect]:
+    def _route(self, source: str, effect: Any, moment: Moment) -> list[Effect]:
         """Route an effect to other state machines, and return the driver's effects."""
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
-        if self.team and isinstance(effect, SendPacket) and self.team.is_removed:
-            return []
         if source != ROUTING and self._routing and type(effect) in OUTGOING:
             return self._deliver(effect, moment, ROUTING)
         match effect:
@@ -322,21 +284,6 @@ class Peer:
                 return [effect, *self._deliver(effect, moment, CHAT)]
             case Notify():
                 return self._route_notification(effect, moment)
-        return (
-            self._route_in_team(effect, moment) if self.team else [cast(Effect, effect)]
-        )
-
-    def _route_in_team(self, effect: Any, moment: Moment) -> list[Effect]:
-        match effect:
-            case RosterChanged():
-                followed = self._deliver(effect, moment, *ROSTER_FOLLOWERS)
-                return [*followed, Notify(effect)]
-            case admission.Release(event):
-                return self._handle_admitted(event, moment)
-            case effects.RequestCompleted(EvidenceOffer()) | effects.RequestRejected(
-                EvidenceOffer()
-            ):
-                return self._deliver(effect, moment, ADMISSION)
         return [effect]
 
     def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
@@ -357,9 +304,8 @@ class Peer:
             case membership.MemberChanged(member):
                 return [notify, *self.report_member(member, moment)]
             case effects.MemberForgotten(name):
-                stopped = self._stop_dialing(name, moment) if self.team else []
                 self._forget_name(name)
-                return [notify, *stopped, *self._deliver(event, moment, ROUTING, CHAT)]
+                return [notify, *self._deliver(event, moment, ROUTING, CHAT)]
             case membership.LeaveDone():
                 # Close the links last, so that the final messages are still replicated.
                 leave = effects.LeaveRequest()
@@ -372,8 +318,6 @@ class Peer:
     def _receive_frame(self, event: FrameReceived, moment: Moment) -> list[Effect]:
         if not isinstance(event.frame, NON_REPLICATION_FRAMES):
             return self._deliver(event, moment, REPLICATION)
-        if isinstance(event.frame, AdmissionFrame):
-            return self._deliver(event, moment, ADMISSION)
         peer = self.replication.peer_on(event.link)
         if peer is None:
             # The link closed after the frame was read, or has not been admitted.
@@ -381,13 +325,9 @@ class Peer:
         if isinstance(event.frame, RoutingFrame):
             routed = routing.RoutingFrameReceived(peer=peer, frame=event.frame)
             return self._deliver(routed, moment, ROUTING)
-        if isinstance(event.frame, InviteFrame):
-            invite = effects.InviteFrameReceived(peer=peer, frame=event.frame)
-            return [Notify(invite)] if self.team else []
-        if isinstance(event.frame, TeamFrame):
-            for_team = team_events.TeamFrameReceived(peer=peer, frame=event.frame)
-            return self._deliver(for_team, moment, TEAM)
-        return self._receive_membership_frame(peer, event.frame, moment)
+        if isinstance(event.frame, MembershipFrame):
+            return self._receive_membership_frame(peer, event.frame, moment)
+        return []  # The other frames concern only a team.
 
     def _receive_membership_frame(
         self, peer: AuthorKey, frame: MembershipFrame, moment: Moment
@@ -500,20 +440,6 @@ class Peer:
             result += self._deliver(effects.MemberForgotten(current.name), moment, CHAT)
         return result + self._deliver(identified, moment, REPLICATION, FILES)
 
-    def _stop_dialing(self, name: NodeName, moment: Moment) -> list[Effect]:
-        """
-        Tell replication to stop dialing a device that was dropped from the member list.
-
-        A device that is removed from the team is never declared dead, so replication
-        would not find out otherwise.
-        """
-        key = self._keys_by_name.get(name)
-        if key is None or len(self._members_by_key[key]) > 1:
-            return []
-        address = self._members_by_key[key][name].address
-        gone = MemberIdentified(name, key, address, reachable=False, left=True)
-        return self._deliver(gone, moment, REPLICATION)
-
     def _report_remembered_members(self, moment: Moment) -> list[Effect]:
         """
         Report the members that were restored from disk, which start out as dead.
@@ -564,19 +490,6 @@ class Peer:
             if not self._members_by_key[key]:
                 del self._members_by_key[key]
         return key
-
-
-# Cached because a check against a large union tries each of its members in turn.
-@cache
-def _owner_of(event_type: type) -> str:
-    """Return the state machine that is responsible for this type of event."""
-    if issubclass(event_type, replication.Event):
-        return REPLICATION
-    if issubclass(event_type, chat.Event):
-        return CHAT
-    if issubclass(event_type, team_events.TeamEvent):
-        return TEAM
-    return MEMBERSHIP
 
 
 def _reachability_rank(member: Member) -> int:

@@ -18,6 +18,7 @@ import textwrap
 import tomllib
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -25,7 +26,6 @@ from twisted.application.service import IService
 from twisted.python import usage
 
 from gossipchat import __version__
-from gossipchat.client.connection import DATA_DIR_ENV_VAR, default_data_dir
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.net.config import ProxyConfig
 from gossipchat.node.config.serf_config import parse_serf_config
@@ -40,8 +40,10 @@ from gossipchat.node.daemon import pid_file
 from gossipchat.node.datadir.data_dir import read_json
 from gossipchat.system.locks import DATA_DIR_LOCK, is_locked
 from gossipchat.system.platforms import (
+    DATA_DIR_ENV_VAR,
     IS_WINDOWS,
     MAX_SOCKET_PATH_BYTES,
+    default_data_dir,
     raise_descriptor_limit,
     use_utf8_output,
 )
@@ -50,9 +52,10 @@ from gossipchat.types import Address, log_level, split_host_port
 
 if TYPE_CHECKING:
     from gossipchat.frontends.irc.config import IrcSettings
-    from gossipchat.node.chat_node import ChatNode
+    from gossipchat.frontends.socket import LocalApi
+    from gossipchat.node.daemon.chat_service import ChatService
     from gossipchat.node.daemon.process import ProcessControl
-    from gossipchat.node.daemon.service import NodeService
+    from gossipchat.node.daemon.service import MemberService
 
 DEFAULT_RPC_PORT = 7373
 
@@ -146,15 +149,13 @@ def makeService(options: Options) -> IService:
 
 def build_service(
     options: Options, reactor: Any, process: ProcessControl
-) -> NodeService:
+) -> MemberService:
     """
     Create the service for parsed options, with the given reactor and process.
 
     Raises:
         UsageError: The node needs a key, or the IRC settings are invalid.
     """
-    from gossipchat.frontends.irc.config import parse_irc_settings
-    from gossipchat.node.daemon.service import NodeService
     from gossipchat.node.datadir.data_switch import is_switch_pending
 
     settings = options.settings
@@ -162,15 +163,24 @@ def build_service(
     # later, once it knows whether the node is in a team.
     if not (process.awaits_team or is_switch_pending(settings.data)):
         settings.require_key()
+    arguments: dict[str, Any] = {
+        "settings": settings,
+        "reactor": reactor,
+        "process": process,
+        "reload_settings": options.read,
+        "twistd_options": options.parent,
+    }
+    if settings.no_chat:
+        from gossipchat.node.daemon.service import MemberService
+
+        return MemberService(make_frontends=_make_member_frontends, **arguments)
+
+    from gossipchat.frontends.irc.config import parse_irc_settings
+    from gossipchat.node.daemon.chat_service import ChatService
+
     irc_settings = parse_irc_settings(settings.irc_config)
-    return NodeService(
-        settings=settings,
-        reactor=reactor,
-        process=process,
-        make_frontends=lambda node: _make_frontends(node, irc_settings, reactor),
-        reload_settings=options.read,
-        twistd_options=options.parent,
-    )
+    make_frontends = partial(_make_chat_frontends, irc_settings=irc_settings)
+    return ChatService(make_frontends=make_frontends, **arguments)
 
 
 class Options(usage.Options):
@@ -442,36 +452,54 @@ def build_settings(
     return settings
 
 
-def _make_frontends(
-    node: ChatNode, irc_settings: IrcSettings, reactor: Any
-) -> Iterator[IService]:
-    """Create the frontends that are enabled. The others are never imported."""
-    from gossipchat.frontends.socket import LoopbackFrontend, SocketFrontend
+# --- Frontends. Those that are not enabled are never imported. ------------------------
 
-    settings = node.settings
-    if IS_WINDOWS:
-        yield LoopbackFrontend(node, settings.socket, reactor)
-    else:
-        group = settings.socket_group
-        yield SocketFrontend(node, settings.socket, reactor, group=group)
-    if settings.irc != "none" and node.has_chat:
+
+def _make_member_frontends(service: MemberService) -> Iterator[IService]:
+    from gossipchat.api.member_api import MemberApi
+
+    yield from _make_common_frontends(MemberApi(service.member, service.team_services))
+
+
+def _make_chat_frontends(
+    service: ChatService, irc_settings: IrcSettings
+) -> Iterator[IService]:
+    from gossipchat.api.chat_api import ChatApi
+
+    node = service.node
+    settings = service.member.settings
+    reactor = service.member.reactor
+    yield from _make_common_frontends(ChatApi(node))
+    if settings.irc != "none":
         from gossipchat.frontends.irc.server import IrcFrontend
 
         yield IrcFrontend(node, settings.irc, irc_settings, settings.data, reactor)
-    if settings.web != "none" and node.has_chat:
+    if settings.web != "none":
         from gossipchat.frontends.web.server import WebFrontend
 
         yield WebFrontend(
             node, settings.web, settings.data, reactor, public_url=settings.web_url
         )
+
+
+def _make_common_frontends(api: LocalApi) -> Iterator[IService]:
+    from gossipchat.frontends.socket import LoopbackFrontend, SocketFrontend
+
+    member = api.member
+    settings = member.settings
+    reactor = member.reactor
+    if IS_WINDOWS:
+        yield LoopbackFrontend(api, settings.socket, reactor)
+    else:
+        yield SocketFrontend(api, settings.socket, reactor, group=settings.socket_group)
     if settings.metrics != "none":
         from gossipchat.frontends.metrics import MetricsFrontend
 
-        yield MetricsFrontend(node, settings.metrics, settings.data, reactor)
+        yield MetricsFrontend(member, settings.metrics, settings.data, reactor)
     if settings.rpc_addr is not None:
         from gossipchat.frontends.serf_rpc.server import SerfRpcFrontend
 
-        yield SerfRpcFrontend(node, settings.rpc_addr, settings.rpc_auth, reactor)
+        yield SerfRpcFrontend(member, settings.rpc_addr, settings.rpc_auth, reactor)
 
 
 # --- Files ----------------------------------------------------------------------------

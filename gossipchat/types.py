@@ -421,8 +421,33 @@ def log_level(text: str) -> str:
     return level
 
 
+FILES_NEARLY_FULL = 0.75
+"""The part of the quota for attachments above which the status has a warning."""
+
 DURATION_BOUNDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0)
 """Upper bounds of the buckets of a ``DurationHistogram``, in seconds."""
+
+
+class FileUsage(NamedTuple):
+    """How much of the quota for attachments is in use."""
+
+    files: int = 0
+    used_bytes: int = 0
+    max_bytes: int = 0
+    evictions: int = 0
+    """The number of files that have been evicted since startup."""
+    pinned_bytes: int = 0
+    """The part of ``used_bytes`` that is this node's uploads and replicas, including
+    the replicas that are still arriving."""
+
+    @property
+    def is_nearly_full(self) -> bool:
+        """
+        Whether uploads and replicas take up so much of the quota that they may expire.
+
+        The status then shows a warning. Until then, only downloads are evicted.
+        """
+        return self.pinned_bytes > self.max_bytes * FILES_NEARLY_FULL
 
 
 class DurationHistogram(NamedTuple):

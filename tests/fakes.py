@@ -21,6 +21,7 @@ from hashlib import sha256
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
+from types import SimpleNamespace
 from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -51,20 +52,24 @@ from gossipchat.membership.events import (
     Reachability,
     Status,
 )
-from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.attachments.file_service import FileService
+from gossipchat.memory import MemoryCap
+from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
-from gossipchat.node.monitoring.status import ClockWarnings, NodeStatus, StatusWarning
+from gossipchat.node.monitoring.status import NodeStatus, StatusWarning
+from gossipchat.node.runtime.changes import UserEvent
 from gossipchat.node.runtime.driver import Driver
-from gossipchat.node.runtime.member import UserEvent
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
+from gossipchat.peer import Peer
 from gossipchat.routing.events import Route, RouteKind
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.startup import StoredState
+from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -89,6 +94,8 @@ NODES_PER_COLLECTION = 30
 """Discarded nodes keep their files open until they are garbage collected."""
 
 _node_numbers = count(1)
+
+_NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
 
 CHAT_CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
 """Settings with which every message is sent and shown immediately."""
@@ -138,6 +145,213 @@ class FakeDriver(Driver):
         return fail(error)
 
 
+class InlineStorage(ChatStorage):
+    """A ``ChatStorage`` with an ``InlineStore``, and without transfer connections."""
+
+    def __init__(self, member: RunningMember, path: Path, wall_ms: int) -> None:
+        super().__init__(member.settings)
+        self._reactor = member.reactor
+        self.transfers = cast(Any, _NO_TRANSFERS)
+        self.store = InlineStore(path)
+        self.stored = self.store.open(wall_ms, member.key)
+
+
+class InlineMember(RunningMember):
+    """A member without sockets, to which a test gives a peer with ``run``."""
+
+    name = NodeName("")
+
+    def __init__(self, name: str, data_dir: Path, clock: Any) -> None:
+        super().__init__(NodeSettings(data_dir), clock, cast(Any, None), _reraise)
+        self.name = NodeName(name)
+        self.log = LogOutput(None)
+        self.transport = cast(Any, InlineTransport(clock))
+
+    def use_identity(self, identity: Ed25519PrivateKey) -> None:
+        cast(Any, self.transport).identity = identity
+        self.key = AuthorKey(identity.public_key().public_bytes_raw())
+
+    def run(self, peer: Any, store: Store) -> FakeDriver:
+        """Create the driver for a peer, and forget the services of an earlier run."""
+        self.observers = Watchers()
+        self.warning_sources.clear()
+        self.memory_sources.clear()
+        self.peer = peer
+        self.driver = FakeDriver(
+            peer=peer,
+            transport=self.transport,
+            remember=store.remember,
+            keys=cast(Any, None),
+            on_event=self.handle_event,
+            on_crash=_reraise,
+        )
+        return self.driver
+
+
+class FakeMember(InlineMember):
+    """The simulated members, user events, queries and keys of a ``FakeNode``."""
+
+    def __init__(self, node: FakeNode, name: str, data_dir: Path) -> None:
+        super().__init__(name, data_dir, node.clock)
+        self._node = node
+        self.by_name: dict[str, Member] = {name: node.make_member(name)}
+
+    # --- Members ----------------------------------------------------------------------
+
+    def members(self) -> list[Member]:
+        return [self.by_name[name] for name in sorted(self.by_name)]
+
+    def knows_other_members(self) -> bool:
+        return any(name != self.name for name in self.by_name)
+
+    def names(self) -> list[NodeName]:
+        self._node.member_listings += 1
+        return sorted(map(NodeName, self.by_name))
+
+    def member_named(self, name: str) -> Member | None:
+        return self.by_name.get(name)
+
+    def route_to(self, member: Member) -> Route:
+        return Route(RouteKind.DIRECT)
+
+    def changed_ms(self, member: Member) -> int:
+        """Interpret ``member.changed_at`` as seconds relative to ``wall_ms``."""
+        return self._node.wall_ms + round(member.changed_at * 1000)
+
+    def forget(self, name: str) -> Deferred[None]:
+        if name not in self.by_name:
+            return fail(RefusedError(f"no member named {name}"))
+        if self.by_name[name].status is not Status.DEAD:
+            return fail(RefusedError(f"{name} is not dead"))
+        del self.by_name[name]
+        return succeed(None)
+
+    def set_tags(
+        self, put: Mapping[str, str], drop: Sequence[str]
+    ) -> Deferred[dict[str, str]]:
+        local = self.by_name[self.name]
+        retained = {key: value for key, value in local.tags.items() if key not in drop}
+        self._node.update_member(replace(local, tags={**retained, **put}))
+        return succeed(self.by_name[self.name].tags)
+
+    def reachability(self) -> Deferred[Reachability]:
+        """Report live members as having acked, and suspect members as unresponsive."""
+        result = Reachability(
+            acked=self._names_with(Status.ALIVE),
+            unresponsive=self._names_with(Status.SUSPECT),
+        )
+        return succeed(result)
+
+    def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
+        for member_name in (name, other or self.name):
+            if member_name not in self.by_name:
+                return fail(RefusedError(f"no member named {member_name}"))
+        return succeed(RTT_SECONDS)
+
+    def _names_with(self, status: Status) -> tuple[NodeName, ...]:
+        return tuple(
+            member.name for member in self.members() if member.status is status
+        )
+
+    # --- Events, queries and keys -----------------------------------------------------
+
+    def event(
+        self, name: str, payload: bytes, coalesce: bool = True
+    ) -> Deferred[UserEvent]:
+        if len(name.encode() + payload) > MAX_EVENT_BYTES:
+            return fail(RefusedError(f"the event exceeds {MAX_EVENT_BYTES} bytes"))
+        return succeed(self._node.receive_event(name, payload))
+
+    def recent_events(self) -> list[UserEvent]:
+        return list(self._node.received_events)
+
+    def query(
+        self,
+        name: str,
+        payload: bytes,
+        timeout: float | None,
+        on_reply: Callable[[QueryReply], None],
+        names: Sequence[str] = (),
+        tags: Mapping[str, str] | None = None,
+        *,
+        acks: bool = True,
+        relay_factor: int = 0,
+    ) -> Deferred[QueryResult]:
+        """Deliver ``replies`` immediately, filtered by name but not by tag."""
+        self._node.query_filters.append((tuple(names), dict(tags or {})))
+        replies = [
+            reply for reply in self._node.replies if not names or reply.sender in names
+        ]
+        for reply in replies:
+            on_reply(reply)
+        ack_count = sum(reply.ack for reply in replies)
+        return succeed(QueryResult(acks=ack_count, responses=len(replies) - ack_count))
+
+    def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysResult]:
+        return execute(self._apply_key_operation, operation, key)
+
+    def _apply_key_operation(self, operation: str, key: bytes | None) -> KeysResult:
+        if key is not None:
+            getattr(self._node.ring, operation)(key)
+        return KeysResult(
+            primary=format_key(self._node.ring.primary),
+            keys={format_key(installed): 1 for installed in self._node.ring.keys},
+            members=1,
+            answered=1,
+            problems={},
+        )
+
+    # --- The node itself --------------------------------------------------------------
+
+    def status(self) -> Deferred[NodeStatus]:
+        alive = self._names_with(Status.ALIVE)
+        status = NodeStatus(
+            members={status: len(self._names_with(status)) for status in Status},
+            unreachable=self._names_with(Status.DEAD),
+            linked=tuple(name for name in alive if name != self.name),
+            entries=self._node.stored_messages[-1].n
+            if self._node.stored_messages
+            else 0,
+            behind={},
+            store_ok=True,
+            store_bytes=4096,
+            memory=tuple(source() for source in self.memory_sources),
+            warnings=self._node.warnings,
+            uptime_s=1.5,
+            is_leaving=self.is_leaving,
+        )
+        return succeed(status)
+
+    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
+        """Report the status now and whenever a member changes."""
+
+        def report(_: object = None) -> None:
+            self.status().addCallback(watcher)
+
+        report()
+        return self.watch_members(report)
+
+    def info(self) -> dict[str, object]:
+        return {
+            "agent": {"name": self.name},
+            "event_handlers": [],
+            "runtime": {},
+            "serf": {},
+            "tags": {},
+        }
+
+    def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
+        """Pretend that every seed responds, except for those on port 1."""
+        responding = sum(not seed.endswith(":1") for seed in seeds)
+        if not responding:
+            return fail(RefusedError("no seed responded"))
+        return succeed(responding)
+
+    def leave(self) -> Deferred[None]:
+        self._node.has_left = True
+        return succeed(None)
+
+
 class FakeNode(ChatNode):
     """
     A ``ChatNode`` without threads or a network, which responds synchronously.
@@ -154,8 +368,7 @@ class FakeNode(ChatNode):
         config: The chat settings.
     """
 
-    name = NodeName("")
-    driver: FakeDriver
+    member: FakeMember
 
     def __init__(
         self,
@@ -166,12 +379,10 @@ class FakeNode(ChatNode):
     ) -> None:
         self.clock: Any = reactor or InlineReactor()
         data_dir = Path(mkdtemp(dir=_TEMP_DIR.name))
-        super().__init__(NodeSettings(data_dir), self.clock, _ignore, _reraise)
-        self.name = NodeName(name)
-        self.key = key_of(name)
+        self.member = FakeMember(self, name, data_dir)
+        self.member.use_identity(identity_of(name))
+        self.name = self.member.name
         self.wall_ms = 1_700_000_000_000
-        self.log = LogOutput(None)
-        self._members: dict[str, Member] = {name: self.member(name)}
         self._cluster: dict[str, FakeNode] = {name: self}
         """This node and those that ``remote`` has connected to it. They share this."""
         self._published: list[Batch] = []
@@ -197,40 +408,26 @@ class FakeNode(ChatNode):
         self.has_left = False
 
         self._start_chat(nick, config)
-        self.invites = InviteManager(self, self.revocations, self.people.all)
-        self.enrollment = Enrollment(self, None, self.settings, self._count_restart)
+        self.invites = InviteManager(self.member, self.revocations, self.people.all)
+        self.enrollment = Enrollment(
+            self.member, None, self.member.settings, self._count_restart
+        )
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
         if next(_node_numbers) % NODES_PER_COLLECTION == 0:
             gc.collect()
-        self.store = InlineStore(self.settings.data / "messages.db")
-        weakref.finalize(self, _discard, self.store, self.settings.data)
-        stored = self.store.open(self.wall_ms, self.key)
-        self.transport = cast(Any, InlineTransport(self.clock))
-        self.peer = self._make_peer(stored, nick, config)
-        cast(Any, self.transport).identity = identity_of(self.name)
-        self.driver = FakeDriver(
-            peer=self.peer,
-            transport=self.transport,
-            store=self.store,
-            keys=cast(Any, None),
-            on_event=self._handle_event,
-            on_crash=_reraise,
-        )
-        self._clock_warnings = ClockWarnings(
-            local_name=self.name,
-            name_of=self.peer.name_of,
-            on_warning=_ignore,
-        )
-        self._open_chat(stored)
+        data_dir = self.member.settings.data
+        storage = InlineStorage(self.member, data_dir / "messages.db", self.wall_ms)
+        self.store = cast(InlineStore, storage.store)
+        weakref.finalize(self, _discard, self.store, data_dir)
+        peer = self._make_peer(storage.stored, nick, config)
+        self.driver = self.member.run(peer, self.store)
+        super().__init__(self.member, storage, InlineExecutor)
         # The finalizer holds the store, which therefore must not refer to the node.
         self.store.on_erased = _ignore
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
         self.file_service.start()
-
-    def _make_file_service(self) -> FileService:
-        return FileService(self, self.clock, self._read, InlineExecutor)
 
     def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
         author = Author(identity_of(self.name), EPOCH, resume=stored.local_end)
@@ -248,10 +445,9 @@ class FakeNode(ChatNode):
         chat.people.name_owner(nick)
         return ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
 
-    def _handle_event(self, event: object) -> None:
-        if isinstance(event, ChatMessage):
-            self.stored_messages.append(event)
-        super()._handle_event(event)
+    def _handle_message(self, message: ChatMessage) -> None:
+        self.stored_messages.append(message)
+        super()._handle_message(message)
 
     def _transmit(self, effect: Publish | SendDatagram) -> None:
         if isinstance(effect, Publish):
@@ -270,7 +466,7 @@ class FakeNode(ChatNode):
         newcomer._cluster = self._cluster
         for other in others:
             for receiver, sender in ((other, newcomer), (newcomer, other)):
-                receiver._identify(self.member(sender.name))
+                receiver._identify(self.make_member(sender.name))
                 for batch in list(sender._published):
                     receiver.receive_batch(batch)
 
@@ -287,7 +483,7 @@ class FakeNode(ChatNode):
     # --- Helpers for tests ------------------------------------------------------------
 
     @staticmethod
-    def member(name: str, status: Status = Status.ALIVE, **tags: str) -> Member:
+    def make_member(name: str, status: Status = Status.ALIVE, **tags: str) -> Member:
         """Build a member whose address and key are derived from its name."""
         return Member(
             name=NodeName(name),
@@ -300,9 +496,21 @@ class FakeNode(ChatNode):
         )
 
     @property
+    def key(self) -> AuthorKey:
+        return self.member.key
+
+    @property
+    def peer(self) -> Peer:
+        return self.member.peer
+
+    @property
     def watchers(self) -> int:
         """The number of active subscriptions, which should be 0 after cleanup."""
-        groups = [*self._watching.values(), self._member_watchers, self._event_watchers]
+        groups = [
+            *self._watching.values(),
+            self.member._member_watchers,
+            self.member._event_watchers,
+        ]
         return sum(map(len, groups))
 
     @property
@@ -398,176 +606,18 @@ class FakeNode(ChatNode):
             received_ms=self.wall_ms,
         )
         self.received_events.append(event)
-        self._event_watchers.notify(event)
+        self.member._event_watchers.notify(event)
         return event
 
     def update_member(self, member: Member) -> None:
         """Add or replace a member, and notify the watchers."""
-        self._members[member.name] = member
-        self._member_watchers.notify(member)
+        self.member.by_name[member.name] = member
+        self.member._member_watchers.notify(member)
         if member.name in self._cluster and member.name != self.name:
             self._identify(member)
 
     def _count_restart(self, *, is_alone: bool) -> None:
         self.restarts += 1
-
-    # --- Members ----------------------------------------------------------------------
-
-    def members(self) -> list[Member]:
-        return [self._members[name] for name in sorted(self._members)]
-
-    def knows_other_members(self) -> bool:
-        return any(name != self.name for name in self._members)
-
-    def names(self) -> list[NodeName]:
-        self.member_listings += 1
-        return sorted(map(NodeName, self._members))
-
-    def member_named(self, name: str) -> Member | None:
-        return self._members.get(name)
-
-    def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
-        return self._member_watchers.add(watcher)
-
-    def route_to(self, member: Member) -> Route:
-        return Route(RouteKind.DIRECT)
-
-    def changed_ms(self, member: Member) -> int:
-        """Interpret ``member.changed_at`` as seconds relative to ``wall_ms``."""
-        return self.wall_ms + round(member.changed_at * 1000)
-
-    def forget(self, name: str) -> Deferred[None]:
-        if name not in self._members:
-            return fail(RefusedError(f"no member named {name}"))
-        if self._members[name].status is not Status.DEAD:
-            return fail(RefusedError(f"{name} is not dead"))
-        del self._members[name]
-        return succeed(None)
-
-    def set_tags(
-        self, put: Mapping[str, str], drop: Sequence[str]
-    ) -> Deferred[dict[str, str]]:
-        local = self._members[self.name]
-        retained = {key: value for key, value in local.tags.items() if key not in drop}
-        self.update_member(replace(local, tags={**retained, **put}))
-        return succeed(self._members[self.name].tags)
-
-    def reachability(self) -> Deferred[Reachability]:
-        """Report live members as having acked, and suspect members as unresponsive."""
-        result = Reachability(
-            acked=self._names_with(Status.ALIVE),
-            unresponsive=self._names_with(Status.SUSPECT),
-        )
-        return succeed(result)
-
-    def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
-        for member_name in (name, other or self.name):
-            if member_name not in self._members:
-                return fail(RefusedError(f"no member named {member_name}"))
-        return succeed(RTT_SECONDS)
-
-    def _names_with(self, status: Status) -> tuple[NodeName, ...]:
-        return tuple(
-            member.name for member in self.members() if member.status is status
-        )
-
-    # --- Events, queries and keys -----------------------------------------------------
-
-    def event(
-        self, name: str, payload: bytes, coalesce: bool = True
-    ) -> Deferred[UserEvent]:
-        if len(name.encode() + payload) > MAX_EVENT_BYTES:
-            return fail(RefusedError(f"the event exceeds {MAX_EVENT_BYTES} bytes"))
-        return succeed(self.receive_event(name, payload))
-
-    def recent_events(self) -> list[UserEvent]:
-        return list(self.received_events)
-
-    def watch_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
-        return self._event_watchers.add(watcher)
-
-    def query(
-        self,
-        name: str,
-        payload: bytes,
-        timeout: float | None,
-        on_reply: Callable[[QueryReply], None],
-        names: Sequence[str] = (),
-        tags: Mapping[str, str] | None = None,
-        *,
-        acks: bool = True,
-        relay_factor: int = 0,
-    ) -> Deferred[QueryResult]:
-        """Deliver ``replies`` immediately, filtered by name but not by tag."""
-        self.query_filters.append((tuple(names), dict(tags or {})))
-        replies = [
-            reply for reply in self.replies if not names or reply.sender in names
-        ]
-        for reply in replies:
-            on_reply(reply)
-        ack_count = sum(reply.ack for reply in replies)
-        return succeed(QueryResult(acks=ack_count, responses=len(replies) - ack_count))
-
-    def keys(self, operation: str, key: bytes | None = None) -> Deferred[KeysResult]:
-        return execute(self._apply_key_operation, operation, key)
-
-    def _apply_key_operation(self, operation: str, key: bytes | None) -> KeysResult:
-        if key is not None:
-            getattr(self.ring, operation)(key)
-        return KeysResult(
-            primary=format_key(self.ring.primary),
-            keys={format_key(installed): 1 for installed in self.ring.keys},
-            members=1,
-            answered=1,
-            problems={},
-        )
-
-    # --- The node itself --------------------------------------------------------------
-
-    def status(self) -> Deferred[NodeStatus]:
-        alive = self._names_with(Status.ALIVE)
-        status = NodeStatus(
-            members={status: len(self._names_with(status)) for status in Status},
-            unreachable=self._names_with(Status.DEAD),
-            linked=tuple(name for name in alive if name != self.name),
-            entries=self.stored_messages[-1].n if self.stored_messages else 0,
-            behind={},
-            store_ok=True,
-            store_bytes=4096,
-            memory=tuple(source() for source in self.memory_sources),
-            warnings=self.warnings,
-            uptime_s=1.5,
-        )
-        return succeed(status)
-
-    def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
-        """Report the status now and whenever a member changes."""
-
-        def report(_: object = None) -> None:
-            self.status().addCallback(watcher)
-
-        report()
-        return self.watch_members(report)
-
-    def info(self) -> dict[str, object]:
-        return {
-            "agent": {"name": self.name},
-            "event_handlers": [],
-            "runtime": {},
-            "serf": {},
-            "tags": {},
-        }
-
-    def join_any(self, seeds: Sequence[str]) -> Deferred[int]:
-        """Pretend that every seed responds, except for those on port 1."""
-        responding = sum(not seed.endswith(":1") for seed in seeds)
-        if not responding:
-            return fail(RefusedError("no seed responded"))
-        return succeed(responding)
-
-    def leave(self) -> Deferred[None]:
-        self.has_left = True
-        return succeed(None)
 
 
 class RemotePerson:

@@ -22,18 +22,19 @@ from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
+from gossipchat.effects import RosterChanged
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.peer import CHAT, REPLICATION, ROSTER_FOLLOWERS, ROUTES
+from gossipchat.peer import CHAT, REPLICATION, ROUTES
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.cutoffs import rewind
 from gossipchat.store.startup import StoredState
+from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
 from testbed.simulator.encryption import encryption_key_for
@@ -145,7 +146,6 @@ class TeamNode(FakeNode):
         self.store.close()
         for call in self.clock.getDelayedCalls():
             call.cancel()
-        self._views.clear()
         self._start_chat("", self._inline_team.config)
 
     def send(self, link: int, frames: Iterable[Frame]) -> bool:
@@ -156,13 +156,13 @@ class TeamNode(FakeNode):
         self.closed_links.append(reason)
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
-        self.key = self._inline_team.builder.device(self.name)
+        self.member.use_identity(self._inline_team.builder.identities[self.name])
         super()._start_chat(nick, config)
         self.store.on_erased = self.driver.feed
 
     def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
         team = self._inline_team
-        transport: Any = self.transport
+        transport: Any = self.member.transport
         transport.links = self
         identity = team.builder.identities[self.name]
         self.author = Author(identity, next(team.epochs), resume=stored.local_end)

@@ -21,7 +21,7 @@ import click
 from gossipchat.cli.commands import gossipchat
 from gossipchat.cli.group import CatalogEntry, Section, commands_in
 from gossipchat.cli.parameters import DATA_HELP, JSON_HELP
-from gossipchat.client.connection import default_data_dir
+from gossipchat.system.platforms import default_data_dir
 
 HEADER = r"""
 .TH GOSSIPCHAT 1

@@ -17,6 +17,7 @@ from typing import Any
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from twisted.internet import reactor as global_reactor
 
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.effects import StartTimer, TimerFired
 from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import StreamReceived
@@ -50,21 +51,23 @@ def prepare_mass_join(node: ChatNode) -> StartTask:
     request = encode_stream(_push_pull(NEW_MEMBER_COUNT, with_identities=True))
 
     def send_request() -> None:
-        with socket.create_connection((node.address.host, node.address.port)) as stream:
+        with socket.create_connection(
+            (node.member.address.host, node.member.address.port)
+        ) as stream:
             stream.sendall(request)
             while stream.recv(65_536):
                 pass
 
     def start() -> IsFinished:
         threading.Thread(target=send_request, daemon=True).start()
-        return lambda: len(node.peer.membership.names()) > NEW_MEMBER_COUNT
+        return lambda: len(node.member.peer.membership.names()) > NEW_MEMBER_COUNT
 
     return start
 
 
 def prepare_member_listing(node: ChatNode) -> StartTask:
     """Prepare a ``members`` request to a node that has a very long member list."""
-    membership = node.peer.membership
+    membership = node.member.peer.membership
     now = reactor.seconds()
     push_pull = _push_pull(LISTED_MEMBER_COUNT - 1, with_identities=False)
     effects = membership.handle(StreamReceived("", _unused_address(0), push_pull), now)
@@ -75,7 +78,7 @@ def prepare_member_listing(node: ChatNode) -> StartTask:
 
 def prepare_status_request(node: ChatNode) -> StartTask:
     """Prepare a ``status`` request to a node that has just learned of many feeds."""
-    driver = node.driver
+    driver = node.member.driver
     peer = AuthorKey((1).to_bytes(32))
     driver.feed(LinkOpened(link=FAKE_LINK, peer=peer, dialed=True))
     feeds = [
@@ -128,7 +131,9 @@ def _start_api_request(node: ChatNode, request_name: str) -> IsFinished:
     # A clock that advances on every reading makes the API write each item immediately.
     ticks = count()
     path = Path(tempfile.mkdtemp()) / "api.sock"
-    SocketFrontend(node, path, reactor, wall_ms=lambda: next(ticks)).startService()
+    SocketFrontend(
+        ChatApi(node, wall_ms=lambda: next(ticks)), path, reactor
+    ).startService()
     finished = threading.Event()
 
     def send_request() -> None:

@@ -16,6 +16,8 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.types import Address, NodeName
 
 reactor: Any = global_reactor
@@ -47,22 +49,25 @@ def running_node(*, encrypted: bool = False) -> Iterator[ChatNode]:
         if encrypted:
             key = b64encode(bytes(range(32))).decode()
             (data_dir / "keyring.json").write_text(json.dumps([key]))
-        node = ChatNode(
-            NodeSettings(data_dir=data_dir, name=NODE_NAME),
+        settings = NodeSettings(data_dir=data_dir, name=NODE_NAME)
+        storage = ChatStorage(settings)
+        member = RunningMember(
+            settings,
             reactor,
-            on_event=lambda _: None,
+            storage,
             on_crash=lambda: sys.exit("the node has crashed"),
         )
         # Exclude existing objects from garbage collection, as a node does at startup.
         gc.collect()
         gc.freeze()
-        node.open(Address("127.0.0.1", 0), advertise=None)
+        member.open(Address("127.0.0.1", 0), advertise=None)
+        node = ChatNode(member, storage)
         node.start()
         try:
             yield node
         finally:
             closed: list[object] = []
-            Deferred.fromCoroutine(node.close()).addBoth(closed.append)
+            Deferred.fromCoroutine(member.close()).addBoth(closed.append)
             iterate_until(lambda: bool(closed))
 
 

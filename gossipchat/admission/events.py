@@ -3,7 +3,7 @@
 from msgspec import Struct
 
 from gossipchat import effects as shared
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.replication import events as replication
 from gossipchat.team.events import OfferStatementsRequest
@@ -20,30 +20,6 @@ class BeaconReceived(Struct, frozen=True):
     """
 
     address: Address
-
-
-class SeedReached(Struct, frozen=True, kw_only=True):
-    """
-    A link has opened to a seed, the address through which the node wants to join.
-
-    The driver responds to ``DialSeed`` with this event instead of ``LinkOpened``.
-    """
-
-    address: Address
-    opened: replication.LinkOpened
-
-
-class SeedNotReached(Struct, frozen=True, kw_only=True):
-    """
-    The node could not open a link to a seed, the address that it wants to join.
-
-    This is the driver's response to a ``DialSeed`` effect that failed.
-    """
-
-    address: Address
-    reason: str
-    is_local: bool = False
-    """Whether the address turned out to be this node's own."""
 
 
 # --- Effects --------------------------------------------------------------------------
@@ -85,8 +61,8 @@ Intercepted = (
     | replication.LinkEnded
     | JoinClusterRequest
     | BeaconReceived
-    | SeedReached
-    | SeedNotReached
+    | replication.SeedReached
+    | replication.SeedNotReached
 )
 """The events that go to admission before any other state machine."""
 

@@ -27,8 +27,7 @@ from msgspec import Struct
 from gossipchat import effects as shared
 from gossipchat.admission import events
 from gossipchat.admission.events import DialSeed, Effect, Event, Release, TrustLink
-from gossipchat.effects import Count, Notify, StartTimer
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import Count, Notify, RosterChanged, StartTimer
 from gossipchat.identity.roster.statements import statement_signer
 from gossipchat.membership.events import JoinClusterRequest, JoinFailed
 from gossipchat.replication.events import (
@@ -38,6 +37,8 @@ from gossipchat.replication.events import (
     Link,
     LinkEnded,
     LinkOpened,
+    SeedNotReached,
+    SeedReached,
     SendFrames,
 )
 from gossipchat.team.events import OfferStatementsRequest
@@ -335,13 +336,13 @@ class LinkAdmission:
                 return self._start_join(address, is_seed=True)
             case events.BeaconReceived(address):
                 return self._start_join(address, is_seed=False)
-            case events.SeedReached():
+            case SeedReached():
                 return self._handle_seed_reached(event, now)
-            case events.SeedNotReached(is_local=True):
+            case SeedNotReached(is_local=True):
                 # A seed that is this node is not an error, because every host may be
                 # given the same list of seeds.
                 return self._finish_join(event.address)
-            case events.SeedNotReached():
+            case SeedNotReached():
                 return self._fail_join(event.address, event.reason)
             case shared.TimerFired(_KeyCheck() as check):
                 if now < check.deadline and not self._team.shares_key_with(check.peer):
@@ -360,9 +361,7 @@ class LinkAdmission:
         self._joins[address] = is_seed
         return [DialSeed(address)]
 
-    def _handle_seed_reached(
-        self, event: events.SeedReached, now: float
-    ) -> list[Effect]:
+    def _handle_seed_reached(self, event: SeedReached, now: float) -> list[Effect]:
         if self._team.shares_key_with(event.opened.peer):
             # A link to this peer already exists. A second link would replace it on
             # every retry.

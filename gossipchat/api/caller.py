@@ -6,7 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from gossipchat.api import schema
-from gossipchat.api.streams import MessageTotals
+from gossipchat.api.cluster_caller import ClusterCaller
+from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.uploads import IncomingFile, UploadRegistry
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -26,17 +27,15 @@ NAME_PREFIXES = ("#", "&", "@")
 """The first characters of a public room's, a private room's and a person's name."""
 
 
-class Caller:
+class Caller(ClusterCaller):
     """
-    The client at the other end of one connection.
+    The client at the other end of one connection to a node with chat.
 
     Args:
         node: The node that carries out the requests.
         wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         totals: Limits the memory that queued messages use in all of the frontend's
             streams.
-        stop_stream: Stops the stream with the given request ID, and returns whether it
-            existed.
         signed_in: The person who has signed in, or None on the local socket.
         session: The ID of the session that the person signed in with.
         registry: Where the frontend looks up the uploads of all its connections.
@@ -56,15 +55,13 @@ class Caller:
         node: ChatNode,
         wall_ms: Callable[[], int],
         totals: MessageTotals,
-        stop_stream: Callable[[int], bool],
         signed_in: PersonId | None,
         session: str | None,
         registry: UploadRegistry,
     ) -> None:
+        super().__init__(node.member, wall_ms, invite_services=lambda: node)
         self.node = node
-        self.wall_ms = wall_ms
         self.totals = totals
-        self.stop_stream = stop_stream
         self.session = session
         self.doubted_conversation: Conversation | None = None
         self.pending_switches = 0
@@ -92,13 +89,11 @@ class Caller:
             return schema.Access.OWNER
         return schema.Access.SIGNED_IN
 
-    def require(self, access: schema.Access, action: str) -> None:
-        """Raise ``RefusedError`` unless the connection has the rights for an action."""
-        if self.access >= access:
-            return
-        if access is schema.Access.OWNER:
-            raise RefusedError(f"only the owner of this node can {action}")
-        raise RefusedError(f"only the command line on the node's host can {action}")
+    @property
+    def is_remote(self) -> bool:
+        """Whether the client signed in from another device, such as a phone."""
+        session = self.session
+        return session is not None and not self.node.accounts.is_local(session)
 
     @property
     def person(self) -> Person:

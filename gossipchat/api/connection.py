@@ -27,22 +27,16 @@ from twisted.python.failure import Failure
 from zope.interface import implementer
 
 from gossipchat import __version__
-from gossipchat.api import schema
-from gossipchat.api.caller import Caller
-from gossipchat.api.dispatch import NO_CHAT, Handlers
-from gossipchat.api.handlers import cluster, invites
-from gossipchat.api.handlers.all import HANDLERS
+from gossipchat.api.cluster_caller import ClusterCaller
+from gossipchat.api.dispatch import RequestDispatcher
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.protocol import API_VERSION, ERROR_KINDS, JsonObject
-from gossipchat.api.streams import ItemStream, MessageTotals
-from gossipchat.api.uploads import IncomingFile, UploadRegistry
+from gossipchat.api.requests.base import MAX_NUMBER, Access, Result
+from gossipchat.api.requests.cluster import Greeting
+from gossipchat.api.streams import ItemStream
 from gossipchat.errors import RateLimitError, RefusedError, UsageError
-from gossipchat.identity.person import PersonId
-from gossipchat.node.chat_node import ChatNode
 
 log = Logger()
-
-HANDLERS_WITHOUT_CHAT = Handlers(cluster.HANDLERS, invites.HANDLERS, refusal=NO_CHAT)
 
 MAX_REQUEST_BYTES = 256 * 1024
 """Maximum size of a request. A larger one closes the connection."""
@@ -60,16 +54,9 @@ class ApiConnection(LineReceiver):
     The node's end of a connection to an API client.
 
     Args:
-        node: The node that carries out the requests.
-        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        caller: The client.
+        handlers: The requests that the node serves.
         pacer: Spreads pipelined requests and long streams over turns of the reactor.
-        totals: Limits the memory that queued messages use in all of the frontend's
-            streams.
-        person: The person who has signed in, or None for the local socket, which acts
-            as the node's owner and can also administer the node.
-        session: The ID of the session that the person signed in with.
-        uploads: A shared registry of uploads, for a frontend that receives their
-            content on a separate connection.
     """
 
     transport: Any  # No single Twisted interface has all the methods that are used.
@@ -77,33 +64,15 @@ class ApiConnection(LineReceiver):
     MAX_LENGTH = MAX_REQUEST_BYTES
 
     def __init__(
-        self,
-        node: ChatNode,
-        wall_ms: Callable[[], int],
-        pacer: Pacer,
-        totals: MessageTotals,
-        *,
-        person: PersonId | None,
-        session: str | None = None,
-        uploads: UploadRegistry | None = None,
+        self, caller: ClusterCaller, handlers: RequestDispatcher, pacer: Pacer
     ) -> None:
         self.closed: Deferred[None] = Deferred()
         """Fires when the connection has closed."""
-        self._node = node
-        self._handlers = HANDLERS if node.has_chat else HANDLERS_WITHOUT_CHAT
+        self._caller = caller
+        self._handlers = handlers
         self._pacer = pacer
-        self._wall_ms = wall_ms
-        self._caller = Caller(
-            node=node,
-            wall_ms=wall_ms,
-            totals=totals,
-            stop_stream=self._stop_stream,
-            signed_in=person,
-            session=session,
-            registry={} if uploads is None else uploads,
-        )
-        self._incoming: IncomingFile | None = None
-        """The upload whose content the client is sending in place of requests."""
+        self._wall_ms = caller.wall_ms
+        caller.stop_stream = self._stop_stream
         self._is_waiting_for_disk = False
         self._pending_requests: set[int] = set()
         self._streams: dict[int, ItemStream] = {}
@@ -121,15 +90,15 @@ class ApiConnection(LineReceiver):
     def connectionMade(self) -> None:
         """Send the greeting, which identifies the node and the API version."""
         self.transport.registerProducer(_FlowControl(self.set_client_reading), True)
-        person = self._caller.person if self._node.has_chat else None
-        greeting = schema.Greeting(
+        person = self._caller.person
+        greeting = Greeting(
             gossipchat=__version__,
             v=API_VERSION,
-            name=self._node.name,
-            id=self._node.key.hex(),
+            name=self._caller.member.name,
+            id=self._caller.member.key.hex(),
             person=None if person is None else person.id,
             nick=None if person is None else person.nick,
-            is_owner=self._caller.access >= schema.Access.OWNER,
+            is_owner=self._caller.access >= Access.OWNER,
         )
         self._send(msgspec.to_builtins(greeting))
 
@@ -149,18 +118,6 @@ class ApiConnection(LineReceiver):
             self._pacer.wait().addCallback(
                 lambda _: self._set_waiting_for_turn(is_waiting=False)
             )
-
-    def rawDataReceived(self, data: bytes) -> None:
-        """
-        Feed raw bytes to the current upload, and resume parsing requests at its end.
-        """
-        incoming = self._incoming
-        if incoming is None:
-            return
-        rest = incoming.feed(data)
-        if self._incoming is not None and not incoming.remaining_bytes:
-            self._incoming = None
-            self.setLineMode(rest)  # type: ignore[no-untyped-call]
 
     def lineLengthExceeded(self, line: bytes) -> None:
         """Reject an oversized request and close the connection."""
@@ -234,13 +191,8 @@ class ApiConnection(LineReceiver):
         result.addBoth(lambda _: self._finish_request(request_id))
         self._apply_backpressure()
 
-    def _request_succeeded(
-        self, result: schema.Result | ItemStream | IncomingFile, request_id: int
-    ) -> None:
-        if isinstance(result, IncomingFile):
-            self._receive_content(result)
-            self._send({"id": request_id, "ok": schema.Done()})
-        elif not isinstance(result, ItemStream):
+    def _request_succeeded(self, result: object, request_id: int) -> None:
+        if not isinstance(result, ItemStream):
             self._send({"id": request_id, "ok": result})
         elif len(self._streams) >= MAX_STREAMS:
             raise RefusedError(
@@ -283,26 +235,6 @@ class ApiConnection(LineReceiver):
         if self._input_closed and not self._pending_requests and not self._streams:
             self.close()
 
-    # --- Uploads ----------------------------------------------------------------------
-
-    def _receive_content(self, incoming: IncomingFile) -> None:
-        incoming.start(self._set_waiting_for_disk).addErrback(self._upload_failed)
-        if incoming.remaining_bytes:
-            self._incoming = incoming
-            self.setRawMode()  # type: ignore[no-untyped-call]
-
-    def _set_waiting_for_disk(self, is_waiting: bool) -> None:
-        self._is_waiting_for_disk = is_waiting
-        self._apply_backpressure()
-
-    def _upload_failed(self, failure: Failure) -> None:
-        # The connection stays in raw mode and closes, so that the rest of the file can
-        # never be mistaken for requests.
-        self._incoming = None
-        if not self._disconnected:
-            self._send_error(failure, None)
-            self.close()
-
     # --- Streams ----------------------------------------------------------------------
 
     def _send_items(self, request_id: int) -> None:
@@ -319,12 +251,11 @@ class ApiConnection(LineReceiver):
                 if stream.finished and not self._output_paused:
                     self._end_stream(request_id, stream.failure)
                 return
-            if isinstance(item, schema.FileData):
-                self._send({"id": request_id, "bytes": len(item.data)})
-                self.transport.write(item.data)
-            else:
-                self._send({"id": request_id, "item": item})
+            self._send_item(request_id, item)
         self._pacer.wait().addCallback(lambda _: self._continue_stream(request_id))
+
+    def _send_item(self, request_id: int, item: Result) -> None:
+        self._send({"id": request_id, "item": item})
 
     def _continue_stream(self, request_id: int) -> None:
         self._sending_streams.discard(request_id)
@@ -423,7 +354,7 @@ class _FlowControl:
         self._set_client_reading(False)
 
 
-def _take_item(stream: ItemStream) -> schema.Result | None:
+def _take_item(stream: ItemStream) -> Result | None:
     """Return a stream's next item. If the stream raises, mark it as failed instead."""
     try:
         return stream.take()
@@ -457,8 +388,8 @@ def _parse_request(line: bytes) -> JsonObject:
 
 def _request_id(request: JsonObject) -> int:
     request_id: Any = request.get("id")
-    if not _is_integer(request_id) or not 0 <= request_id <= schema.MAX_NUMBER:
-        raise UsageError(f"id must be an integer from 0 to {schema.MAX_NUMBER}")
+    if not _is_integer(request_id) or not 0 <= request_id <= MAX_NUMBER:
+        raise UsageError(f"id must be an integer from 0 to {MAX_NUMBER}")
     return int(request_id)
 
 

@@ -9,22 +9,27 @@ import msgspec
 
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.requests.base import Access, Request
-from gossipchat.errors import RefusedError, UnsupportedError, UsageError, short_repr
+from gossipchat.errors import UnsupportedError, UsageError, short_repr
 
 Handler = Callable[[Any, Any], Any]
 HandlerT = TypeVar("HandlerT", bound=Handler)
-
-NO_CHAT = (
-    "chat is disabled because this node was started with --no-chat; use another node,"
-    " or restart this one without that option"
-)
 
 _MEMBER_NAME_FIELDS = {"forget": {"name"}, "rtt": {"a", "b"}, "query": {"nodes"}}
 """The fields that need not be valid Unicode. Serf allows any bytes in a member name."""
 
 
-class _HasRights(Protocol):
-    def require(self, access: Access, action: str) -> None: ...
+class HasRights(Protocol):
+    """A caller whose rights can be checked."""
+
+    def require(self, access: Access, action: str) -> None:
+        """Raise ``RefusedError`` unless the caller has the rights for an action."""
+
+
+class RequestDispatcher(Protocol):
+    """Something that carries out requests, like ``Handlers``."""
+
+    def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
+        """Carry out a request, and return what its handler returns."""
 
 
 class Handlers:
@@ -33,16 +38,17 @@ class Handlers:
 
     Args:
         parts: Other sets to include.
-        refusal: The reason to give for a request that is not in the set. By default,
-            such a request is reported as unknown.
     """
 
-    def __init__(self, *parts: Handlers, refusal: str | None = None) -> None:
-        self._refusal = refusal
+    def __init__(self, *parts: Handlers) -> None:
         self._by_name: dict[str, tuple[type[Request], Handler]] = {}
         for part in parts:
             for request_type, handler in part._by_name.values():
                 self._add(request_type, handler)
+
+    def __contains__(self, name: str) -> bool:
+        """Return whether the set has a request with the given name."""
+        return name in self._by_name
 
     @property
     def names(self) -> set[str]:
@@ -54,7 +60,7 @@ class Handlers:
         self._add(get_type_hints(handler)["request"], handler)
         return handler
 
-    def dispatch(self, caller: _HasRights, name: str, fields: JsonObject) -> Any:
+    def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
         """
         Carry out a request, and return what its handler returns.
 
@@ -62,8 +68,6 @@ class Handlers:
             UsageError: The request is unknown, invalid or not allowed.
         """
         if name not in self._by_name:
-            if self._refusal is not None:
-                raise RefusedError(self._refusal)
             raise UnsupportedError(
                 f"unknown request {short_repr(name)}; the node may be older than this"
                 " client"

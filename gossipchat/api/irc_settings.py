@@ -37,7 +37,7 @@ def describe_irc_settings(
     Raises:
         RefusedError: The node does not serve IRC clients.
     """
-    address = node.frontends["irc"]
+    address = node.member.frontends["irc"]
     if address == "none":
         raise RefusedError(
             "this node does not serve IRC clients; restart it with --irc tcp:6667"
@@ -46,10 +46,10 @@ def describe_irc_settings(
     bound_host = bound_host.strip("[]")
     is_local_only = is_loopback(bound_host)
     # An ``ssl:`` endpoint accepts nothing but TLS, and has a certificate of its own.
-    has_ssl_endpoint = (node.settings.irc or "").startswith("ssl:")
+    has_ssl_endpoint = (node.member.settings.irc or "").startswith("ssl:")
     fingerprint = ""
     if not is_local_only and not has_ssl_endpoint:
-        fingerprint = _read_fingerprint(node.settings.data / CERTIFICATE_FILE)
+        fingerprint = _read_fingerprint(node.member.settings.data / CERTIFICATE_FILE)
 
     settings = IrcSettingsInfo(
         host=_reachable_host(node, bound_host),
@@ -69,7 +69,7 @@ def _reachable_host(node: ChatNode, bound_host: str) -> str:
     """Replace a wildcard address with one that another device can connect to."""
     if not ipaddress.ip_address(bound_host).is_unspecified:
         return bound_host
-    advertised = str(node.address.host)
+    advertised = str(node.member.address.host)
     return socket.gethostname() if is_loopback(advertised) else advertised
 
 

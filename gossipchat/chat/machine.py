@@ -51,12 +51,11 @@ from gossipchat.chat.private_rooms.known_room import KnownRoom
 from gossipchat.chat.private_rooms.room_actions import RoomActions
 from gossipchat.chat.private_rooms.room_sharing import RoomSharing
 from gossipchat.chat.private_rooms.tracker import PrivateRooms
-from gossipchat.effects import Moment, Notify, RequestRejected
+from gossipchat.effects import Moment, Notify, RequestRejected, RosterChanged
 from gossipchat.errors import RateLimitError, StoreError, UsageError
 from gossipchat.identity.encryption_keys import Seal, SignedEncryptionKey, seal
 from gossipchat.identity.person import PersonChanged, PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Author, Segment, is_permanent
 from gossipchat.memory import MemoryUsage
@@ -105,6 +104,9 @@ class Chat:
     ``seal`` encrypts to other devices' keys. The other arguments are described in
     ``ChatState``.
     """
+
+    EVENTS = events.Event
+    """The events that ``Peer`` passes to this state machine."""
 
     def __init__(
         self,

@@ -22,8 +22,9 @@ from click.shell_completion import (
 )
 
 from gossipchat.api import schema
-from gossipchat.client.connection import Client, connect, default_data_dir
+from gossipchat.client.connection import Client, connect
 from gossipchat.errors import GossipChatError
+from gossipchat.system.platforms import default_data_dir
 from gossipchat.types import escape_invisible
 
 PROGRAM = "gossipchat"

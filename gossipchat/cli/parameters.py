@@ -12,7 +12,7 @@ from typing import Any
 import click
 
 from gossipchat.cli.completion import complete_conversations, complete_directories
-from gossipchat.client.connection import default_data_dir
+from gossipchat.system.platforms import default_data_dir
 
 SECONDS_PER_UNIT = {"s": 1, "m": 60, "h": 3600, "d": 86_400}
 

@@ -44,17 +44,14 @@ from gossipchat.system.platforms import (
     API_FILE_NAME,
     IS_WINDOWS,
     MAX_SOCKET_PATH_BYTES,
+    default_data_dir,
     describe_exposure,
     peer_user_id,
     shell_command,
-    user_data_dir,
     wait_for_io,
 )
 
 ResultT = TypeVar("ResultT", bound=schema.Result)
-
-DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
-"""The environment variable that provides the default for ``--data``."""
 
 GREETING_TIMEOUT = 5.0
 """Seconds to wait for the node to accept a connection, and then for its greeting."""
@@ -76,17 +73,6 @@ BACKLOG_RETRY_INTERVAL = 0.02
 """Seconds between connection attempts while the node's listen backlog is full."""
 
 READ_SIZE = 256 * 1024
-
-
-def default_data_dir() -> Path:
-    """
-    Return the data directory to use when ``--data`` is not given.
-
-    This is ``$GOSSIPCHAT_DATA`` if it is set, or else the system's standard location.
-    """
-    if configured := os.environ.get(DATA_DIR_ENV_VAR):
-        return Path(os.path.expanduser(configured)).absolute()
-    return user_data_dir()
 
 
 def command_for(data_dir: Path, command: str) -> str:

@@ -7,17 +7,14 @@ library does not install signal handlers or stop the program's event loop. It lo
 through ``twisted.logger``. See docs/reference/library.md.
 """
 
+from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.queries import IncomingQuery
 from gossipchat.cluster.threaded_cluster import Cluster
-from gossipchat.cluster.twisted_cluster import (
-    BroadcastMessage,
-    ClusterService,
-    TwistedCluster,
-)
+from gossipchat.cluster.twisted_cluster import ClusterService, TwistedCluster
 from gossipchat.membership.events import Member, Status
 from gossipchat.node.monitoring.status import NodeStatus
-from gossipchat.node.runtime.member import Change, ChangeKind, UserEvent
+from gossipchat.node.runtime.changes import Change, ChangeKind, UserEvent
 
 __all__ = [
     "BroadcastMessage",

@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 
 from twisted.internet.defer import Deferred
 
+from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.futures import (
     Finished,
     LockFreeFuture,
@@ -21,16 +22,12 @@ from gossipchat.cluster.futures import (
 from gossipchat.cluster.member_thread import MemberThread, check_may_block
 from gossipchat.cluster.queries import HandlerRunner, QueryHandler
 from gossipchat.cluster.subscriptions import CallbackQueue, StopNotice, Subscription
-from gossipchat.cluster.twisted_cluster import (
-    JOIN_TIMEOUT,
-    BroadcastMessage,
-    TwistedCluster,
-)
+from gossipchat.cluster.twisted_cluster import JOIN_TIMEOUT, TwistedCluster
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Reachability
 from gossipchat.node.async_utils import Unsubscribe, public_api
 from gossipchat.node.monitoring.status import NodeStatus
-from gossipchat.node.runtime.member import Change, UserEvent
+from gossipchat.node.runtime.changes import Change, UserEvent
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 
 T = TypeVar("T")

@@ -8,9 +8,8 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Any, Self
+from typing import TYPE_CHECKING, Any, Self
 
-from msgspec import Struct
 from msgspec.structs import replace
 from twisted.application.service import Service
 from twisted.internet import defer
@@ -19,7 +18,7 @@ from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.chat.core.events import Broadcast, BroadcastRequest
+from gossipchat.cluster.broadcast_message import BroadcastMessage
 from gossipchat.cluster.hashing import owner_of
 from gossipchat.cluster.queries import IncomingQuery, QueryDispatcher, QueryHandler
 from gossipchat.cluster.subscriptions import StopNotice, TwistedSubscription
@@ -45,17 +44,16 @@ from gossipchat.node.async_utils import (
     deferred,
     public_api,
 )
-from gossipchat.node.config.settings import NodeSettings, is_valid_unicode
+from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.monitoring.status import NodeStatus
-from gossipchat.node.runtime.member import (
-    LIVE_STATUSES,
-    Change,
-    ChangeKind,
-    RunningMember,
-    UserEvent,
-)
+from gossipchat.node.runtime.changes import LIVE_STATUSES, Change, ChangeKind, UserEvent
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.runtime.storage import MemberFileStorage
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
+
+if TYPE_CHECKING:
+    from gossipchat.cluster.broadcast_log import BroadcastLog
 
 log = Logger()
 
@@ -146,6 +144,13 @@ class TwistedCluster:
         self._events: Watchers[UserEvent] = Watchers()
         self._broadcasts: Watchers[BroadcastMessage] = Watchers()
         self._queries = QueryDispatcher()
+        self._log: BroadcastLog | None = None
+        if chat:
+            from gossipchat.cluster import broadcast_log
+
+            self._log = broadcast_log.BroadcastLog(
+                self._settings, self._broadcasts.notify
+            )
 
     # --- Lifecycle --------------------------------------------------------------------
 
@@ -209,7 +214,9 @@ class TwistedCluster:
         try:
             await joined
         except defer.TimeoutError:
-            problems = self.membership.seed_problems() or ["no other member is alive"]
+            problems = self.membership.joining.seeds.problems() or [
+                "no other member is alive"
+            ]
             message = f"not joined after {timeout:g} s: {'; '.join(problems)}"
             raise JoinTimeoutError(_options_to_arguments(message)) from None
 
@@ -271,14 +278,14 @@ class TwistedCluster:
             advertise = (await resolve(self._reactor, *settings.advertise))[0]
         if self._is_stopping:
             raise UsageError("this Cluster was stopped while it was starting")
+        storage = self._log.storage if self._log else MemberFileStorage(settings)
         self._member = RunningMember(
-            settings,
-            self._reactor,
-            self._handle_event,
-            self._handle_crash,
-            self._keyring,
+            settings, self._reactor, storage, self._handle_crash, self._keyring
         )
+        self._member.observers.add(self._handle_event)
         self._member.open(listen, advertise)
+        if self._log is not None:
+            self._log.connect(self._member)
         self._is_open = True
         self._member.joined.wait().addCallback(self._joined.fire)
         self._member.start()
@@ -295,7 +302,8 @@ class TwistedCluster:
         member = self._member
         if member is not None:
             if graceful:
-                await member.driver.settled()
+                if self._log is not None:
+                    await self._log.storage.settled()
                 await member.leave()
             elif self._failure_reason:
                 # The member may be only partly initialized, so reject calls right away.
@@ -428,7 +436,7 @@ class TwistedCluster:
         imported = member.transport.in_thread(
             import_module, "gossipchat.node.monitoring.metrics"
         )
-        return imported.addCallback(lambda _: member.metrics())
+        return imported.addCallback(lambda _: deferred(member.health.metrics)())
 
     @public_api
     def subscribe(self, callback: Callable[[Change], None]) -> Unsubscribe:
@@ -544,15 +552,9 @@ class TwistedCluster:
             A Deferred that fires with the message's ID once it has been written to
             disk.
         """
-        self._require_chat()
-        if not payload and not topic:
-            raise UsageError("a broadcast needs a payload or a topic")
-        if not is_valid_unicode(topic):
-            raise UsageError("the topic must be valid Unicode")
-        request = BroadcastRequest(
-            request_id=object(), topic=topic, payload=bytes(payload)
-        )
-        return self.membership.driver.request(request)
+        broadcast_log = self._require_log()
+        self._require_running()
+        return broadcast_log.send(payload, topic)
 
     @public_api
     def subscribe_broadcasts(
@@ -564,19 +566,20 @@ class TwistedCluster:
         Returns:
             A function that cancels the subscription.
         """
-        self._require_chat()
+        self._require_log()
         return self._broadcasts.add(callback)
 
     def broadcasts(self) -> TwistedSubscription[BroadcastMessage]:
         """Return an async iterator over all broadcasts that arrive from now on."""
         return TwistedSubscription(self.subscribe_broadcasts, self._stop_notice)
 
-    def _require_chat(self) -> None:
-        if self._settings.no_chat:
+    def _require_log(self) -> BroadcastLog:
+        if self._log is None:
             raise RefusedError(
                 "broadcasts require the replicated log: create the member with"
                 " Cluster(…, chat=True, data=DIR)"
             )
+        return self._log
 
     # --- Events from the running member -----------------------------------------------
 
@@ -585,8 +588,6 @@ class TwistedCluster:
         if local is None:
             return
         match event:
-            case Broadcast():
-                self._handle_broadcast(local, event)
             case Change():
                 self._handle_change(event)
             case DeclaredDead():
@@ -622,17 +623,6 @@ class TwistedCluster:
         if member is not None:
             self._changes.notify(Change(kind=kind, member=member))
 
-    def _handle_broadcast(self, local: RunningMember, broadcast: Broadcast) -> None:
-        self._broadcasts.notify(
-            BroadcastMessage(
-                id=broadcast.id,
-                topic=broadcast.topic,
-                payload=broadcast.payload,
-                sender=local.peer.name_of(broadcast.id.author),
-                sent_ms=broadcast.wall_ms,
-            )
-        )
-
 
 class ClusterService(Service):
     """
@@ -666,24 +656,6 @@ class ClusterService(Service):
             "the cluster member failed to start: {reason}",
             reason=failure.getErrorMessage(),
         )
-
-
-class BroadcastMessage(Struct, frozen=True):
-    """A message that a member sent with ``Cluster.broadcast``."""
-
-    id: EntryId
-    topic: str
-    payload: bytes
-    sender: NodeName | None
-    """The sender's name, or None if this member does not know it yet."""
-    sent_ms: int
-    """The time of sending by the sender's clock, in milliseconds since the Unix
-    epoch."""
-
-    @property
-    def key(self) -> AuthorKey:
-        """The sender's public key, which has been verified against its signature."""
-        return self.id.author
 
 
 def _require_key_if_needed(settings: NodeSettings) -> None:

@@ -16,7 +16,13 @@ from collections import Counter
 from math import inf
 from typing import NamedTuple
 
-from gossipchat.effects import Count, MemberIdentified, StartTimer, TimerFired
+from gossipchat.effects import (
+    Count,
+    MemberIdentified,
+    RosterChanged,
+    StartTimer,
+    TimerFired,
+)
 from gossipchat.files import events
 from gossipchat.files.channels import TransferChannels
 from gossipchat.files.downloads import DownloadQueue, PendingDownload
@@ -34,7 +40,6 @@ from gossipchat.files.pacing import PauseEnded
 from gossipchat.files.reference import MAX_REPLICATED_BYTES, FileRef
 from gossipchat.files.replicas import MAX_ACCEPTED_RANK, ReplicaPlanner
 from gossipchat.files.serving import BlockServer
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.memory import MemoryUsage
 from gossipchat.types import AuthorKey
 from gossipchat.wire.datagrams import DatagramMessage, TransferCall
@@ -61,6 +66,9 @@ class FileTransfers:
         members: The member list.
         secret: 32 random bytes that no other node knows.
     """
+
+    EVENTS = events.Event
+    """The events that ``Peer`` passes to this state machine."""
 
     def __init__(self, members: MemberView, secret: bytes) -> None:
         self._members = members
@@ -125,9 +133,8 @@ class FileTransfers:
                 self._replicas.retry_soon(now)
             case RosterChanged():
                 self._channels.drop_outsiders()
-                if any(
-                    key not in event.roster.devices for key in event.previous.devices
-                ):
+                removed = event.previous.devices.keys() - event.roster.devices.keys()
+                if removed and self._stored:
                     self._replicas.audit_now()
 
     def _tick(self, now: float) -> None:

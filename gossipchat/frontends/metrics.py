@@ -30,8 +30,8 @@ from gossipchat.frontends.http import (
     send_text,
 )
 from gossipchat.frontends.listening import listen_for_frontend
-from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
+from gossipchat.node.runtime.member import RunningMember
 
 log = Logger()
 
@@ -53,7 +53,7 @@ class MetricsFrontend(Service):
     """
 
     def __init__(
-        self, node: ChatNode, endpoint: str, data_dir: Path, reactor: Any
+        self, node: RunningMember, endpoint: str, data_dir: Path, reactor: Any
     ) -> None:
         self._node = node
         self._endpoint = endpoint
@@ -126,7 +126,7 @@ class MetricsFrontend(Service):
 
     async def _read_metrics(self) -> tuple[HTTPStatus, str]:
         process_metrics = generate_latest(PROCESS_COLLECTOR).decode()
-        return HTTPStatus.OK, await self._node.metrics() + process_metrics
+        return HTTPStatus.OK, await self._node.health.metrics() + process_metrics
 
     async def _check_readiness(self) -> tuple[HTTPStatus, str]:
         status = await self._node.status()

@@ -12,6 +12,7 @@ import json
 import os
 import stat
 import sys
+import typing
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import suppress
@@ -36,12 +37,10 @@ from gossipchat.api.handshake import (
     ApiEndpoint,
 )
 from gossipchat.api.pacing import Pacer
-from gossipchat.api.streams import MessageTotals
 from gossipchat.errors import StoreError
 from gossipchat.frontends.admission import exceeds_socket_share
-from gossipchat.net.connections import wall_ms
 from gossipchat.net.listening import listening_reactor
-from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.runtime.member import RunningMember
 from gossipchat.system.platforms import MAX_WATCHED_SOCKETS, open_private
 
 MAX_CONNECTIONS = 128
@@ -77,6 +76,15 @@ CLOSE_GRACE_PERIOD = 1.0
 """Seconds that clients have to read their remaining output when the service stops."""
 
 
+class LocalApi(typing.Protocol):
+    """The API that a node offers to local clients: ``ChatApi`` or ``MemberApi``."""
+
+    member: RunningMember
+
+    def connect(self, pacer: Pacer) -> ApiConnection:
+        """Create the connection for a new client."""
+
+
 class ApiFrontend(Service, ABC):
     """
     A service for API clients, which find it through a file in the data directory.
@@ -85,30 +93,25 @@ class ApiFrontend(Service, ABC):
     the data directory guarantees that no other node is using it.
 
     Args:
-        node: The node that carries out the requests.
+        api: Creates the connections.
         path: The path of that file.
         reactor: The reactor to use. The default is the global reactor.
-        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
         max_sockets: The number of sockets that the reactor can watch, if limited.
     """
 
     def __init__(
         self,
-        node: ChatNode,
+        api: LocalApi,
         path: Path,
         reactor: Any = None,
-        wall_ms: Callable[[], int] = wall_ms,
         max_sockets: int | None = MAX_WATCHED_SOCKETS,
     ) -> None:
         if reactor is None:
             from twisted.internet import reactor
         self._reactor: Any = reactor
         self._pacer = Pacer(self._reactor)
-        self._totals = MessageTotals("socket_streams")
-        node.memory_sources.append(self._totals.usage)
-        self._node = node
+        self._api = api
         self._path = path
-        self._wall_ms = wall_ms
         self._port: IListeningPort | None = None
         self._max_sockets = max_sockets
         self._connections: set[ApiConnection] = set()
@@ -135,7 +138,7 @@ class ApiFrontend(Service, ABC):
                 f"cannot create the socket {self._path}: {reason}; check the data"
                 " directory and its permissions"
             ) from None
-        self._node.frontends["socket"] = str(self._path)
+        self._api.member.frontends["socket"] = str(self._path)
         self._socket_check.start(SOCKET_CHECK_INTERVAL, now=False)
 
     def stopService(self) -> Deferred[None]:
@@ -161,9 +164,7 @@ class ApiFrontend(Service, ABC):
         limit_error = self._check_limits()
         if limit_error and len(self._overflow) >= MAX_OVERFLOW_CONNECTIONS:
             return _RejectedConnection(limit_error)
-        connection = ApiConnection(
-            self._node, self._wall_ms, self._pacer, self._totals, person=None
-        )
+        connection = self._api.connect(self._pacer)
         self._connections.add(connection)
         connection.closed.addCallback(lambda _: self._connections.discard(connection))
         if limit_error:
@@ -236,13 +237,12 @@ class SocketFrontend(ApiFrontend):
 
     def __init__(
         self,
-        node: ChatNode,
+        api: LocalApi,
         path: Path,
         reactor: Any = None,
-        wall_ms: Callable[[], int] = wall_ms,
         group: str | None = None,
     ) -> None:
-        super().__init__(node, path, reactor, wall_ms)
+        super().__init__(api, path, reactor)
         self._group = group
 
     def _remove_stale_socket(self) -> None:
@@ -318,12 +318,12 @@ class LoopbackFrontend(ApiFrontend):
 
     def __init__(
         self,
-        node: ChatNode,
+        api: LocalApi,
         path: Path,
         reactor: Any = None,
         max_sockets: int | None = MAX_WATCHED_SOCKETS,
     ) -> None:
-        super().__init__(node, path, reactor, max_sockets=max_sockets)
+        super().__init__(api, path, reactor, max_sockets=max_sockets)
         self._handshakes: dict[_Handshake, IDelayedCall] = {}
         """The unauthenticated connections and their timeouts, oldest first."""
 

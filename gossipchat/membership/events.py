@@ -11,7 +11,7 @@ from enum import Enum
 from msgspec import Struct, field
 
 from gossipchat import effects
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import MembershipFrame
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Message, Suspect

@@ -6,14 +6,15 @@ handlers are functions in the other modules that update the shared ``MembershipS
 Timers are not listed here, because each one carries its own callback (see ``after``).
 """
 
+from __future__ import annotations
+
 from collections import Counter, deque
 from collections.abc import Hashable, Sequence
 from random import Random
+from typing import TYPE_CHECKING
 
 from gossipchat import effects as shared
-from gossipchat.effects import Count, Notify, WarningRaised
-from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import Count, Notify, RosterChanged, WarningRaised
 from gossipchat.membership import (
     death,
     diagnosis,
@@ -50,6 +51,9 @@ from gossipchat.memory import MemoryUsage
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames, memberlist
 from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
+
+if TYPE_CHECKING:
+    from gossipchat.identity.roster.evaluation import TeamRoster
 
 
 class Membership:

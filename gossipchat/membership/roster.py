@@ -7,7 +7,7 @@ then on, ``updates`` ignores the device's alive messages. Suspect and dead messa
 about it have no effect, because it is unknown.
 """
 
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.membership.events import Effect
 from gossipchat.membership.state import MembershipState
 from gossipchat.membership.updates import DEFERRED_CLAIM_TTL, apply_alive, remove_member

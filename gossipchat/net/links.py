@@ -46,7 +46,6 @@ from twisted.protocols.tls import TLSMemoryBIOFactory, TLSMemoryBIOProtocol
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
-from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.errors import DecodeError, PeerError, UnreachableError, short_repr
 from gossipchat.membership.events import IdentityChecked
 from gossipchat.memory import MemoryCap
@@ -162,7 +161,8 @@ class LinkManager:
     Attributes:
         open: The authenticated links, by link number. Events and effects refer to a
             link by its number.
-        transfers: The manager that takes over an incoming transfer connection.
+        transfers: The manager that takes over an incoming transfer connection, or None
+            if the node does not transfer files.
     """
 
     is_for_transfers = False
@@ -171,7 +171,7 @@ class LinkManager:
     def __init__(self, net: NetContext, parent: LinkManager | None = None) -> None:
         self.net = net
         self.numbers: Iterator[int] = parent.numbers if parent else count(1)
-        self.transfers = self
+        self.transfers: LinkManager | None = None
         self.open: dict[int, Link] = {}
         self.scheduler = ReadScheduler(net, self.open.values(), self.emit)
         self.routed_backlog: Counter[Link] = Counter()
@@ -237,7 +237,9 @@ class LinkManager:
         def report(failure: Failure) -> None:
             reason = str(failure.value)
             self.net.emit(
-                SeedNotReached(address=address, reason=reason, is_local=link.is_to_self)
+                events.SeedNotReached(
+                    address=address, reason=reason, is_local=link.is_to_self
+                )
             )
 
         link = Link(self, address, expected_peer=None, is_seed=True)
@@ -325,9 +327,11 @@ class LinkManager:
 
     def keys_changed(self) -> None:
         """Close the links that were authenticated with a key that has been removed."""
-        for link in dict.fromkeys((*self.open.values(), *self.transfers.open.values())):
+        for link in list(self.open.values()):
             if link.cluster_key not in self.cluster_keys:
                 link.end("key")
+        if self.transfers is not None:
+            self.transfers.keys_changed()
 
     def cancel_redundant_dial(self, link: Link) -> None:
         """
@@ -567,6 +571,9 @@ class Link(TcpConnection):
     def _open(self, hello: Hello) -> None:
         """Put the link into service now that the peer is authenticated."""
         if hello.is_transfer and not self.dialed:
+            if self._manager.transfers is None:
+                self.abort(PeerError("this node does not transfer files"))
+                return
             self._manager = self._manager.transfers
         self._does_peer_want_acks = hello.wants_acks
         if self.net.team_id is None:
@@ -587,7 +594,7 @@ class Link(TcpConnection):
             is_older=is_older,
         )
         if self._is_seed:
-            self.net.emit(SeedReached(address=self.address, opened=opened))
+            self.net.emit(events.SeedReached(address=self.address, opened=opened))
         else:
             self._manager.emit(opened)
         self._manager.cancel_redundant_dial(self)

@@ -26,7 +26,6 @@ from gossipchat.net.joins import JOIN_MARKER, IncomingJoin, QueryHandler
 from gossipchat.net.links import LinkManager
 from gossipchat.net.listening import ResetTolerantPort
 from gossipchat.net.streams import MessageStream
-from gossipchat.net.transfers import TransferManager
 from gossipchat.types import Address
 from gossipchat.wire.packets import PacketCodec
 
@@ -73,7 +72,6 @@ class Transport(NetContext, ServerFactory):
         super().__post_init__()
         self.packets = PacketCodec(self.keyring, self.label)
         self.links = LinkManager(self)
-        self.transfers = TransferManager(self, self.links)
         self.on_invite_query: QueryHandler | None = None
         """Handles join connections. Without it, they are invalid streams."""
         self._ports = ExitStack()

@@ -1,17 +1,15 @@
-"""The node that frontends use: a running member with people, rooms and messages."""
+"""The node that chat frontends use: people, rooms and messages on a running member."""
 
 from __future__ import annotations
 
-import os
-import sys
 from collections.abc import Callable
+from concurrent.futures import Executor
 from functools import cached_property
-from typing import Any, TypeVar
+from typing import Any, TypeVar, get_args
 
 from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 
-from gossipchat import __version__
 from gossipchat.chat.core import events
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -19,20 +17,18 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
 )
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.files.config import FileUsage
+from gossipchat.effects import RosterChanged
+from gossipchat.files import events as files
 from gossipchat.identity.person import PersonChanged, PersonId, PersonKind
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 from gossipchat.node.attachments.file_links import FileLinks
 from gossipchat.node.attachments.file_service import FileService, new_file_thread
-from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.messaging.rooms import RoomService
-from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.people.accounts import RECORD_USE_INTERVAL, Accounts
 from gossipchat.node.people.choices import Target
 from gossipchat.node.people.directory import PeopleService
@@ -40,15 +36,14 @@ from gossipchat.node.people.preferences import PreferenceFiles
 from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.people.shared_preferences import SharedPreferences
 from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
+from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.node.web_access import WebAccess
 from gossipchat.replication.events import BatchesErased
 from gossipchat.store.reader import Reader
-from gossipchat.store.startup import StoredState
-from gossipchat.system.platforms import cpu_architecture
-from gossipchat.types import hash_arguments
 
 T = TypeVar("T")
 
@@ -61,54 +56,55 @@ WATCHABLE_TYPES = (
 )
 
 
-class ChatNode(RunningMember):
+class ChatNode:
     """
-    A running cluster member that provides the chat API for frontends.
+    The chat API for frontends, on top of a running member.
 
     A frontend finds out which person a connection acts for, and then reads and sends
-    through that person's ``view``. If ``has_chat`` is false, only ``info`` and the
-    inherited methods may be called.
+    through that person's ``view``.
+
+    Args:
+        member: A member that is open, but has not started. Closing it closes the node.
+        storage: That member's storage.
+        new_file_worker: Creates the thread that reads and writes attachments.
 
     Attributes:
+        member: The cluster member, for everything other than chat.
         people: The people in the cluster, and those who use this node.
         accounts: The passwords and sessions with which those people sign in.
         revocations: Revokes sessions, passwords and invites, and saves them.
         team_admin: Changes the team's roster. It is None outside a team.
-        observers: Callbacks for the node's events, including member changes, user
-            events and queries. The service notifies them.
-        frontends: The address of each frontend by name, or ``none`` if it is off.
         web_url: The address for sign-in links, or None if the web UI is off.
         web_access: Opens the web UI to other devices, or None if it is off.
         invites: This device's invites. The service sets this.
         enrollment: Creates, joins and leaves a team. The service sets this.
-        log: The process's log. The service sets this.
+
+    Raises:
+        StoreError: One of the node's files cannot be read.
     """
 
     invites: InviteManager
     enrollment: Enrollment
-    log: LogOutput
 
     def __init__(
         self,
-        settings: NodeSettings,
-        reactor: Any,
-        on_event: Callable[[object], None],
-        on_crash: Callable[[], None],
+        member: RunningMember,
+        storage: ChatStorage,
+        new_file_worker: Callable[[], Executor] = new_file_thread,
     ) -> None:
-        super().__init__(settings, reactor, on_event, on_crash)
-        self.frontends = {"irc": "none", "web": "none"}
+        self.member = member
+        self.storage = storage
         self.web_url: str | None = None
-        self.observers: Watchers[object] = Watchers()
-        self.team_admin: TeamAdmin | None = None
         self.web_access: WebAccess | None = None
-        self.revocations = Revocations(self, reactor)
-        self.warning_sources.append(self.revocations.warnings)
+        self.team_admin: TeamAdmin | None = None
+        self._reactor = member.reactor
         self._watching: dict[type, Watchers[Any]] = {
             event_type: Watchers() for event_type in WATCHABLE_TYPES
         }
         self._shared_preferences: SharedPreferences | None = None
         self._views: dict[PersonId, PersonView] = {}
-        self._refreshes = RefreshScheduler(reactor, self._conversation_lists)
+        self._refreshes = RefreshScheduler(self._reactor, self._conversation_lists)
+        self._open_services(new_file_worker)
 
     def view(self, person: PersonId) -> PersonView:
         """
@@ -128,7 +124,7 @@ class ChatNode(RunningMember):
     @cached_property
     def file_links(self) -> FileLinks:
         """The object that creates and verifies download links for attachments."""
-        return FileLinks(self.transport.identity)
+        return FileLinks(self.member.transport.identity)
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """
@@ -152,79 +148,64 @@ class ChatNode(RunningMember):
         The caller must check which of them each recipient may see. See ``watch``.
         """
         limit = min(limit, MAX_PAGE_SIZE)
-        return self._read(lambda reader: reader.messages(None, since, limit))
+        return self.storage.read(lambda reader: reader.messages(None, since, limit))
 
-    def info(self) -> dict[str, Any]:
-        """Describe the node's configuration in the sections used by ``serf info``."""
-        settings = self.settings
-        return {
-            "agent": {
-                "name": self.name,
-                "address": str(self.address),
-                "version": __version__,
-                "data": str(settings.data),
-                "chat": not settings.no_chat,
-                "profile": settings.profile,
-                "log_level": settings.log_level,
-            },
-            "event_handlers": [str(handler) for handler in settings.event_handlers],
-            "runtime": {
-                "os": sys.platform,
-                "arch": cpu_architecture(),
-                "version": f"python{sys.version.split()[0]}",
-                "pid": os.getpid(),
-                "arguments_hash": hash_arguments(sys.argv[1:]),
-            },
-            "serf": {
-                "encrypted": self.keyring is not None,
-                **self.peer.membership.stats(),
-            },
-            "tags": self.tags,
-        }
-
-    def _open_chat(self, stored: StoredState) -> None:
-        super()._open_chat(stored)
+    def _open_services(self, new_file_worker: Callable[[], Executor]) -> None:
+        member = self.member
+        storage = self.storage
+        stored = storage.stored
+        storage.connect(member)
+        storage.effects.on_delivered = self._handle_delivered
+        storage.on_trimmed = self._history_trimmed
+        # Most of chat's events are of no interest to the member, so they stop here.
+        member.driver.on_event = self._handle_event
+        self.revocations = Revocations(
+            StoredRevocationFeed(member, storage), self._reactor
+        )
+        member.warning_sources.append(self.revocations.warnings)
         self.people = PeopleService(
-            self.peer.chat, self.driver.feed, self._reactor.seconds, self.peer.name_of
+            member.peer.chat,
+            member.driver.feed,
+            self._reactor.seconds,
+            member.peer.name_of,
         )
         self.people.watch(PersonChanged, self._person_changed)
-        self.revocations.load(stored)
         self.accounts = Accounts(
-            data_dir=self.settings.data,
+            data_dir=member.settings.data,
             people=self.people,
             revocations=self.revocations,
-            in_thread=self.transport.in_thread,
+            in_thread=member.transport.in_thread,
             wall_ms=wall_ms,
         )
-        self.message_service = MessageService(self, self._reactor, self._read_messages)
-        self.room_service = RoomService(self, self.message_service, self._reactor)
-        self.file_service = self._make_file_service()
-        self.driver.on_file_effect = self.file_service.perform
-        self.store.on_erased = self._batches_erased
-        self._closers.append(self.file_service.close)
+        self.message_service = MessageService(
+            member, self._reactor, self._read_messages
+        )
+        self.room_service = RoomService(member, self.message_service, self._reactor)
+        self.file_service = FileService(member, self._reactor, storage, new_file_worker)
+        disk_effects = get_args(files.DiskEffect)
+        member.driver.add_handlers(
+            dict.fromkeys(disk_effects, self.file_service.perform)
+        )
+        storage.file_usage = self.file_service.usage
+        storage.store.on_erased = self._batches_erased
+        member.resources.on_close(self.file_service.close)
         self._preferences = PreferenceFiles(
             self._reactor,
-            self.settings.data,
+            member.settings.data,
             stored.last_n,
-            rooms=self.peer.chat.private_rooms,
-            order_key=lambda: self.peer.chat.handovers.order_key,
+            rooms=self.member.peer.chat.private_rooms,
+            order_key=lambda: self.member.peer.chat.handovers.order_key,
         )
-        self._closers.append(self._preferences.flush)
-        self._closers.append(self._refreshes.stop)
-        if self.peer.chat.people.roster is not None:
+        member.resources.on_close(self._preferences.flush)
+        member.resources.on_close(self._refreshes.stop)
+        if member.peer.chat.people.roster is not None:
             self._share_preferences()
-        if self.peer.team is not None:
+        if member.peer.team is not None:
             self.team_admin = TeamAdmin(
-                self, self.peer.team, self.people, self._reactor, self._read
+                member, member.peer.team, self.people, self._reactor, storage
             )
-            self.warning_sources.append(self.team_admin.warnings)
-            self._closers.append(self.team_admin.stop)
-
-    def _make_file_service(self) -> FileService:
-        return FileService(self, self._reactor, self._read, new_file_thread)
-
-    def _file_usage(self) -> FileUsage:
-        return self.file_service.usage() if self.has_chat else FileUsage()
+            member.warning_sources.append(self.team_admin.warnings)
+            member.resources.on_close(self.team_admin.stop)
 
     def start(self) -> None:
         """
@@ -232,12 +213,11 @@ class ChatNode(RunningMember):
 
         In a team, also start removing any people who have asked to leave it.
         """
-        super().start()
-        self._closers.append(self.revocations.close)
-        self._add_job(self.revocations.run)
-        if self.has_chat:
-            self.file_service.start()
-            self._add_job(self._record_use_of_sessions)
+        self.member.start()
+        self.member.resources.on_close(self.revocations.close)
+        self.member.resources.add_job(self.revocations.run)
+        self.file_service.start()
+        self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
 
@@ -247,12 +227,14 @@ class ChatNode(RunningMember):
             self.accounts.record_use_of_connected()
 
     def _handle_event(self, event: object) -> None:
-        if isinstance(event, ChatMessage):
-            self._handle_message(event)
-        elif isinstance(event, events.RevocationsFound):
+        if isinstance(event, events.RevocationsFound):
             self.revocations.learn(event.ids)
-        elif not (self.has_chat and self.file_service.handle_event(event)):
+        elif not self.file_service.handle_event(event):
             self._handle_chat_event(event)
+
+    def _handle_delivered(self, item: object) -> None:
+        if isinstance(item, ChatMessage):
+            self._handle_message(item)
 
     def _handle_message(self, message: ChatMessage) -> None:
         self.file_service.follow(message)
@@ -281,8 +263,8 @@ class ChatNode(RunningMember):
         watchers = self._watching.get(type(event))
         if watchers is not None:
             watchers.notify(event)
-        elif not (self.has_chat and self.people.handle_event(event)):
-            super()._handle_event(event)
+        elif not self.people.handle_event(event):
+            self.member.handle_event(event)
 
     def _messages_hidden(self, messages: tuple[ChatMessage, ...]) -> None:
         for conversation in dict.fromkeys(each.conversation for each in messages):
@@ -295,23 +277,23 @@ class ChatNode(RunningMember):
 
         This runs on the store's writer thread.
         """
-        self.driver.feed_from_thread(erased)
+        self.member.driver.feed_from_thread(erased)
         self._reactor.callFromThread(self.file_service.records_changed)
 
     def _share_preferences(self) -> None:
         preferences = self._preferences.of(self.people.owner, is_guest=False)
         preferences.choices.watchers.add(self._preference_applied)
         shared = SharedPreferences(
-            self.peer.chat,
+            self.member.peer.chat,
             preferences,
             self._reactor,
-            feed=self.driver.feed,
-            read=self._read,
+            feed=self.member.driver.feed,
+            read=self.storage.read,
             on_applied=self._preference_applied,
         )
         self._shared_preferences = shared
-        self.warning_sources.append(shared.warnings)
-        self._closers.append(shared.stop)
+        self.member.warning_sources.append(shared.warnings)
+        self.member.resources.on_close(shared.stop)
 
     def _preference_applied(self, target: Target) -> None:
         if isinstance(target, Conversation):
@@ -326,8 +308,10 @@ class ChatNode(RunningMember):
     @deferred
     async def _read_messages(self, query: Callable[[Reader], T]) -> T:
         """Run a database query, and load the names that its results need."""
-        result, records = await self._read(lambda reader: reader.with_people(query))
-        self.peer.chat.people.recall(records)
+        result, records = await self.storage.read(
+            lambda reader: reader.with_people(query)
+        )
+        self.member.peer.chat.people.recall(records)
         return result
 
     def _person_changed(self, change: PersonChanged) -> None:

@@ -10,15 +10,19 @@ Beyond the allowance, the node stops fetching that person's entries. Nothing is 
 because their own devices still have those entries.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Mapping
 from enum import Enum, auto
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
-from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.memory import KIB
 from gossipchat.types import AuthorKey
+
+if TYPE_CHECKING:
+    from gossipchat.identity.roster.evaluation import TeamRoster
 
 TEN_YEARS = 3650 * 86_400
 """Seconds of uptime in which an allowance grows by its initial size."""

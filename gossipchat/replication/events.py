@@ -7,7 +7,7 @@ The messages that it exchanges with membership and chat are in ``gossipchat.effe
 from msgspec import Struct
 
 from gossipchat import effects as shared
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import Segment
 from gossipchat.types import Address, AuthorKey, FeedId
@@ -46,6 +46,30 @@ class LinkSilent(Struct, frozen=True):
     """
 
     link: Link
+
+
+class SeedReached(Struct, frozen=True, kw_only=True):
+    """
+    A link has opened to a seed, the address through which the node wants to join.
+
+    The driver responds to ``DialSeed`` with this event instead of ``LinkOpened``.
+    """
+
+    address: Address
+    opened: LinkOpened
+
+
+class SeedNotReached(Struct, frozen=True, kw_only=True):
+    """
+    The node could not open a link to a seed, the address that it wants to join.
+
+    This is the driver's response to a ``DialSeed`` effect that failed.
+    """
+
+    address: Address
+    reason: str
+    is_local: bool = False
+    """Whether the address turned out to be this node's own."""
 
 
 class LinkEnded(Struct, frozen=True):

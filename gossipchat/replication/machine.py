@@ -15,18 +15,18 @@ dispatches events to the parts of the protocol and assembles the outgoing frames
 The design is explained in docs/explanation/replication.md.
 """
 
+from __future__ import annotations
+
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
 from itertools import chain, groupby, islice
 from random import Random
+from typing import TYPE_CHECKING
 
 from gossipchat import effects as shared
-from gossipchat.effects import BatchesArrived, Count, Gap, guarded
+from gossipchat.effects import BatchesArrived, Count, Gap, RosterChanged, guarded
 from gossipchat.errors import DecodeError
-from gossipchat.identity.roster.device_limits import DeviceLimits
-from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch, claimed_author
 from gossipchat.log.chains import CutoffTip, cutoff_tips
 from gossipchat.log.feed import REGISTERS, Author, Feed, Segment
@@ -46,6 +46,9 @@ from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import frames
 from gossipchat.wire.datagrams import DatagramMessage, DialBack, DigestDatagram
+
+if TYPE_CHECKING:
+    from gossipchat.identity.roster.evaluation import TeamRoster
 
 REQUEST_CHECK_INTERVAL = 1.0
 """Seconds between checks for requests that have timed out."""
@@ -118,7 +121,7 @@ class Replication:
         self.local_key = local_key
         restricted = None
         if roster is not None:
-            limits = DeviceLimits(roster, local_key)
+            limits = roster.limits_for(local_key)
             restricted = RestrictedLogs(limits, buffer_bytes=config.max_wanted_bytes)
         self._inventory = Inventory(local_key, config, feeds, restricted, received)
         if roster is not None:
@@ -398,7 +401,7 @@ class Replication:
             return []
         self._inventory.allowances.follow(change.roster)
         self._resume_fetching()
-        return self._removals.follow(DeviceLimits(change.roster, self.local_key))
+        return self._removals.follow(change.roster.limits_for(self.local_key))
 
     def _resume_fetching(self) -> None:
         """Request the entries that were refused for a reason that has now ended."""

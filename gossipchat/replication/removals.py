@@ -21,9 +21,9 @@ from contextlib import suppress
 from functools import partial
 
 from gossipchat.effects import Count, RegisterChanged, ValidEntriesChanged
-from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch, verify_chained
 from gossipchat.log.chains import Anchor, ChainTrace, ValidRanges, trace_chains
+from gossipchat.log.device_limits import DeviceLimits
 from gossipchat.log.feed import Feed
 from gossipchat.log.ranges import NO_RANGES, span
 from gossipchat.replication import intake, pull

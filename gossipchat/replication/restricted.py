@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import Anchor, ChainTrace, anchors_by_feed
+from gossipchat.log.device_limits import DeviceLimits
 from gossipchat.log.ranges import NO_RANGES, Ranges
 from gossipchat.memory import LruCache
 from gossipchat.types import AuthorKey, FeedId

@@ -5,7 +5,7 @@ from enum import Enum
 from msgspec import Struct
 
 from gossipchat import effects as shared
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.replication import events as replication
 from gossipchat.types import Address, AuthorKey, NodeName

@@ -14,14 +14,16 @@ This module dispatches them to the parts of the package:
 - ``serf`` hides relayed members from Serf agents, and carries events between them.
 """
 
+from __future__ import annotations
+
 from collections.abc import Mapping
 from random import Random
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from gossipchat import effects as shared
-from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import Member, Status
 from gossipchat.replication import events as replication
@@ -44,6 +46,9 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import frames
 from gossipchat.wire.datagrams import DatagramMessage
 from gossipchat.wire.memberlist import Ping, PushPull
+
+if TYPE_CHECKING:
+    from gossipchat.identity.roster.evaluation import TeamRoster
 
 SLEEP_THRESHOLD = 10.0
 """Length of a stall, in seconds, after which the host may be on another network."""

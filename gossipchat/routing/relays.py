@@ -10,8 +10,7 @@ overlay not to close them. Replication uses these links like any others.
 from collections import Counter
 from math import inf
 
-from gossipchat.effects import CloseLink, Count, KeepLinks
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import CloseLink, Count, KeepLinks, RosterChanged
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.replication.events import Dial, Link, LinkOpened
 from gossipchat.routing.directory import RELAY_COUNT, KnownNode, relay_id

@@ -66,7 +66,8 @@ class TransferRoutes:
         """
         Return the relays that could carry a file between this node and a member.
 
-        The result is empty unless neither of the two can accept connections.
+        The result is empty unless neither of the two can accept connections. A relay
+        without chat carries no files.
         """
         state = self._state
         member = state.members.get(key)
@@ -79,6 +80,9 @@ class TransferRoutes:
         usable = (
             relay.key
             for relay in (*named, *ours)
-            if relay is not None and relay.can_relay and self.is_live(relay.key)
+            if relay is not None
+            and relay.can_relay
+            and relay.has_log
+            and self.is_live(relay.key)
         )
         return list(dict.fromkeys(usable))

@@ -28,7 +28,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError, StoreError
-from gossipchat.files.config import FilesConfig, FileUsage
+from gossipchat.files.config import FilesConfig
 from gossipchat.files.format import (
     FILE_KEY_BYTES,
     FileEncryptor,
@@ -47,7 +47,7 @@ from gossipchat.system.platforms import (
     sync_file,
     write_at,
 )
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, FileUsage
 
 MIN_CHARGE = 64 * 1024
 """The least that a file counts toward the quota. This limits the number of files, and

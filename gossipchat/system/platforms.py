@@ -54,6 +54,21 @@ SHARING_RETRY_INTERVAL = 0.005
 # --- Directories ----------------------------------------------------------------------
 
 
+DATA_DIR_ENV_VAR = "GOSSIPCHAT_DATA"
+"""The environment variable that provides the default for ``--data``."""
+
+
+def default_data_dir() -> Path:
+    """
+    Return the data directory to use when ``--data`` is not given.
+
+    This is ``$GOSSIPCHAT_DATA`` if it is set, or else the system's standard location.
+    """
+    if configured := os.environ.get(DATA_DIR_ENV_VAR):
+        return Path(os.path.expanduser(configured)).absolute()
+    return user_data_dir()
+
+
 def user_data_dir() -> Path:
     """Return the directory in which this system expects gossipchat to store data."""
     if sys.platform == "win32":

@@ -5,7 +5,7 @@ from collections.abc import Hashable
 from msgspec import Struct
 
 from gossipchat import effects as shared
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.identity.roster.statements import RosterStatement
 from gossipchat.team.stored import TeamRevision
 from gossipchat.team.verification import VerificationResult, VerificationTask

@@ -23,12 +23,12 @@ from gossipchat.effects import (
     PauseFetching,
     RequestCompleted,
     RequestRejected,
+    RosterChanged,
     SendOverLinks,
     StartTimer,
 )
 from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import StatementId, Team, public_key_of
 from gossipchat.memory import KIB, MemoryUsage
 from gossipchat.team import events

@@ -20,7 +20,7 @@ from typing import Any, Protocol, TypeVar, cast
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 
-from gossipchat.admission.events import DialSeed, SeedNotReached
+from gossipchat.admission.events import DialSeed
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events as chat
 from gossipchat.chat.machine import Chat
@@ -45,6 +45,7 @@ from gossipchat.effects import (
 )
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.files.events import DialTransfer, ReplicasChanged, TransferDialFailed
+from gossipchat.files.machine import FileTransfers
 from gossipchat.identity.person import OWNER, PersonId, person_id
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import PersistPeople
@@ -66,12 +67,15 @@ from gossipchat.membership.push_pull import current_digest
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.replication.config import ReplicationConfig
+from gossipchat.replication.events import SeedNotReached
 from gossipchat.replication.machine import Replication
 from gossipchat.routing.events import Reachable, SendIfRoom
 from gossipchat.routing.machine import Routing
+from gossipchat.routing.transfers import TransferRoutes
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.team.stored import StoredTeam, TeamRevision
+from gossipchat.team_peer import TeamPeer
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Message
@@ -843,11 +847,12 @@ class SimulatedNode(Process):
         create_membership = partial(
             self._create_membership, rng, routing.address, routing.route_tag, roster
         )
+        combine = Peer if team is None else partial(TeamPeer, team)
         if not self.has_log:
             replicator = components.replication(
                 self.key, config, rng, {}, has_log=False, roster=roster
             )
-            return Peer(create_membership(), replicator, None, routing, team)
+            return combine(create_membership(), replicator, None, routing)
 
         epoch = rng.getrandbits(64)
         author = components.author(self.signing_key, epoch, resume=self.disk.local_end)
@@ -856,12 +861,12 @@ class SimulatedNode(Process):
         replicator = components.replication(
             self.key, config, rng, feeds, author, roster=roster
         )
-        return Peer(
+        return combine(
             create_membership(),
             replicator,
             self._create_chat(author, replicator, rng, team, silent=silent),
             routing,
-            team,
+            FileTransfers(TransferRoutes(routing.state), secret=bytes(32)),
         )
 
     def _create_membership(
@@ -1374,7 +1379,6 @@ class MembershipOnlyPeer(Peer):
 
     def __init__(self, membership: Membership) -> None:
         self.membership = membership
-        self.team = None
 
     def handle(self, event: Event, moment: Moment) -> list[Effect]:
         """Pass an event to the membership state machine and return its effects."""

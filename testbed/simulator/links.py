@@ -14,7 +14,6 @@ from itertools import count
 from math import inf
 from typing import Protocol
 
-from gossipchat.admission.events import SeedReached
 from gossipchat.peer import Event
 from gossipchat.replication.events import (
     Drained,
@@ -23,6 +22,7 @@ from gossipchat.replication.events import (
     LinkEnded,
     LinkOpened,
     LinkSilent,
+    SeedReached,
 )
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Close, Frame, encode_frame, take_frame

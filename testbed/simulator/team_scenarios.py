@@ -16,8 +16,8 @@ from typing import Any
 
 from gossipchat.chat.core.events import MessagesHidden
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.effects import RosterChanged
 from gossipchat.errors import RefusedError
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.membership.events import MemberChanged
 from gossipchat.types import EntryId, FeedId

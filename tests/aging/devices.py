@@ -27,20 +27,15 @@ from twisted.python.failure import Failure
 
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.entries import AuthorIntroduction
-from gossipchat.effects import MemberIdentified, Moment, Started
+from gossipchat.effects import MemberIdentified, Moment, RosterChanged, Started
+from gossipchat.files import events as files
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.log.batch import claimed_author
 from gossipchat.log.feed import Author
-from gossipchat.node.attachments.file_service import FileService
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.person_view import PersonView
-from gossipchat.node.monitoring.status import ClockWarnings
-from gossipchat.node.runtime.driver import Driver
-from gossipchat.peer import FILE_EVENTS
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.database import connect
@@ -49,11 +44,11 @@ from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from testbed.simulator.encryption import encryption_key_for
+from tests.fakes import InlineMember, InlineStorage
 from tests.inline_chat import (
     InlineExecutor,
     InlineReactor,
     InlineStore,
-    InlineTransport,
 )
 from tests.inline_team import LogPeer
 
@@ -134,13 +129,10 @@ class RunningDevice(ChatNode):
         authors: The only authors whose logs reach this node, or None for all authors.
     """
 
-    name = NodeName("")
-
     def __init__(
         self, network: Network, device: Device, authors: frozenset[AuthorKey] | None
     ) -> None:
         self.clock = InlineReactor()
-        super().__init__(NodeSettings(device.directory), self.clock, _ignore, _reraise)
         self.network = network
         self.device = device
         self.authors = authors
@@ -148,29 +140,16 @@ class RunningDevice(ChatNode):
         self.key = device.key
 
         device.directory.mkdir(mode=0o700, exist_ok=True)
-        self.store = InlineStore(device.database)
-        stored = self.store.open(self.wall_ms, self.key)
-        self._closers.append(self.store.close)
-        transport: Any = InlineTransport(self.clock)
-        transport.links = self
-        transport.identity = device.identity
-        self.transport = transport
-        self.peer = self._make_peer(stored)
-        self.driver = Driver(
-            peer=self.peer,
-            transport=self.transport,
-            store=self.store,
-            keys=cast(Any, None),
-            on_event=self._handle_event,
-            on_crash=_reraise,
-        )
-        self._closers.append(self.driver.stop)
-        self._clock_warnings = ClockWarnings(
-            local_name=self.name,
-            name_of=self.peer.name_of,
-            on_warning=_ignore,
-        )
-        self._open_chat(stored)
+        member = InlineMember(device.name, device.directory, self.clock)
+        member.use_identity(device.identity)
+        cast(Any, member.transport).links = self
+        self.member = member
+        storage = InlineStorage(member, device.database, self.wall_ms)
+        self.store = cast(InlineStore, storage.store)
+        self.peer = self._make_peer(storage.stored)
+        self.driver = member.run(self.peer, self.store)
+        member.resources.on_close(self.store.close, self.driver.stop)
+        super().__init__(member, storage, InlineExecutor)
         self.driver.feed(Started())
         self.file_service.start()
 
@@ -196,16 +175,13 @@ class RunningDevice(ChatNode):
     def end(self, link: int, reason: str) -> None:
         raise AssertionError(f"{self.name} closed a link to an honest node: {reason}")
 
-    def _make_file_service(self) -> FileService:
-        return FileService(self, self.clock, self._read, InlineExecutor)
-
     def _make_peer(self, stored: StoredState) -> Any:
         device = self.device
         rng = Random(self.network.rng.getrandbits(64))
         author = Author(device.identity, rng.getrandbits(64), resume=stored.local_end)
         replication = Replication(
             self.key,
-            self.settings.config_for("replication"),
+            self.member.settings.config_for("replication"),
             rng,
             feeds=stored.feeds,
             author=author,
@@ -215,7 +191,7 @@ class RunningDevice(ChatNode):
         chat = Chat(
             author,
             AuthorIntroduction(name=self.name),
-            self.settings.config_for("chat"),
+            self.member.settings.config_for("chat"),
             stored,
             random_bytes=os.urandom,
             log=replication,
@@ -260,7 +236,7 @@ class Network:
                     end.driver.feed(LinkEnded(link, reason="leaving"))
         for counter in ("messages.failed", "effects.failed"):
             assert not node.driver.counts[counter], f"{node.name}: {counter}"
-        self.wait(Deferred.fromCoroutine(node.close()))
+        self.wait(Deferred.fromCoroutine(node.member.close()))
         self._nodes.remove(node)
 
     def link(self, dialer: RunningDevice, listener: RunningDevice) -> None:
@@ -334,7 +310,7 @@ class _PeerWithoutTransfers(LogPeer):
     """Leaves each attachment on the device that uploaded it."""
 
     def handle(self, event: Any, moment: Moment) -> list[Any]:
-        return [] if type(event) in FILE_EVENTS else super().handle(event, moment)
+        return [] if isinstance(event, files.Event) else super().handle(event, moment)
 
 
 def _time_to_next_timer(node: RunningDevice) -> float:
@@ -354,11 +330,3 @@ def _limit_to(authors: frozenset[AuthorKey], frame: Frame) -> Frame | None:
         )
         return replace(frame, batches=batches) if batches else None
     return frame
-
-
-def _ignore(event: object) -> None:
-    pass
-
-
-def _reraise() -> None:
-    Failure().raiseException()

@@ -218,7 +218,9 @@ class AgingTeam:
 
         def check(node: RunningDevice) -> None:
             found = self.ledger.problems(node.device.nick, self._read_everything(node))
-            found += [text for source in node.warning_sources for text in source()]
+            found += [
+                text for source in node.member.warning_sources for text in source()
+            ]
             problems.extend(f"{node.name}: {problem}" for problem in found)
 
         for person, device in self._round():

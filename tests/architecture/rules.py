@@ -15,13 +15,15 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 LAYERS = (
-    ("types", "errors", "memory"),
+    ("types", "errors", "memory", "token_bucket"),
     ("wire", "log"),
-    ("effects", "identity"),
+    ("identity",),
+    ("effects",),
     ("files",),
     ("membership", "replication", "chat", "team"),
     ("routing", "admission"),
     ("peer",),
+    ("team_peer",),
     ("system",),
     ("store",),
     ("net",),
@@ -99,7 +101,7 @@ RESTRICTED_IMPORTS = {
 """Components that may import only the listed names and ``platforms``, instead of every
 lower layer."""
 
-SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["peer"]}
+SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["team_peer"]}
 SANS_IO.add("testbed")
 
 SANS_IO_DEPENDENCIES = {

@@ -10,7 +10,8 @@ from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.daemon.chat_service import ChatService
+from gossipchat.node.daemon.service import MemberService
 from gossipchat.tap import Options, build_service
 from gossipchat.types import RoomName
 from tests.integration.support import (
@@ -67,7 +68,7 @@ class NodeTestCase(IntegrationTestCase):
         *args: str,
         data_dir: Path | None = None,
         process: Any = None,
-    ) -> NodeService:
+    ) -> MemberService:
         """Create a node on a free loopback port, without the IRC server or web UI."""
         options: Any = Options()
         options.parseOptions(
@@ -87,8 +88,21 @@ class NodeTestCase(IntegrationTestCase):
 
     async def start_service(
         self, name: str, *args: str, data_dir: Path | None = None, process: Any = None
-    ) -> NodeService:
+    ) -> ChatService:
         """Start a node, wait until it is ready, and stop it after the test."""
+        service = await self._start(name, args, data_dir, process)
+        assert isinstance(service, ChatService)
+        return service
+
+    async def start_without_chat(
+        self, name: str, *args: str, data_dir: Path | None = None
+    ) -> MemberService:
+        """Start a node with ``--no-chat``, like ``start_service``."""
+        return await self._start(name, ("--no-chat", *args), data_dir, process=None)
+
+    async def _start(
+        self, name: str, args: Sequence[str], data_dir: Path | None, process: Any
+    ) -> MemberService:
         process = process or FakeProcess()
         service = self.make_service(name, *args, data_dir=data_dir, process=process)
         service.startService()
@@ -97,14 +111,14 @@ class NodeTestCase(IntegrationTestCase):
         return service
 
 
-def names_with_status(node: ChatNode, status: Status) -> set[str]:
+def names_with_status(node: ChatNode | MemberService, status: Status) -> set[str]:
     """Return the names of the members that have a given status in a node's view."""
-    return {member.name for member in node.members() if member.status is status}
+    return {member.name for member in node.member.members() if member.status is status}
 
 
-async def wait_until_all_alive(*nodes: ChatNode) -> None:
+async def wait_until_all_alive(*nodes: ChatNode | MemberService) -> None:
     """Wait until every node considers exactly the given nodes alive."""
-    names = {node.name for node in nodes}
+    names = {node.member.name for node in nodes}
     await wait_until(
         lambda: all(names_with_status(node, Status.ALIVE) == names for node in nodes)
     )
@@ -123,5 +137,5 @@ async def wait_for_history(node: ChatNode, count: int) -> list[str]:
         texts = [message.text for message in page]
         if len(texts) >= count:
             return texts
-        assert reactor.seconds() < deadline, f"{node.name} has only {texts}"
+        assert reactor.seconds() < deadline, f"{node.member.name} has only {texts}"
         await deferLater(reactor, POLL_INTERVAL)

@@ -328,7 +328,7 @@ class LifecycleTests(IntegrationTestCase):
         alice = await self.start_member("alice")
 
         alice.leave()
-        alice.membership._fail()
+        alice.membership.fail()
 
         self.assertIn("a bug in gossipchat", str(await alice.gone()))
 

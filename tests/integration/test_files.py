@@ -27,13 +27,13 @@ def owner_of(node: ChatNode) -> PersonView:
 
 
 def files_on(node: ChatNode) -> list[Path]:
-    return stored_files(node.settings.data)
+    return stored_files(node.member.settings.data)
 
 
 def count_from(uploader: ChatNode, node: ChatNode) -> int:
     """Count one uploader's complete files that are stored on a node."""
     paths = (path for path in files_on(node) if path.suffix == ".kept")
-    return sum(path.parent.name == uploader.key.hex() for path in paths)
+    return sum(path.parent.name == uploader.member.key.hex() for path in paths)
 
 
 async def wait_for_status(
@@ -64,7 +64,7 @@ class FileTests(NodeTestCase):
         config.write_text(
             f"[files]\nmax_bytes = {quota}\nmin_free_bytes = 0\n[chat]\nsay_rate = 0\n"
         )
-        seeds = [f"--seed={seed.address}"] if seed else []
+        seeds = [f"--seed={seed.member.address}"] if seed else []
         service = await self.start_service(name, f"--config={config}", *seeds, *args)
         return service.node
 
@@ -82,7 +82,7 @@ class FileTests(NodeTestCase):
         """The recipient is an account on Bert's node. Cara's node is only a replica."""
         anna = await self.start_node("anna")
         bert = await self.start_node("bert", seed=anna)
-        cara_service = await self.start_service("cara", f"--seed={anna.address}")
+        cara_service = await self.start_service("cara", f"--seed={anna.member.address}")
         cara = cara_service.node
         dora = bert.view(bert.people.create(PersonKind.ACCOUNT, "dora").id)
         await wait_until_all_alive(anna, bert, cara)
@@ -112,7 +112,9 @@ class FileTests(NodeTestCase):
 
         self.assertEqual(count_from(anna, cara), 2)
         await cara_service.stopService()
-        paths = [path for path in cara.settings.data.rglob("*") if path.is_file()]
+        paths = [
+            path for path in cara.member.settings.data.rglob("*") if path.is_file()
+        ]
         on_disk = b"".join(bytes(path) + path.read_bytes() for path in paths)
         self.assertEqual([secret for secret in secrets if secret in on_disk], [])
 
@@ -121,7 +123,7 @@ class FileTests(NodeTestCase):
     ) -> None:
         anna = await self.start_node("anna")
         bert = await self.start_node("bert", seed=anna)
-        cara_service = await self.start_service("cara", f"--seed={anna.address}")
+        cara_service = await self.start_service("cara", f"--seed={anna.member.address}")
         cara = cara_service.node
         await wait_until_all_alive(anna, bert, cara)
         sent = await send_file(owner_of(anna), LOBBY, CONTENT)
@@ -132,16 +134,16 @@ class FileTests(NodeTestCase):
             stored.write(b"bit rot")
 
         self.assertEqual(await read_file(owner_of(bert), sent), CONTENT)
-        status = await bert.status()
+        status = await bert.member.status()
         self.assertEqual(status.files.used_bytes, copy.stat().st_size)
-        self.assertIn("gossipchat_files 1.0", await bert.metrics())
+        self.assertIn("gossipchat_files 1.0", await bert.member.health.metrics())
 
         await cara_service.stopService()
         await owner_of(anna).delete(sent)
         await wait_until(lambda: not files_on(anna) and not files_on(bert))
         self.assertEqual(len(files_on(cara)), 1)
         await self.start_service(
-            "cara", f"--seed={anna.address}", data_dir=cara.settings.data
+            "cara", f"--seed={anna.member.address}", data_dir=cara.member.settings.data
         )
         await wait_until(lambda: not files_on(cara))
 
@@ -154,7 +156,7 @@ class FileTests(NodeTestCase):
         for name in ("anna", "phone", "bert"):
             data_dir = self.make_directory()
             team.install(name, data_dir)
-            seeds = [f"--seed={node.address}" for node in nodes]
+            seeds = [f"--seed={node.member.address}" for node in nodes]
             service = await self.start_service(name, *seeds, data_dir=data_dir)
             nodes.append(service.node)
         await wait_until_all_alive(*nodes)
@@ -213,7 +215,7 @@ class FileTests(NodeTestCase):
         await say(anna, "still working")
         self.assertEqual(len(files_on(anna)), 1)
         self.assertEqual(await read_file(view, earlier), CONTENT)
-        self.assertTrue((await anna.status()).store_ok)
+        self.assertTrue((await anna.member.status()).store_ok)
 
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:
         view = owner_of(await self.start_node("anna"))

@@ -74,7 +74,7 @@ class FrontendTestCase(TestCase):
         self.addCleanup(service.stopService)
 
     def port_of(self, frontend: str) -> int:
-        location = self.node.frontends[frontend]
+        location = self.node.member.frontends[frontend]
         port = urlsplit(location if "//" in location else f"//{location}").port
         assert port is not None
         return port
@@ -258,7 +258,7 @@ class WebStrangerTests(FrontendTestCase):
 class MetricsTests(FrontendTestCase):
     def setUp(self) -> None:
         super().setUp()
-        self.start(MetricsFrontend(self.node, "tcp:0", self.data_dir, reactor))
+        self.start(MetricsFrontend(self.node.member, "tcp:0", self.data_dir, reactor))
 
     def exchange(self, request: bytes) -> bytes:
         """Send raw bytes, and return the response. This blocks."""

@@ -11,13 +11,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
 
+from gossipchat.api.cluster_caller import InviteServices
 from gossipchat.errors import RefusedError
 from gossipchat.identity.roster.statements import public_key_of
 from gossipchat.net.joins import send_invite_query
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.daemon.chat_service import ChatService
+from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_switch import is_switch_pending
 from gossipchat.node.people.accounts import SessionKind
+from gossipchat.node.team.admission import admission_mode_of
 from gossipchat.node.team.join_relay import JoinRelay, RequestLimiter
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode
@@ -39,13 +41,15 @@ from tests.integration.nodes import (
 from tests.integration.support import wait_until
 
 
-def join(node: ChatNode, code: JoinCode, handle: str | None = None) -> Deferred[str]:
+def join(
+    node: InviteServices, code: JoinCode, handle: str | None = None
+) -> Deferred[str]:
     return node.enrollment.join(
         code.format(), handle=handle, may_leave=False, on_waiting=lambda _: None
     )
 
 
-async def new_code(node: ChatNode, seconds: int = 600) -> JoinCode:
+async def new_code(node: InviteServices, seconds: int = 600) -> JoinCode:
     _, code = await node.invites.create(seconds=seconds, is_for_device=False)
     return code
 
@@ -53,16 +57,26 @@ async def new_code(node: ChatNode, seconds: int = 600) -> JoinCode:
 class InviteTests(NodeTestCase):
     async def start_device(
         self, team: TeamBuilder, name: str, *args: str
-    ) -> NodeService:
+    ) -> ChatService:
         data_dir = self.make_directory()
         team.install(name, data_dir)
         return await self.start_service(name, *args, data_dir=data_dir)
 
-    async def restart(self, service: NodeService, *args: str) -> NodeService:
+    async def start_device_without_chat(
+        self, team: TeamBuilder, name: str, *args: str
+    ) -> MemberService:
+        data_dir = self.make_directory()
+        team.install(name, data_dir)
+        return await self.start_without_chat(name, *args, data_dir=data_dir)
+
+    async def restart(self, service: ChatService, *args: str) -> ChatService:
         node = service.node
         await service.stopService()
         return await self.start_service(
-            node.name, f"--listen={node.bound}", *args, data_dir=node.settings.data
+            node.member.name,
+            f"--listen={node.member.bound}",
+            *args,
+            data_dir=node.member.settings.data,
         )
 
     async def assert_refused(self, request: Deferred[Any], text: str) -> None:
@@ -97,7 +111,9 @@ class InviteTests(NodeTestCase):
         anna = await self.start_device(TeamBuilder(), "anna")
         bert = await self.start_service("bert")
         code = await new_code(anna.node)
-        used_by = public_key_of(derive_device_key(bert.node.transport.identity, code))
+        used_by = public_key_of(
+            derive_device_key(bert.node.member.transport.identity, code)
+        )
         await join(bert.node, code)
 
         exchange = JoinExchange(code, os.urandom)
@@ -128,7 +144,7 @@ class InviteTests(NodeTestCase):
         await self.assert_refused(
             join(bert.node, valid, "Anna"), "already has this nick"
         )
-        self.assertFalse(is_switch_pending(bert.node.settings.data))
+        self.assertFalse(is_switch_pending(bert.node.member.settings.data))
         self.assertEqual(len(anna.node.invites.open_invites()), 1)
 
         await join(bert.node, valid)
@@ -140,14 +156,14 @@ class InviteTests(NodeTestCase):
         self,
     ) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
-        rivals = [await self.start_service(name, "--no-chat") for name in "xyz"]
+        rivals = [await self.start_without_chat(name) for name in "xyz"]
         code = await new_code(anna.node)
 
-        joins = [join(rival.node, code) for rival in rivals]
+        joins = [join(rival.team_services(), code) for rival in rivals]
         results = await DeferredList(joins, consumeErrors=True)
 
         self.assertEqual(sum(is_success for is_success, _ in results), 1)
-        self.assertEqual(len(anna.node.team.roster.people), 2)
+        self.assertEqual(len(anna.node.member.team.roster.people), 2)
 
     async def test_joining_a_team_can_be_retried_after_both_sides_crash_before_saving(
         self,
@@ -162,18 +178,18 @@ class InviteTests(NodeTestCase):
         bert = await self.start_service("bert")
         code = await new_code(anna.node)
         await join(bert.node, code)
-        admitted = set(anna.node.team.roster.devices)
+        admitted = set(anna.node.member.team.roster.devices)
         await anna.stopService()
-        team.install("anna", anna.node.settings.data)
-        shutil.rmtree(bert.node.settings.data / "switch")
+        team.install("anna", anna.node.member.settings.data)
+        shutil.rmtree(bert.node.member.settings.data / "switch")
         anna = await self.restart(anna)
         bert = await self.restart(bert)
-        self.assertEqual(len(anna.node.team.roster.devices), 1)
-        self.assertIs(bert.node.admission_mode, AdmissionMode.ALONE)
+        self.assertEqual(len(anna.node.member.team.roster.devices), 1)
+        self.assertIs(admission_mode_of(bert.member), AdmissionMode.ALONE)
 
         await join(bert.node, code)
 
-        self.assertEqual(set(anna.node.team.roster.devices), admitted)
+        self.assertEqual(set(anna.node.member.team.roster.devices), admitted)
 
     async def test_node_joining_a_team_keeps_its_owner_and_sessions_but_no_messages(
         self,
@@ -200,10 +216,12 @@ class InviteTests(NodeTestCase):
     async def test_joiner_waits_for_an_offline_inviter_and_can_cancel(self) -> None:
         team = TeamBuilder.of("anna", "hub")
         hub = await self.start_device(team, "hub")
-        anna = await self.start_device(team, "anna", f"--seed={hub.node.address}")
+        anna = await self.start_device(
+            team, "anna", f"--seed={hub.node.member.address}"
+        )
         bert = await self.start_service("bert")
         await wait_until_all_alive(anna.node, hub.node)
-        code = replace(await new_code(anna.node), addresses=(hub.node.address,))
+        code = replace(await new_code(anna.node), addresses=(hub.node.member.address,))
         await anna.stopService()
         reports: list[str] = []
 
@@ -228,26 +246,31 @@ class InviteTests(NodeTestCase):
         member a routing table without any.
         """
         team = TeamBuilder.of("anna", "hub", "cleo")
-        hub = (await self.start_device(team, "hub", "--no-chat")).node
-        options = ("--no-chat", f"--seed={hub.address}")
-        anna = (await self.start_device(team, "anna", "--reachable=no", *options)).node
-        cleo = (await self.start_device(team, "cleo", *options)).node
-        bert = (await self.start_service("bert", "--no-chat")).node
+        hub = await self.start_device_without_chat(team, "hub")
+        seed = f"--seed={hub.member.address}"
+        anna = await self.start_device_without_chat(
+            team, "anna", "--reachable=no", seed
+        )
+        cleo = await self.start_device_without_chat(team, "cleo", seed)
+        bert = await self.start_without_chat("bert")
         await wait_until_all_alive(anna, hub, cleo)
         routing = SimpleNamespace(
-            link_to=lambda _: None, addresses_toward=cleo.peer.routing.addresses_toward
+            link_to=lambda _: None,
+            addresses_toward=cleo.member.peer.routing.addresses_toward,
         )
         without_links: Any = SimpleNamespace(
-            key=cleo.key,
-            team=cleo.team,
-            transport=cleo.transport,
+            key=cleo.member.key,
+            team=cleo.member.team,
+            transport=cleo.member.transport,
             peer=SimpleNamespace(routing=routing),
         )
-        relay = JoinRelay(without_links, cleo.invites.respond)
-        cleo.transport.on_invite_query = relay.handle_query
-        code = replace(await new_code(anna), addresses=(cleo.address,))
+        relay = JoinRelay(without_links, cleo.team_services().invites.respond)
+        cleo.member.transport.on_invite_query = relay.handle_query
+        code = replace(
+            await new_code(anna.team_services()), addresses=(cleo.member.address,)
+        )
 
-        self.assertEqual(await join(bert, code), "Joined Lab as bert.")
+        self.assertEqual(await join(bert.team_services(), code), "Joined Lab as bert.")
 
     async def test_forged_requests_are_rate_limited_and_do_not_use_up_the_invite(
         self,
@@ -262,7 +285,9 @@ class InviteTests(NodeTestCase):
         deliveries: set[InviteDelivery] = set()
         for _ in range(20):
             flood = [
-                send_invite_query(bert.node.transport, anna.node.address, forged, 30)
+                send_invite_query(
+                    bert.node.member.transport, anna.node.member.address, forged, 30
+                )
                 for _ in range(20)
             ]
             deliveries |= {reply.delivery for _, reply in await DeferredList(flood)}
@@ -289,7 +314,7 @@ class InviteTests(NodeTestCase):
 
         request = node.invites.create(seconds=60, is_for_device=False)
 
-        await self.assert_refused(request, f"--seed {node.address}")
+        await self.assert_refused(request, f"--seed {node.member.address}")
         with self.assertRaises(RefusedError):
             node.enrollment.create_team("")
 
@@ -301,13 +326,16 @@ class InviteTests(NodeTestCase):
         other_team = TeamBuilder.of("cleo", "bert", "dan")
         other_team.remove("dan")
         bert = await self.start_device(other_team, "bert")
-        dan = await self.start_device(other_team, "dan", "--no-chat")
+        dan = await self.start_device_without_chat(other_team, "dan")
 
         await self.assert_refused(join(bert.node, code), "`gossipchat team leave`")
-        await self.assert_refused(join(dan.node, code), "has been removed from")
-        departure = await dan.node.enrollment.leave_team()
-        dan = await self.restart(dan, "--no-chat")
+        await self.assert_refused(
+            join(dan.team_services(), code), "has been removed from"
+        )
+        departure = await dan.team_services().enrollment.leave_team()
+        await dan.stopService()
+        dan = await self.start_without_chat("dan", data_dir=dan.member.settings.data)
 
         self.assertFalse(departure.needs_removal)
         self.assertTrue((departure.former_data / "team").is_dir())
-        self.assertEqual(await join(dan.node, code), "Joined Lab as dan.")
+        self.assertEqual(await join(dan.team_services(), code), "Joined Lab as dan.")

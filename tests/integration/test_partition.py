@@ -106,7 +106,7 @@ class PartitionTests(NodeTestCase):
         self.addCleanup(relay.close)
         self.relays.append(relay)
         service = await self.start_service(name, f"--advertise={relay.address}", *args)
-        relay.forward_to(service.node.bound.port)
+        relay.forward_to(service.node.member.bound.port)
         return service.node
 
     async def test_partition_heals_and_messages_from_every_side_are_merged(
@@ -114,8 +114,8 @@ class PartitionTests(NodeTestCase):
     ) -> None:
         """Each node is cut off from the other two and declares them dead."""
         anna = await self.start_behind_relay("anna")
-        ben = await self.start_behind_relay("ben", f"--seed={anna.address}")
-        cleo = await self.start_behind_relay("cleo", f"--seed={anna.address}")
+        ben = await self.start_behind_relay("ben", f"--seed={anna.member.address}")
+        cleo = await self.start_behind_relay("cleo", f"--seed={anna.member.address}")
         nodes = [anna, ben, cleo]
         await wait_until_all_alive(*nodes)
 
@@ -127,10 +127,12 @@ class PartitionTests(NodeTestCase):
             )
         )
         for node in nodes:
-            await say(node, f"from {node.name}")
+            await say(node, f"from {node.member.name}")
         for node in nodes:
-            self.assertEqual(await wait_for_history(node, 1), [f"from {node.name}"])
-            self.assertFalse((await node.status()).healthy)
+            self.assertEqual(
+                await wait_for_history(node, 1), [f"from {node.member.name}"]
+            )
+            self.assertFalse((await node.member.status()).healthy)
 
         for relay in self.relays:
             relay.unblock()

@@ -85,7 +85,7 @@ class ViewTestCase(NodeTestCase):
     async def start_pair(self) -> tuple[ChatNode, ChatNode]:
         """Start the nodes of Anna and Bert, and wait until each knows the other."""
         anna = await self.start_node("anna")
-        bert = await self.start_node("bert", f"--seed={anna.address}")
+        bert = await self.start_node("bert", f"--seed={anna.member.address}")
         await wait_until(lambda: anna.people.find("bert") and bert.people.find("anna"))
         return anna, bert
 
@@ -517,7 +517,9 @@ class AccessTests(ViewTestCase):
         await say(owner_of(node), LOBBY, "after")
         self.assertEqual(events, [])
         self.assertRaises(RefusedError, node.view, bert.id)
-        self.assertEqual(list((node.settings.data / "conversations").iterdir()), [])
+        self.assertEqual(
+            list((node.member.settings.data / "conversations").iterdir()), []
+        )
 
         methods = {name for name, _ in getmembers(PersonView, isfunction)}
         public = {name for name in methods if not name.startswith("_")}

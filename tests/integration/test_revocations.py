@@ -16,7 +16,7 @@ from typing import NamedTuple
 from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.daemon.service import MemberService
 from gossipchat.node.datadir.data_dir import replace_file
 from gossipchat.node.people.accounts import SessionKind
 from gossipchat.node.people.revocations import SUSPENDED_WARNING
@@ -110,8 +110,8 @@ async def revoked_invite(_: object, node: ChatNode) -> Grant:
 
 async def used_invite(test: "RevocationTests", node: ChatNode) -> Grant:
     invite, code = await node.invites.create(seconds=600, is_for_device=False)
-    joiner = await test.start_service("joiner", "--no-chat")
-    return Grant(partial(is_open, invite), lambda _: join(joiner.node, code))
+    joiner = await test.start_without_chat("joiner")
+    return Grant(partial(is_open, invite), lambda _: join(joiner.team_services(), code))
 
 
 async def session_of_a_session(_: object, node: ChatNode) -> Grant:
@@ -141,7 +141,7 @@ async def team_member(_: object, node: ChatNode) -> Grant:
     carl = node.people.resolve("carl").id
 
     async def is_member(node: ChatNode) -> bool:
-        return carl in node.team.roster.people
+        return carl in node.member.team.roster.people
 
     def remove(node: ChatNode) -> Awaitable[object]:
         assert node.team_admin is not None
@@ -176,7 +176,7 @@ class RevocationTests(NodeTestCase):
         self.data = self.make_directory()
         self.team.install("anna", self.data)
         self.service = await self.start_service("anna", data_dir=self.data)
-        self.address = self.anna.bound
+        self.address = self.anna.member.bound
         self.grants = {
             name: await kind.grant(self, self.anna) for name, kind in KINDS.items()
         }
@@ -237,11 +237,14 @@ class RevocationTests(NodeTestCase):
         await self.revoke_all()
         await say(self.anna, "done")
         await wait_for_history(bert.node, 1)
-        ours = self.anna.peer.replication
-        theirs = bert.node.peer.replication
+        ours = self.anna.member.peer.replication
+        theirs = bert.node.member.peer.replication
         await wait_until(lambda: theirs.entries == ours.entries)
         await wait_until(
-            lambda: bert.node.team.roster.devices == self.anna.team.roster.devices
+            lambda: (
+                bert.node.member.team.roster.devices
+                == self.anna.member.team.roster.devices
+            )
         )
         await bert.stopService()
         await self.service.stopService()
@@ -282,8 +285,8 @@ class RevocationTests(NodeTestCase):
         self,
     ) -> None:
         await self.set_up_anna()
-        save_roster = self.anna.store.before_commit
-        self.anna.store.before_commit = refuse_commit
+        save_roster = self.anna.storage.store.before_commit
+        self.anna.storage.store.before_commit = refuse_commit
         obstacles = [
             self.data / f"{name}.new" for name in (CREDENTIALS, INVITES, ROSTER)
         ]
@@ -299,7 +302,7 @@ class RevocationTests(NodeTestCase):
         self.assertEqual(await self.working(), {"team member"})
         self.assertIn("may be lost", self.anna.revocations.warnings()[0])
 
-        self.anna.store.before_commit = save_roster
+        self.anna.storage.store.before_commit = save_roster
         for obstacle in obstacles:
             obstacle.rmdir()
         await wait_until(lambda: not self.anna.revocations.warnings())
@@ -347,7 +350,7 @@ class RevocationTests(NodeTestCase):
         self.assertEqual(await self.working(), set(KINDS))
 
         await self.start_bert(bert_data)
-        replication = self.anna.peer.replication
+        replication = self.anna.member.peer.replication
         await wait_until(lambda: replication.has_own_feeds(reactor.seconds()))
         await wait_until(lambda: len(self.anna.accounts.sessions()) == 1)
         await wait_until(lambda: "carl" not in _handles(self.anna))
@@ -369,8 +372,8 @@ class RevocationTests(NodeTestCase):
 class KeyRemovalTests(NodeTestCase):
     """The keys of a shared-key cluster are only in a file, which one write replaces."""
 
-    async def start(self, data: Path) -> NodeService:
-        return await self.start_service("anna", "--no-chat", data_dir=data)
+    async def start(self, data: Path) -> MemberService:
+        return await self.start_without_chat("anna", data_dir=data)
 
     async def test_key_removal_against_a_full_disk_a_crash_and_a_restore(self) -> None:
         current = bytes(range(32))
@@ -383,7 +386,7 @@ class KeyRemovalTests(NodeTestCase):
 
         obstacle = data / "keyring.json.new"
         obstacle.mkdir()
-        result = await service.node.keys("remove", leaked)
+        result = await service.member.keys("remove", leaked)
         self.assertIn("cannot write the keyring", str(result))
         self.assertEqual(_keys_of(service), [current, leaked])
         obstacle.rmdir()
@@ -394,7 +397,7 @@ class KeyRemovalTests(NodeTestCase):
         service = await self.start(data)
         self.assertEqual(_keys_of(service), [current, leaked])
 
-        await service.node.keys("remove", leaked)
+        await service.member.keys("remove", leaked)
         when_confirmed = keyring.read_bytes()
         self.assertEqual(_keys_of(service), [current])
 
@@ -406,10 +409,10 @@ class KeyRemovalTests(NodeTestCase):
             self.assertEqual(_keys_of(service), keys)
 
 
-def _keys_of(service: NodeService) -> list[bytes]:
-    assert service.node.keyring is not None
-    return list(service.node.keyring.keys)
+def _keys_of(service: MemberService) -> list[bytes]:
+    assert service.member.keyring is not None
+    return list(service.member.keyring.keys)
 
 
 def _handles(node: ChatNode) -> set[str]:
-    return {person.handle for person in node.team.roster.people.values()}
+    return {person.handle for person in node.member.team.roster.people.values()}

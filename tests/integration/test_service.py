@@ -35,26 +35,27 @@ class ServiceTests(NodeTestCase):
     async def test_started_service_reports_its_address_and_serves_the_api(self) -> None:
         process = FakeProcess()
         node = (await self.start_service("anna", process=process)).node
-        socket_path = node.settings.socket
+        socket_path = node.member.settings.socket
 
         client = ApiClient()
         await connectProtocol(UNIXClientEndpoint(reactor, str(socket_path)), client)
         client.sendLine(b'{"v": 1, "id": 1, "do": "status"}')
-        await wait_until(lambda: node.key.hex() in str(client.responses))
+        await wait_until(lambda: node.member.key.hex() in str(client.responses))
 
         self.assertEqual(
-            process.up_line, f"anna {node.address} api={socket_path} irc=none web=none"
+            process.up_line,
+            f"anna {node.member.address} api={socket_path} irc=none web=none",
         )
 
     async def test_stopping_leaves_the_cluster_and_releases_the_port(self) -> None:
         anna = (await self.start_service("anna")).node
-        service = await self.start_service("ben", f"--seed={anna.address}")
+        service = await self.start_service("ben", f"--seed={anna.member.address}")
         await wait_until_all_alive(anna, service.node)
 
         await service.stopService()
 
         await wait_until(lambda: names_with_status(anna, Status.LEFT) == {"ben"})
-        socket.create_server(service.node.address).close()
+        socket.create_server(service.node.member.address).close()
 
     async def test_identity_and_messages_survive_a_restart(self) -> None:
         data_dir = self.make_directory()
@@ -64,7 +65,7 @@ class ServiceTests(NodeTestCase):
 
         second = await self.start_service("anna", data_dir=data_dir)
 
-        self.assertEqual(second.node.key, first.node.key)
+        self.assertEqual(second.node.member.key, first.node.member.key)
         self.assertEqual(await wait_for_history(second.node, 1), ["before the restart"])
 
     async def test_second_service_on_the_same_data_dir_fails_to_start(self) -> None:
@@ -79,18 +80,18 @@ class ServiceTests(NodeTestCase):
         """The node must not fall back to another port, even though it has a seed."""
         anna = (await self.start_service("anna")).node
         ben = self.make_service(
-            "ben", f"--listen={anna.address}", f"--seed={anna.address}"
+            "ben", f"--listen={anna.member.address}", f"--seed={anna.member.address}"
         )
-        self.addCleanup(lambda: Deferred.fromCoroutine(ben.node.close()))
+        self.addCleanup(lambda: Deferred.fromCoroutine(ben.member.close()))
 
-        with self.raises(SystemExit, f"port {anna.address.port}"):
+        with self.raises(SystemExit, f"port {anna.member.address.port}"):
             ben.startService()
 
     async def test_leaving_the_cluster_ends_the_process(self) -> None:
         process = FakeProcess()
         service = await self.start_service("anna", process=process)
 
-        await service.node.leave()
+        await service.node.member.leave()
 
         await wait_until(lambda: process.has_exited)
 
@@ -104,7 +105,7 @@ class ServiceTests(NodeTestCase):
         await service.reload()
         await stopped
 
-        self.assertEqual(service.node.settings.tags, {})
+        self.assertEqual(service.node.member.settings.tags, {})
 
     async def test_reload_applies_new_tags_and_log_level(self) -> None:
         config = self.make_directory() / "node.toml"
@@ -114,9 +115,9 @@ class ServiceTests(NodeTestCase):
         config.write_text('log-level = "debug"\n[tag]\nrole = "db"\n')
         await service.reload()
 
-        self.assertEqual(service.node.tags["role"], "db")
-        self.assertNotIn("rack", service.node.tags)
-        self.assertEqual(service.node.log.level, "debug")
+        self.assertEqual(service.node.member.tags["role"], "db")
+        self.assertNotIn("rack", service.node.member.tags)
+        self.assertEqual(service.node.member.log.level, "debug")
 
     async def test_reload_keeps_a_runtime_tag_unless_the_file_has_changed_it(
         self,
@@ -124,10 +125,10 @@ class ServiceTests(NodeTestCase):
         config = self.make_directory() / "node.toml"
         config.write_text('[tag]\nstate = "standby"\nrack = "7"\n')
         service = await self.start_service("anna", f"--config={config}")
-        await service.node.set_tags({"state": "primary", "rack": "8"}, drop=())
+        await service.node.member.set_tags({"state": "primary", "rack": "8"}, drop=())
 
         config.write_text('[tag]\nstate = "standby"\nrack = "9"\n')
         await service.reload()
 
-        self.assertEqual(service.node.tags["state"], "primary")
-        self.assertEqual(service.node.tags["rack"], "9")
+        self.assertEqual(service.node.member.tags["state"], "primary")
+        self.assertEqual(service.node.member.tags["rack"], "9")

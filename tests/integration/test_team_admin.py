@@ -18,7 +18,7 @@ def now_ms() -> int:
 
 def last_forced_sync(node: ChatNode) -> object:
     """Return the random bytes that ``Store.sync`` writes to force a sync."""
-    with closing(database.connect(node.store.path, mode="ro")) as connection:
+    with closing(database.connect(node.storage.store.path, mode="ro")) as connection:
         return database.get_mark(connection, "probe")
 
 
@@ -29,7 +29,7 @@ class TeamAdminTests(NodeTestCase):
         TeamBuilder.of("anna", "bert").install("anna", data_dir)
         node = (await self.start_service("anna", data_dir=data_dir)).node
         assert node.team_admin is not None
-        (bert,) = set(node.team.roster.people) - {node.people.owner}
+        (bert,) = set(node.member.team.roster.people) - {node.people.owner}
         before = last_forced_sync(node)
         at_removal: list[object] = []
         node.team_admin.watch(lambda _: at_removal.append(last_forced_sync(node)))
@@ -54,14 +54,14 @@ class TeamAdminTests(NodeTestCase):
         assert node.team_admin is not None
         phone_dir = self.make_directory()
         team.install("phone", phone_dir)
-        seed = f"--seed={node.address}"
+        seed = f"--seed={node.member.address}"
         phone = await self.start_service("phone", seed, data_dir=phone_dir)
         await say(phone.node, "honest")
         await wait_for_history(node, 1)
         since_ms = now_ms()
         await wait_until(lambda: now_ms() > since_ms)
         unlinking = team.unlink("phone", by="bert", tips={})
-        await node.driver.request(
+        await node.member.driver.request(
             AddStatementsRequest(request_id=object(), statements=(unlinking,))
         )
         removal = RosterEdit(person=team.person("bert"), is_removal=True)
@@ -70,6 +70,8 @@ class TeamAdminTests(NodeTestCase):
 
         await node.team_admin.edit(removal, keep=[], since_ms=since_ms)
 
-        former = node.team.roster.former_devices[removal.person, team.device("phone")]
+        former = node.member.team.roster.former_devices[
+            removal.person, team.device("phone")
+        ]
         self.assertEqual(len(former.tips), 1)
         self.assertEqual(await wait_for_history(node, 1), ["honest"])

@@ -2,10 +2,15 @@
 
 from typing import Any
 
-from gossipchat.admission.events import SeedNotReached, SeedReached
 from gossipchat.net.connections import team_key
 from gossipchat.net.links import MAX_UNTRUSTED_BYTES
-from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
+from gossipchat.replication.events import (
+    FrameReceived,
+    LinkEnded,
+    LinkOpened,
+    SeedNotReached,
+    SeedReached,
+)
 from gossipchat.wire.frames import Batches, Close
 from tests.integration.harness import (
     KEY,

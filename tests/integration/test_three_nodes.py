@@ -3,7 +3,7 @@
 from functools import partial
 
 from gossipchat.membership.events import Status
-from gossipchat.node.daemon.service import NodeService
+from gossipchat.node.daemon.chat_service import ChatService
 from tests.integration.nodes import (
     NodeTestCase,
     names_with_status,
@@ -15,11 +15,11 @@ from tests.integration.support import wait_until
 
 
 class ThreeNodeClusterTests(NodeTestCase):
-    async def start_cluster(self) -> list[NodeService]:
+    async def start_cluster(self) -> list[ChatService]:
         """Start three nodes, each using only the previous one as its seed."""
         anna = await self.start_service("anna")
-        ben = await self.start_service("ben", f"--seed={anna.node.address}")
-        cleo = await self.start_service("cleo", f"--seed={ben.node.address}")
+        ben = await self.start_service("ben", f"--seed={anna.node.member.address}")
+        cleo = await self.start_service("cleo", f"--seed={ben.node.member.address}")
         await wait_until_all_alive(anna.node, ben.node, cleo.node)
         return [anna, ben, cleo]
 
@@ -27,7 +27,7 @@ class ThreeNodeClusterTests(NodeTestCase):
         nodes = [service.node for service in await self.start_cluster()]
 
         for node in nodes:
-            await say(node, f"from {node.name}")
+            await say(node, f"from {node.member.name}")
 
         first, *others = [await wait_for_history(node, 3) for node in nodes]
         self.assertEqual(sorted(first), ["from anna", "from ben", "from cleo"])
@@ -45,11 +45,11 @@ class ThreeNodeClusterTests(NodeTestCase):
     async def test_node_that_stops_responding_is_declared_dead(self) -> None:
         anna, ben, cleo = await self.start_cluster()
 
-        cleo.node.driver.stop()
+        cleo.node.member.driver.stop()
 
         for survivor in (anna.node, ben.node):
             await wait_until(partial(names_with_status, survivor, Status.DEAD))
-            status = await survivor.status()
+            status = await survivor.member.status()
             self.assertEqual(status.unreachable, ("cleo",))
             self.assertFalse(status.healthy)
 
@@ -58,7 +58,7 @@ class ThreeNodeClusterTests(NodeTestCase):
         await cleo.stopService()
         await say(anna.node, "while cleo was away")
 
-        cleo = await self.start_service("cleo", data_dir=cleo.node.settings.data)
+        cleo = await self.start_service("cleo", data_dir=cleo.node.member.settings.data)
 
         await wait_until_all_alive(anna.node, ben.node, cleo.node)
         self.assertEqual(await wait_for_history(cleo.node, 1), ["while cleo was away"])

@@ -61,7 +61,7 @@ class TwistdPluginTests(NodeTestCase):
         seed = (await self.start_service("seed")).node
         child = self.spawn(
             *python_args,
-            f"--seed={seed.address}",
+            f"--seed={seed.member.address}",
             "--name=child",
             "--listen=127.0.0.1:0",
             "--irc=none",

@@ -8,9 +8,9 @@ from typing import Any, cast
 import pytest
 from twisted.python import usage
 
-from gossipchat.client.connection import default_data_dir
 from gossipchat.errors import ConfigError, RefusedError
 from gossipchat.node.config.settings import TABLES, NodeSettings
+from gossipchat.system.platforms import default_data_dir
 from gossipchat.tap import HELP_SECTIONS, HELP_WIDTH, Options
 
 

@@ -9,18 +9,19 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat import __version__
-from gossipchat.api import schema
-from gossipchat.api.caller import Caller
+from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.protocol import API_VERSION
+from gossipchat.api.requests import cluster as schema
+from gossipchat.api.requests.base import Access, Done
 from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.api.times import iso_time
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, QueryReply, Status
-from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.monitoring.log_events import LogLine
 from gossipchat.node.monitoring.status import NodeStatus
-from gossipchat.node.runtime.member import UserEvent
+from gossipchat.node.runtime.changes import UserEvent
+from gossipchat.node.runtime.member import RunningMember
 from gossipchat.types import NodeName, log_level
 
 HANDLERS = Handlers()
@@ -34,34 +35,40 @@ MAX_QUEUED_REPLIES = 16_384  # An ack and a response from each of 8,192 members.
 
 
 @HANDLERS.register
-def _version(caller: Caller, request: schema.VersionRequest) -> schema.VersionInfo:
+def _version(
+    caller: ClusterCaller, request: schema.VersionRequest
+) -> schema.VersionInfo:
     return schema.VersionInfo(gossipchat=__version__, v=API_VERSION)
 
 
 @HANDLERS.register
-def _stop(caller: Caller, request: schema.StopRequest) -> schema.StreamStopped:
+def _stop(caller: ClusterCaller, request: schema.StopRequest) -> schema.StreamStopped:
     return schema.StreamStopped(stopped=caller.stop_stream(request.stream))
 
 
 @HANDLERS.register
-async def _status(caller: Caller, request: schema.StatusRequest) -> schema.StatusInfo:
-    return _status_info(caller, await caller.node.status())
+async def _status(
+    caller: ClusterCaller, request: schema.StatusRequest
+) -> schema.StatusInfo:
+    return _status_info(caller, await caller.member.status())
 
 
 @HANDLERS.register
-def _watch_status(caller: Caller, request: schema.WatchStatusRequest) -> ItemStream:
+def _watch_status(
+    caller: ClusterCaller, request: schema.WatchStatusRequest
+) -> ItemStream:
     # All updates share one key, so a slow reader receives only the latest status.
     return Listing(
         no_items,
         partial(_status_info, caller),
-        watch=caller.node.watch_status,
+        watch=caller.member.watch_status,
         key=lambda _: None,
     )
 
 
 @HANDLERS.register
-def _members(caller: Caller, request: schema.MembersRequest) -> ItemStream:
-    node = caller.node
+def _members(caller: ClusterCaller, request: schema.MembersRequest) -> ItemStream:
+    node = caller.member
 
     def fetch() -> Iterator[Member]:
         # Look each member up lazily, so that a slow reader gets its current state.
@@ -82,13 +89,13 @@ def _members(caller: Caller, request: schema.MembersRequest) -> ItemStream:
 
 
 @HANDLERS.register
-def _info(caller: Caller, request: schema.InfoRequest) -> schema.NodeInfo:
-    return msgspec.convert(caller.node.info(), schema.NodeInfo)
+def _info(caller: ClusterCaller, request: schema.InfoRequest) -> schema.NodeInfo:
+    return msgspec.convert(caller.member.info(), schema.NodeInfo)
 
 
 @HANDLERS.register
-def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
-    log = caller.node.log
+def _monitor(caller: ClusterCaller, request: schema.MonitorRequest) -> ItemStream:
+    log = caller.member.log
     min_level = log_level(request.level)
     return Listing(
         partial(log.recent, min_level),
@@ -99,48 +106,50 @@ def _monitor(caller: Caller, request: schema.MonitorRequest) -> ItemStream:
 
 
 @HANDLERS.register
-async def _leave(caller: Caller, request: schema.LeaveRequest) -> schema.Done:
-    await caller.node.leave()
-    return schema.Done()
+async def _leave(caller: ClusterCaller, request: schema.LeaveRequest) -> Done:
+    await caller.member.leave()
+    return Done()
 
 
 @HANDLERS.register
 async def _join_cluster(
-    caller: Caller, request: schema.JoinClusterRequest
+    caller: ClusterCaller, request: schema.JoinClusterRequest
 ) -> schema.SeedsJoined:
     if not request.seeds:
         raise UsageError("seeds must contain at least one HOST:PORT")
-    return schema.SeedsJoined(joined=await caller.node.join_any(request.seeds))
+    return schema.SeedsJoined(joined=await caller.member.join_any(request.seeds))
 
 
 @HANDLERS.register
-async def _forget(caller: Caller, request: schema.ForgetRequest) -> schema.Done:
-    await caller.node.forget(NodeName(request.name))
-    return schema.Done()
+async def _forget(caller: ClusterCaller, request: schema.ForgetRequest) -> Done:
+    await caller.member.forget(NodeName(request.name))
+    return Done()
 
 
 @HANDLERS.register
-async def _event(caller: Caller, request: schema.EventRequest) -> schema.EventInfo:
-    return _event_info(await caller.node.event(request.name, request.payload))
+async def _event(
+    caller: ClusterCaller, request: schema.EventRequest
+) -> schema.EventInfo:
+    return _event_info(await caller.member.event(request.name, request.payload))
 
 
 @HANDLERS.register
-def _events(caller: Caller, request: schema.EventsRequest) -> ItemStream:
+def _events(caller: ClusterCaller, request: schema.EventsRequest) -> ItemStream:
     if not request.follow:
-        return Listing(caller.node.recent_events, _event_info)
+        return Listing(caller.member.recent_events, _event_info)
     return Listing(
         no_items,
         _event_info,
-        watch=caller.node.watch_events,
+        watch=caller.member.watch_events,
         max_queued=MAX_QUEUED_EVENTS,
     )
 
 
 @HANDLERS.register
-def _query(caller: Caller, request: schema.QueryRequest) -> ItemStream:
+def _query(caller: ClusterCaller, request: schema.QueryRequest) -> ItemStream:
     def run_query() -> Deferred[list[QueryReply]]:
         # Replies are queued as changes. The empty result ends the stream.
-        finished = caller.node.query(
+        finished = caller.member.query(
             request.name,
             request.payload,
             request.timeout,
@@ -155,14 +164,14 @@ def _query(caller: Caller, request: schema.QueryRequest) -> ItemStream:
 
 
 @HANDLERS.register
-async def _keys(caller: Caller, request: schema.KeysRequest) -> schema.KeysInfo:
+async def _keys(caller: ClusterCaller, request: schema.KeysRequest) -> schema.KeysInfo:
     is_list = request.operation is schema.KeyOperation.LIST
     if is_list and request.key is not None:
         raise UsageError("the list operation does not take a key")
     if not is_list and request.key is None:
         raise UsageError(f"the {request.operation} operation requires a key")
     key = None if request.key is None else _parse_key(request.key)
-    result = await caller.node.keys(request.operation.value, key)
+    result = await caller.member.keys(request.operation.value, key)
     return schema.KeysInfo(
         primary=result.primary,
         keys=dict(result.keys),
@@ -173,29 +182,33 @@ async def _keys(caller: Caller, request: schema.KeysRequest) -> schema.KeysInfo:
 
 
 @HANDLERS.register
-async def _tags(caller: Caller, request: schema.TagsRequest) -> schema.TagsInfo:
+async def _tags(caller: ClusterCaller, request: schema.TagsRequest) -> schema.TagsInfo:
     if not request.set and not request.remove:
         raise UsageError("specify at least one tag to set or remove")
-    return schema.TagsInfo(tags=await caller.node.set_tags(request.set, request.remove))
+    return schema.TagsInfo(
+        tags=await caller.member.set_tags(request.set, request.remove)
+    )
 
 
 @HANDLERS.register
 async def _reachability(
-    caller: Caller, request: schema.ReachabilityRequest
+    caller: ClusterCaller, request: schema.ReachabilityRequest
 ) -> schema.ReachabilityInfo:
-    result = await caller.node.reachability()
+    result = await caller.member.reachability()
     return schema.ReachabilityInfo(
         acked=tuple(result.acked), unresponsive=tuple(result.unresponsive)
     )
 
 
 @HANDLERS.register
-async def _rtt(caller: Caller, request: schema.RttRequest) -> schema.RoundTripTime:
+async def _rtt(
+    caller: ClusterCaller, request: schema.RttRequest
+) -> schema.RoundTripTime:
     destination = None if request.b is None else NodeName(request.b)
-    seconds = await caller.node.rtt(NodeName(request.a), destination)
+    seconds = await caller.member.rtt(NodeName(request.a), destination)
     return schema.RoundTripTime(
         source=request.a,
-        to=destination or caller.node.name,
+        to=destination or caller.member.name,
         ms=round(seconds * 1000, 3),
     )
 
@@ -213,7 +226,7 @@ def _parse_key(text: str) -> bytes:
     return key
 
 
-def _member_info(node: ChatNode, member: Member) -> schema.MemberInfo:
+def _member_info(node: RunningMember, member: Member) -> schema.MemberInfo:
     cause = None
     if member.status is Status.DEAD:
         cause = "crashed" if member.crash_confirmed else "unresponsive"
@@ -234,8 +247,8 @@ def _member_info(node: ChatNode, member: Member) -> schema.MemberInfo:
     )
 
 
-def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
-    node = caller.node
+def _status_info(caller: ClusterCaller, status: NodeStatus) -> schema.StatusInfo:
+    node = caller.member
     memory = {
         usage.name: schema.MemoryStatus(
             bytes=usage.used,
@@ -251,9 +264,7 @@ def _status_info(caller: Caller, status: NodeStatus) -> schema.StatusInfo:
             text=warning.text,
             is_about_clock=warning.is_about_clock,
         )
-        for warning in status.warnings_for(
-            is_owner=caller.access >= schema.Access.OWNER
-        )
+        for warning in status.warnings_for(is_owner=caller.access >= Access.OWNER)
     )
     team = None
     if status.team is not None:

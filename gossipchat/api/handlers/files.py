@@ -11,8 +11,9 @@ from twisted.python.failure import Failure
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
+from gossipchat.api.message_streams import MessagePage
 from gossipchat.api.rendering import file_status_info, renderer_for
-from gossipchat.api.streams import ItemStream, Listing, MessagePage, no_items
+from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.api.uploads import IncomingFile
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError

@@ -6,10 +6,11 @@ from functools import partial
 from twisted.internet.defer import CancelledError
 from twisted.python.failure import Failure
 
-from gossipchat.api import schema
-from gossipchat.api.caller import Caller
+from gossipchat.api.cluster_caller import ClusterCaller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.qr import qr_rows
+from gossipchat.api.requests import team as schema
+from gossipchat.api.requests.base import Done, Result
 from gossipchat.api.streams import ItemStream, Listing
 from gossipchat.api.times import iso_time
 from gossipchat.errors import RefusedError
@@ -24,26 +25,26 @@ MAX_QUEUED_UPDATES = 16
 
 @HANDLERS.register
 def _create_team(
-    caller: Caller, request: schema.CreateTeamRequest
+    caller: ClusterCaller, request: schema.CreateTeamRequest
 ) -> schema.TeamCreated:
-    name = caller.node.enrollment.create_team(request.name)
-    path = recovery_key_path(caller.node.settings.data)
+    name = caller.invite_services().enrollment.create_team(request.name)
+    path = recovery_key_path(caller.member.settings.data)
     return schema.TeamCreated(name=name, recovery_key_path=str(path))
 
 
 @HANDLERS.register
-async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.InviteCode:
-    session = caller.session
-    is_remote = session is not None and not caller.node.accounts.is_local(session)
-    if request.device and is_remote:
+async def _invite(
+    caller: ClusterCaller, request: schema.InviteRequest
+) -> schema.InviteCode:
+    if request.device and caller.is_remote:
         # A linked device could read all of its person's history, and would outlast the
         # session of a stolen phone.
         raise RefusedError(
             "you can link a device only from the computer that runs gossipchat; use the"
             " web UI there, or run `gossipchat invite --device`"
         )
-    invite, code = await caller.node.invites.create(
-        seconds=request.expires, is_for_device=request.device, creator=session
+    invite, code = await caller.invite_services().invites.create(
+        seconds=request.expires, is_for_device=request.device, creator=caller.session
     )
     text = code.format()
     return schema.InviteCode(
@@ -57,28 +58,28 @@ async def _invite(caller: Caller, request: schema.InviteRequest) -> schema.Invit
 
 
 @HANDLERS.register
-def _invites(caller: Caller, request: schema.InvitesRequest) -> ItemStream:
-    return Listing(caller.node.invites.open_invites, _invite_info)
+def _invites(caller: ClusterCaller, request: schema.InvitesRequest) -> ItemStream:
+    return Listing(caller.invite_services().invites.open_invites, _invite_info)
 
 
 @HANDLERS.register
 async def _revoke_invite(
-    caller: Caller, request: schema.RevokeInviteRequest
-) -> schema.Done:
-    await caller.node.invites.revoke(request.invite)
-    return schema.Done()
+    caller: ClusterCaller, request: schema.RevokeInviteRequest
+) -> Done:
+    await caller.invite_services().invites.revoke(request.invite)
+    return Done()
 
 
 @HANDLERS.register
-def _accept(caller: Caller, request: schema.AcceptRequest) -> ItemStream:
-    return _JoinStream(caller.node.enrollment, request)
+def _accept(caller: ClusterCaller, request: schema.AcceptRequest) -> ItemStream:
+    return _JoinStream(caller.invite_services().enrollment, request)
 
 
 @HANDLERS.register
 async def _leave_team(
-    caller: Caller, request: schema.LeaveTeamRequest
+    caller: ClusterCaller, request: schema.LeaveTeamRequest
 ) -> schema.TeamLeft:
-    departure = await caller.node.enrollment.leave_team()
+    departure = await caller.invite_services().enrollment.leave_team()
     return schema.TeamLeft(
         needs_removal=departure.needs_removal, former_data=str(departure.former_data)
     )
@@ -99,7 +100,7 @@ class _JoinStream(ItemStream):
         self._updates: deque[schema.JoinProgress] = deque(maxlen=MAX_QUEUED_UPDATES)
         self._last_text = ""
 
-    def take(self) -> schema.Result | None:
+    def take(self) -> Result | None:
         return self._updates.popleft() if self._updates else None
 
     def _start(self) -> None:

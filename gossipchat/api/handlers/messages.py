@@ -12,15 +12,9 @@ from gossipchat.api.caller import (
     resolve_conversation,
 )
 from gossipchat.api.dispatch import Handlers
+from gossipchat.api.message_streams import MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent
-from gossipchat.api.streams import (
-    ItemStream,
-    Listing,
-    MessagePage,
-    Tail,
-    call_all,
-    no_items,
-)
+from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import (
     HISTORY_KINDS,
@@ -257,7 +251,7 @@ def _receipts(caller: Caller, request: schema.ReceiptsRequest) -> ItemStream:
     return Listing(
         no_items,
         lambda change: _receipt_info(change.id, change.receipt),
-        watch=_OwnReceipts(caller.view, caller.node.key).watch,
+        watch=_OwnReceipts(caller.view, caller.node.member.key).watch,
         key=lambda change: change.id,
         max_queued=MAX_TRACKED_RECEIPTS,
     )

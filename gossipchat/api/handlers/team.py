@@ -9,6 +9,7 @@ from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, Role
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
+from gossipchat.node.team.admission import admission_mode_of
 from gossipchat.node.team.team_admin import DescribedChange, PendingReview, TeamAdmin
 
 HANDLERS = Handlers()
@@ -23,19 +24,19 @@ def team_info(caller: Caller) -> schema.TeamInfo:
     node = caller.node
     admin = node.team_admin
     if admin is None:
-        return schema.TeamInfo(mode=node.admission_mode)
+        return schema.TeamInfo(mode=admission_mode_of(node.member))
     roster = admin.roster
     entry = roster.people.get(caller.person.id)
     is_owner = caller.access >= schema.Access.OWNER
     return schema.TeamInfo(
-        mode=node.admission_mode,
+        mode=admission_mode_of(node.member),
         # Do not reveal the full team ID. It is the secret that keeps strangers from
         # opening a link.
         id=roster.team.id.hex()[:TEAM_ID_DIGITS],
         name=roster.name,
         role=caller.person.role,
-        is_primary_device=entry is not None and entry.primary == node.key,
-        is_removed=node.key not in roster.devices,
+        is_primary_device=entry is not None and entry.primary == node.member.key,
+        is_removed=node.member.key not in roster.devices,
         recovery_key_path=admin.stored_recovery_key() if is_owner else None,
         void_changes=tuple(map(_change_info, admin.void_changes() if is_owner else ())),
         leaving=tuple(admin.leaving()),
@@ -119,7 +120,9 @@ async def _owner(caller: Caller, request: schema.OwnerRequest) -> schema.RosterR
             " run this on another of their devices"
         )
     edit = RosterEdit(
-        person=person.id, role=TeamRank.OWNER, primary=node.key if is_local else None
+        person=person.id,
+        role=TeamRank.OWNER,
+        primary=node.member.key if is_local else None,
     )
     return await _edit(caller, edit, request.keep, request.recovery_key)
 

@@ -11,11 +11,11 @@ from hashlib import sha256
 
 from gossipchat.chat.core.events import RoomRecord, StoredName
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.identity.statements import NameStatement
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges, is_still_valid
+from gossipchat.log.device_limits import DeviceLimits
 from gossipchat.log.ranges import span
 from gossipchat.types import AuthorKey, EntryId
 
@@ -134,7 +134,7 @@ class HiddenEntries:
         Switch to a new team roster, and return the devices whose valid entries changed.
         """
         previous = self._limits
-        self._limits = DeviceLimits(roster, self._local_key)
+        self._limits = roster.limits_for(self._local_key)
         changed = [] if previous is None else self._limits.changed_since(previous)
         for device in changed:
             self._from_roster.pop(device, None)

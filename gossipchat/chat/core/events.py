@@ -24,9 +24,9 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.model.room_view import PrivateRoomSummary
 from gossipchat.chat.model.rules import Rules
+from gossipchat.effects import RosterChanged
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.admins import Admins
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.statements import NameStatement, PersistPeople, PersonRecord
 from gossipchat.log.batch import Batch
 from gossipchat.log.chains import ValidRanges

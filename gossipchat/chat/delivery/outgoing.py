@@ -32,7 +32,6 @@ from gossipchat.chat.core.events import (
     records_in,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.core.token_bucket import TokenBucket
 from gossipchat.chat.delivery.drafts import (
     Drafter,
     KeylessJoin,
@@ -62,6 +61,7 @@ from gossipchat.log.batch import MAX_BATCH_ENTRIES, Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.memory import MIB
+from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import BoundedDict, EntryId, Reference
 
 MAX_BATCH_BODY_BYTES = 160 * 1024

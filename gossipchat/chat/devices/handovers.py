@@ -45,13 +45,13 @@ from gossipchat.chat.core.shared_items import (
     write_handover,
 )
 from gossipchat.chat.core.state import ChatState
-from gossipchat.chat.core.token_bucket import TokenBucket
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, try_decode
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import Notify
 from gossipchat.identity.person import OWNER, PersonId
 from gossipchat.log.batch import Batch
+from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import AuthorKey
 
 SEND_DELAY = 0.1

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 from twisted.logger import Logger
 
+from gossipchat.api.message_streams import MessageTotals, Tail
 from gossipchat.api.pacing import Pacer
-from gossipchat.api.streams import MessageTotals, Tail
 from gossipchat.chat.core.events import MessagesHidden
 from gossipchat.chat.model.conversation import (
     Conversation,
@@ -149,7 +149,7 @@ class EventPump:
         Updates about such a person are never queued, because NICK and JOIN rely on
         their immediate effect.
         """
-        return self._node.key in self._node.people.devices_of(id)
+        return self._node.member.key in self._node.people.devices_of(id)
 
     def _deliver_user(self, id: PersonId, presence: Presence | None) -> None:
         presence = presence or self._node.people.presence(id)

@@ -10,8 +10,8 @@ from twisted.internet.defer import Deferred
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
+from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.pacing import Pacer
-from gossipchat.api.streams import MessageTotals
 from gossipchat.chat.core.events import PrivateRoomChanged
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.message import ChatMessage
@@ -95,14 +95,14 @@ class Network:
         reading.addErrback(lambda _: None)
 
         self._pump.start()
-        node.memory_sources += [
+        node.member.memory_sources += [
             self.directory.memory.usage,
             self.delivery.positions.usage,
             self.output_totals.usage,
             self.message_totals.usage,
         ]
         self._subscriptions = [
-            node.watch_members(self._partition_notices.handle_member_changed),
+            node.member.watch_members(self._partition_notices.handle_member_changed),
             node.watch(PrivateRoomChanged, self._handle_private_room),
             node.people.watch(PersonChanged, self._handle_person),
         ]

@@ -9,7 +9,7 @@ from contextlib import closing
 
 from twisted.internet.defer import Deferred
 
-from gossipchat.api.streams import MessageQueue
+from gossipchat.api.message_streams import MessageQueue
 from gossipchat.chat.model.bodies import WRITTEN_KINDS
 from gossipchat.chat.model.conversation import Conversation, DirectConversation, Room
 from gossipchat.chat.model.message import ChatMessage

@@ -116,7 +116,7 @@ class IrcFrontend(Service):
             return
         address: Any = self._port.getHost()
         host = f"[{address.host}]" if ":" in address.host else address.host
-        self._node.frontends["irc"] = f"{host}:{address.port}"
+        self._node.member.frontends["irc"] = f"{host}:{address.port}"
         if self._settings.password and not self._settings.guests:
             log.warn("[irc] password has no effect without --irc-guests")
         if not is_loopback(address.host):

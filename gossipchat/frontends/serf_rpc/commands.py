@@ -17,11 +17,15 @@ from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
 from gossipchat.membership.events import Member, QueryReceived, QueryReply
 from gossipchat.membership.serf.filters import search_regex
 from gossipchat.node.async_utils import Unsubscribe
-from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_event_type, matches_event
-from gossipchat.node.daemon.event_handlers import MEMBER_EVENTS
 from gossipchat.node.monitoring.log_events import LogLine
-from gossipchat.node.runtime.member import Change, MemberReaped, UserEvent
+from gossipchat.node.runtime.changes import (
+    MEMBER_EVENTS,
+    Change,
+    MemberReaped,
+    UserEvent,
+)
+from gossipchat.node.runtime.member import RunningMember
 from gossipchat.types import BoundedDict, log_level
 from gossipchat.wire.keyring import parse_key
 
@@ -53,7 +57,11 @@ class RpcSession:
     """
 
     def __init__(
-        self, node: ChatNode, output: RpcOutput, pacer: Pacer, now: Callable[[], float]
+        self,
+        node: RunningMember,
+        output: RpcOutput,
+        pacer: Pacer,
+        now: Callable[[], float],
     ) -> None:
         self._node = node
         self._output = output

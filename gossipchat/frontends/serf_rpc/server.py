@@ -28,8 +28,8 @@ from gossipchat.frontends.serf_rpc.commands import COMMANDS, RpcSession
 from gossipchat.frontends.serf_rpc.output import RpcOutput
 from gossipchat.frontends.serf_rpc.protocol import RpcRequest, encode_response
 from gossipchat.net.listening import listening_reactor
-from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import is_loopback
+from gossipchat.node.runtime.member import RunningMember
 from gossipchat.types import Address
 
 log = Logger()
@@ -58,7 +58,11 @@ class SerfRpcFrontend(Service):
     """
 
     def __init__(
-        self, node: ChatNode, address: tuple[str, int], token: str | None, reactor: Any
+        self,
+        node: RunningMember,
+        address: tuple[str, int],
+        token: str | None,
+        reactor: Any,
     ) -> None:
         self.node = node
         self.token = token

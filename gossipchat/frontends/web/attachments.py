@@ -138,7 +138,7 @@ class AttachmentRoutes:
     async def _serve(self, exchange: _Exchange) -> None:
         request = exchange.request
         token, _, _ = request.path.removeprefix(FILE_PREFIX).partition(b"/")
-        link = self._node.file_links.check(token) if self._node.has_chat else None
+        link = self._node.file_links.check(token)
         if link is None:
             raise _HttpError(404, INVALID_LINK)
         view = self._view_for(link)

@@ -154,7 +154,7 @@ class WebFrontend(Service):
             local_url = _url(scheme, local_host, address.port)
         else:
             local_url = remote_url
-        self._node.frontends["web"] = local_url
+        self._node.member.frontends["web"] = local_url
         direct_url = local_url if is_loopback(address.host) else remote_url
         self._default_url = self._public_url or direct_url
         self._node.web_url = self._default_url

@@ -27,9 +27,10 @@ from twisted.python.failure import Failure
 from twisted.web.websocket import WebSocketTransport
 from wsproto.utilities import ProtocolError
 
+from gossipchat.api.chat_api import ChatConnection
 from gossipchat.api.connection import MAX_REQUEST_BYTES, ApiConnection
+from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.pacing import PacedInput, Pacer
-from gossipchat.api.streams import MessageTotals
 from gossipchat.api.uploads import UploadRegistry
 from gossipchat.frontends.admission import Slot
 from gossipchat.identity.person import PersonId
@@ -87,7 +88,7 @@ class WebSocketContext:
         self.node = node
         self.wall_ms = wall_ms
         self.totals = MessageTotals("web_streams")
-        node.memory_sources.append(self.totals.usage)
+        node.member.memory_sources.append(self.totals.usage)
         self.pacer = Pacer(clock)
         self.anonymous_pacer = Pacer(clock)
         self.tabs: Counter[PersonId] = Counter()
@@ -285,7 +286,7 @@ class ApiSocket:
 
         self._close_session = close_session
         self._input.pacer = context.pacer
-        self._api = ApiConnection(
+        self._api = ChatConnection(
             context.node,
             context.wall_ms,
             context.pacer,

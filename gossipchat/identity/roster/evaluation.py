@@ -25,6 +25,8 @@ from gossipchat.identity.roster.statements import (
     Team,
     TeamRank,
 )
+from gossipchat.log.chains import CutoffTip
+from gossipchat.log.device_limits import DeviceLimits
 from gossipchat.types import AuthorKey
 
 MAX_SMALL_STATEMENTS = 6000
@@ -117,6 +119,19 @@ class TeamRoster(Struct, frozen=True, kw_only=True):
     retained: Mapping[StatementId, RosterStatement]
     """The statements to store and to offer to peers. Evaluating only these statements
     gives the same roster."""
+
+    def limits_for(self, local_key: AuthorKey) -> DeviceLimits:
+        """Return where removals cut off the logs, for the node with the given key."""
+        cutoffs: dict[AuthorKey, frozenset[CutoffTip]] = {}
+        overruled = _overruled_claims(self)
+        for (person, device), former in self.former_devices.items():
+            if (person, device) in overruled:
+                continue
+            # Only a stolen key belongs to two people. A thief who links the key must
+            # not be able to unhide entries by removing it again with later tips.
+            tips = frozenset(former.tips)
+            cutoffs[device] = tips & cutoffs.get(device, tips)
+        return DeviceLimits(cutoffs, self.devices.keys(), local_key)
 
 
 def evaluate(team: Team, statements: Iterable[RosterStatement]) -> TeamRoster:
@@ -531,3 +546,32 @@ def _narrow(record: FormerDevice, other: FormerDevice) -> FormerDevice:
     exceeded = {tip.epoch for tip in other.tips if tip not in lower}
     tips = lower.union(tip for tip in record.tips if tip.epoch in exceeded)
     return replace(record, tips=tuple(sorted(tips)))
+
+
+def _overruled_claims(roster: TeamRoster) -> set[tuple[PersonId, AuthorKey]]:
+    """
+    Return the removal records to ignore when several people list the same device.
+
+    Each result is a pair of a person and a device. Suppose that a key was one person's
+    first device and another person's linked device. Only an admin can admit a first
+    device, so that record is trusted, and the record of the linked device is ignored.
+
+    The records of current and former admins are never ignored. Otherwise, an admin
+    could admit their stolen linked device as a new person and unhide its entries.
+    """
+    records = roster.former_devices
+    first = {key for (_, key), former in records.items() if former.proof.first == key}
+    claims = {
+        (person, key)
+        for (person, key), former in records.items()
+        if key in first and former.proof.first != key
+    }
+    if not claims:
+        return claims
+    admins = {
+        statement.body.person
+        for statement in roster.counting.values()
+        if isinstance(statement.body, RosterGrant)
+        and statement.body.role in (TeamRank.ADMIN, TeamRank.OWNER)
+    }
+    return {(person, key) for person, key in claims if person not in admins}

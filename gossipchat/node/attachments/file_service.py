@@ -31,16 +31,17 @@ from twisted.python.failure import Failure
 from gossipchat.chat.core.events import MessagesHidden
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.effects import RosterChanged
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.files import events
-from gossipchat.files.config import FilesConfig, FileUsage
+from gossipchat.files.config import FilesConfig
 from gossipchat.files.events import DownloadProgress, DownloadStage
 from gossipchat.files.reference import MAX_FILE_BYTES, MAX_REPLICATED_BYTES, FileRef
 from gossipchat.identity.person import PersonId
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.node.async_utils import CoalescedCall, Signal, Watchers, deferred
 from gossipchat.node.attachments.uploads import Upload
 from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.store.file_records import (
     NoRecord,
     PersistEviction,
@@ -55,8 +56,7 @@ from gossipchat.store.file_store import (
     FileStore,
     SpacePurpose,
 )
-from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey, BoundedDict, batched
+from gossipchat.types import AuthorKey, BoundedDict, FileUsage, batched
 
 if TYPE_CHECKING:
     from concurrent.futures import Executor
@@ -166,7 +166,7 @@ class FileService:
         self,
         member: RunningMember,
         reactor: Any,
-        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        storage: ChatStorage,
         new_worker: Callable[[], Executor],
     ) -> None:
         self.reactor = reactor
@@ -175,7 +175,8 @@ class FileService:
         self.decoders = DeferredSemaphore(1)
         self._member = member
         self._driver = member.driver
-        self._read = read
+        self._read = storage.read
+        self._store = storage.store
         self._config: FilesConfig = member.settings.config_for("files")
         self._directory = member.settings.data / "files"
         self._disk = FileStore(
@@ -487,7 +488,7 @@ class FileService:
 
     def _store_replicas(self, file: FileRef, replicas: tuple[AuthorKey, ...]) -> None:
         self._stored[file] = replicas
-        self._member.store.remember([PersistReplicas(file, replicas)])
+        self._store.remember([PersistReplicas(file, replicas)])
         has_copies = bool(replicas)
         updated = self.on_disk(
             lambda disk: disk.set_has_copies(file, has_copies=has_copies)
@@ -592,7 +593,7 @@ class FileService:
 
     def _handle_eviction(self, evicted: DiskFile) -> None:
         if evicted.role is FileRole.PINNED:
-            self._member.store.remember([PersistEviction(evicted.file)])
+            self._store.remember([PersistEviction(evicted.file)])
         self._withdraw(evicted.file, is_evicted=True)
         self._orphaned_at.pop(evicted.file, None)
 

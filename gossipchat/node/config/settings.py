@@ -252,7 +252,7 @@ class NodeSettings:
     @property
     def lacks_key(self) -> bool:
         """Whether the node would listen on the network without a key or ``--open``."""
-        is_team = self.data_dir and os.path.lexists(self.data_dir / TEAM_DIRECTORY)
+        is_team = self.data_dir and is_in_team(self.data_dir)
         has_key = self.keyring_file or self.initial_key or is_team
         return not (self.open or is_loopback(self.listen[0]) or has_key)
 
@@ -265,6 +265,11 @@ class NodeSettings:
                 f" --data {self.data}` and copy {self.data}/keyring.json to every node,"
                 " or pass --open to run without encryption"
             )
+
+
+def is_in_team(data: Path) -> bool:
+    """Return whether a data directory belongs to a device of a team."""
+    return os.path.lexists(data / TEAM_DIRECTORY)
 
 
 def check_tags(tags: Mapping[str, str]) -> None:

@@ -23,22 +23,16 @@ from gossipchat.memory import MIB, MemoryCap, text_size
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.config.settings import EventHandler
 from gossipchat.node.monitoring.log_events import escape_unprintable
-from gossipchat.node.runtime.member import (
+from gossipchat.node.runtime.changes import (
+    MEMBER_EVENTS,
     Change,
     ChangeKind,
     MemberReaped,
-    RunningMember,
     UserEvent,
 )
+from gossipchat.node.runtime.member import RunningMember
 
 log = Logger()
-
-MEMBER_EVENTS = {
-    ChangeKind.JOINED: "member-join",
-    ChangeKind.LEFT: "member-leave",
-    ChangeKind.FAILED: "member-failed",
-    ChangeKind.UPDATED: "member-update",
-}
 
 MAX_QUEUED_EVENTS = 1024
 """Queue length at which further user events or queries are dropped."""

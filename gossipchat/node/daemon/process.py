@@ -58,7 +58,7 @@ class ProcessControl:
     """
     The operations of a node that affect its whole process.
 
-    They are separate from ``NodeService`` so that the service can run inside a test.
+    They are separate from ``MemberService`` so that the service can run inside a test.
     Create this object before twistd forks.
 
     Args:

@@ -5,22 +5,27 @@ twistd may fork between creating the service and starting it, so the node opens 
 database and sockets only in ``startService``.
 """
 
+from __future__ import annotations
+
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import fields, replace
-from typing import Any
+from typing import TYPE_CHECKING, Any, Self
 
 from twisted.application.service import IService, Service
 from twisted.internet.defer import maybeDeferred
 from twisted.internet.task import deferLater
 from twisted.logger import ILogObserver, Logger
 
-from gossipchat.effects import InviteFrameReceived
 from gossipchat.errors import AddressUnavailableError, GossipChatError, UsageError
 from gossipchat.net.addresses import resolve_local_addresses
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
+from gossipchat.node.config.settings import (
+    ALL_INTERFACES,
+    NodeSettings,
+    is_in_team,
+    is_loopback,
+)
 from gossipchat.node.daemon.event_handlers import EventHandlers
 from gossipchat.node.daemon.process import ProcessControl, notify_systemd
 from gossipchat.node.datadir.auto_listen import (
@@ -31,13 +36,14 @@ from gossipchat.node.datadir.auto_listen import (
 )
 from gossipchat.node.datadir.data_dir import create_keyring, read_keyring
 from gossipchat.node.datadir.data_switch import finish_switch
-from gossipchat.node.datadir.team_files import is_in_team
 from gossipchat.node.monitoring.log_events import LogOutput, log_details
-from gossipchat.node.runtime.member import Change, ChangeKind
-from gossipchat.node.team.enrollment import Enrollment, OwnerServices
-from gossipchat.node.team.invites import InviteManager
-from gossipchat.node.team.join_relay import JoinRelay
+from gossipchat.node.runtime.changes import Change, ChangeKind
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.runtime.storage import MemberFileStorage, MemberStorage
 from gossipchat.types import Address
+
+if TYPE_CHECKING:
+    from gossipchat.node.team.services import TeamServices
 
 log = Logger()
 
@@ -56,16 +62,16 @@ EXIT_DELAY = 0.05
 the leave still gets its response."""
 
 
-class NodeService(Service):
+class MemberService(Service):
     """
-    Run a node and its frontends.
+    Run a member and its frontends. ``ChatService`` adds chat.
 
     Args:
         settings: The node's settings.
         reactor: The reactor to run on.
         process: Handles signals, startup reports and exiting.
-        make_frontends: Creates the frontends once the node is open. They are stopped
-            before the node is closed.
+        make_frontends: Given this service, creates the frontends once the node is open.
+            They are stopped before the node is closed.
         reload_settings: Reads the settings again. It may raise ``UsageError``.
         twistd_options: twistd's own options, which select the log's destination. With
             None, the log goes to standard output.
@@ -76,24 +82,26 @@ class NodeService(Service):
         settings: NodeSettings,
         reactor: Any,
         process: ProcessControl,
-        make_frontends: Callable[[ChatNode], Iterable[IService]],
+        make_frontends: Callable[[Self], Iterable[IService]],
         reload_settings: Callable[[], NodeSettings],
         twistd_options: Mapping[str, Any] | None = None,
     ) -> None:
-        self.node = ChatNode(
-            settings, reactor, on_event=self._handle_event, on_crash=self._handle_crash
+        self.member = RunningMember(
+            settings, reactor, self._make_storage(settings), on_crash=self._handle_crash
         )
-        self.node.log = LogOutput(reactor, settings.log_level, settings.log_format)
+        self.member.log = LogOutput(reactor, settings.log_level, settings.log_format)
+        self.member.observers.add(self._handle_event)
+        self._configured = settings
         self._reactor = reactor
         self._process = process
-        self._make_frontends = make_frontends
+        self._make_frontends: Callable[[Any], Iterable[IService]] = make_frontends
         self._reload_settings = reload_settings
         self._twistd_options = twistd_options or {}
-        self._event_handlers = EventHandlers(reactor, self.node)
+        self._event_handlers = EventHandlers(reactor, self.member)
         self._frontends: list[IService] = []
         self._startup_warnings: list[str] = []
         self._should_save_address = False
-        self._join_relay: JoinRelay | None = None
+        self._team_services: TeamServices | None = None
         self._delayed_exit = CoalescedCall(reactor, self._exit)
         self._has_started = False
         self._is_stopping = False
@@ -104,13 +112,13 @@ class NodeService(Service):
         """Attach to twistd's application, and make the node's log its log observer."""
         super().setServiceParent(parent)  # type: ignore[no-untyped-call]
         try:
-            self.node.log.open(self._twistd_options)
+            self.member.log.open(self._twistd_options)
         except OSError as exc:
             raise self._process.startup_failed(
                 f"cannot write the log to {exc.filename}: {exc.strerror}; choose"
                 " another file with twistd's --logfile option"
             ) from None
-        parent.setComponent(ILogObserver, self.node.log)
+        parent.setComponent(ILogObserver, self.member.log)
 
     def privilegedStartService(self) -> None:
         """Install signal handlers and lock the PID file, right after twistd forks."""
@@ -127,10 +135,10 @@ class NodeService(Service):
         self._reactor.callWhenRunning(self._start_node)
 
     def _open_node(self) -> None:
-        node = self.node
-        configured = node.settings
+        member = self.member
+        configured = member.settings
         # The lock tells clients that the node is starting, so take it before waiting.
-        node.lock_data_dir()
+        member.lock_data_dir()
         finish_switch(configured.data)
         is_team = is_in_team(configured.data)
         if not is_team:
@@ -139,8 +147,8 @@ class NodeService(Service):
         has_cluster = is_team or configured.open or configured.keyring_file is not None
         is_waiting = self._process.awaits_team and not has_cluster
         if is_waiting:
-            node.settings = _without_network(configured)
-        settings = node.settings
+            member.settings = _without_network(configured)
+        settings = member.settings
         settings.require_key()
 
         host, port = settings.listen
@@ -151,14 +159,14 @@ class NodeService(Service):
             self._open_with_plan(plan)
         elif is_team and host == ALL_INTERFACES and settings.advertise is None:
             # This is often a laptop, whose user expects to read and write offline.
-            node.open(Address(host, port), advertise=None, allow_offline=True)
+            member.open(Address(host, port), advertise=None, allow_offline=True)
         else:
             listen, advertise = self._wait_for_addresses()
-            node.open(listen, advertise)
+            member.open(listen, advertise)
         self._warn_if_open_to_local_users()
         self._warn_if_advertise_is_missing(configured)
-        self._open_invites(configured)
-        node.left.wait().addCallback(self._exit_soon)
+        self._open_services()
+        member.left.wait().addCallback(self._exit_soon)
 
     def _save_initial_key(self) -> None:
         """
@@ -166,7 +174,7 @@ class NodeService(Service):
 
         An existing keyring takes precedence, with a warning if it lacks that key.
         """
-        settings = self.node.settings
+        settings = self.member.settings
         if settings.initial_key is None:
             return
         path = settings.keyring_file
@@ -185,31 +193,38 @@ class NodeService(Service):
                 f" effect: {', '.join(settings.unsupported_keys)}"
             )
 
-    def _open_invites(self, configured: NodeSettings) -> None:
-        node = self.node
-        node.invites = InviteManager(
-            node, node.revocations, node.people.all if node.has_chat else list
-        )
-        chat = None
-        if node.has_chat:
-            chat = OwnerServices(
-                people=node.people, accounts=node.accounts, team_admin=node.team_admin
+    def _make_storage(self, settings: NodeSettings) -> MemberStorage:
+        return MemberFileStorage(settings)
+
+    def _open_services(self) -> None:
+        if self.member.team_device is not None:
+            self.team_services()  # Any device of a team relays join requests.
+
+    def team_services(self) -> TeamServices:
+        """
+        Return the node's invites and enrollment.
+
+        A node without chat that is not in a team loads them only if it is asked to
+        create or join one.
+        """
+        if self._team_services is None:
+            from gossipchat.node.team import services
+
+            self._team_services = services.TeamServices(
+                self.member, None, self._configured, self._restart
             )
-        node.enrollment = Enrollment(node, chat, configured, self._restart)
-        if node.peer.team is not None:
-            self._join_relay = JoinRelay(node, node.invites.respond)
-            node.transport.on_invite_query = self._join_relay.handle_query
+        return self._team_services
 
     def _open_with_plan(self, plan: ListenPlan) -> None:
         """
         Open the node at the address that was chosen in the absence of ``--listen``.
         """
-        node = self.node
-        node.settings = replace(node.settings, listen=plan.address)
+        member = self.member
+        member.settings = replace(member.settings, listen=plan.address)
         advertise = None
-        if node.settings.advertise is not None:
+        if member.settings.advertise is not None:
             _, advertise = self._wait_for_addresses()
-        node.open(
+        member.open(
             plan.address,
             advertise,
             # The seeds are retried until the network is available.
@@ -217,31 +232,31 @@ class NodeService(Service):
             allow_other_port=plan.allow_other_port,
             seed_ips=plan.seed_ips,
         )
-        node.settings = replace(node.settings, listen=node.bound)
+        member.settings = replace(member.settings, listen=member.bound)
         self._should_save_address = True
-        if node.peer.team is not None:
+        if member.peer.team is not None:
             # Invite codes contain the port, even before there is another member.
-            save_listen_address(node.settings.data, node.bound)
+            save_listen_address(member.settings.data, member.bound)
 
-        if node.bound.port != plan.address.port:
+        if member.bound.port != plan.address.port:
             self._warn_at_startup(
                 f"port {plan.address.port} is in use, so this node listens on port"
-                f" {node.bound.port} instead"
+                f" {member.bound.port} instead"
             )
-        if node.settings.lacks_key:
+        if member.settings.lacks_key:
             text = (
-                f"listening on {node.bound} without an encryption key, so anyone who"
+                f"listening on {member.bound} without an encryption key, so anyone who"
                 " can reach that port can join the cluster and read its public rooms;"
                 " if the cluster has no key yet, give every member the same keyring"
                 " (`gossipchat keygen --write`), or pass --open to hide this warning"
             )
             self._warn_at_startup(text)
-            node.add_warning("unencrypted", text)
+            member.warnings.local["unencrypted"] = text
 
     def _warn_if_open_to_local_users(self) -> None:
-        settings = self.node.settings
+        settings = self.member.settings
         # A node that is open to the whole network has already given a stronger warning.
-        if self.node.keyring is None and not settings.open and not settings.lacks_key:
+        if self.member.keyring is None and not settings.open and not settings.lacks_key:
             self._warn_at_startup(
                 "this node has no key, so other users of this computer can join it and"
                 " read its public rooms; creating or joining a team gives it a key."
@@ -256,7 +271,7 @@ class NodeService(Service):
             # The text names a path on this host, which guests have no need to see.
             # The terminal UI shows one warning at a time, and the reminder about the
             # recovery key must not hide this one.
-            self.node.warning_sources.insert(0, lambda: [text])
+            self.member.warning_sources.insert(0, lambda: [text])
 
     def _warn_at_startup(self, text: str) -> None:
         log.warn("{text}", text=text)
@@ -269,7 +284,7 @@ class NodeService(Service):
         At boot, the node may start before the network does. If a user or a client is
         waiting for the node to start, a missing address is an immediate error instead.
         """
-        settings = self.node.settings
+        settings = self.member.settings
         deadline = time.monotonic() + NETWORK_TIMEOUT
         has_logged = False
         while True:
@@ -287,12 +302,12 @@ class NodeService(Service):
                 raise self._process.startup_canceled()
 
     def _start_frontends(self) -> None:
-        for frontend in self._make_frontends(self.node):
+        for frontend in self._make_frontends(self):
             frontend.startService()
             self._frontends.append(frontend)
 
     def _start_node(self) -> None:
-        node = self.node
+        member = self.member
         self._process.handle_signals(stop=self._exit, reload=self.reload)
         if self._process.is_stop_requested:
             # Do not join the cluster, or run any handler, only to leave again.
@@ -302,29 +317,27 @@ class NodeService(Service):
         if idle_timeout is not None:
             idle = wait_until_idle(self._reactor, self._is_in_use, idle_timeout)
             idle.addCallback(lambda _: self._exit())
-        node.start()
-        node.enrollment.restore_owner_name()
+        self._start_services()
         endpoints = (
-            f"api={node.settings.socket} irc={node.frontends['irc']}"
-            f" web={node.frontends['web']}"
+            f"api={member.settings.socket} irc={member.frontends['irc']}"
+            f" web={member.frontends['web']}"
         )
-        self._process.ready(f"{node.name} {node.address}", endpoints)
+        self._process.ready(f"{member.name} {member.address}", endpoints)
         self._show_sign_in_link()
         if self._process.is_daemon:
             self._report_to_parent()
 
+    def _start_services(self) -> None:
+        self.member.start()
+
     def _show_sign_in_link(self) -> None:
-        node = self.node
-        if node.web_url is not None and self._process.prints_to_terminal:
-            secret = node.accounts.create_sign_in_link(node.people.owner)
-            link = f"{node.frontends['web']}#{secret}"
-            self._process.show_on_terminal(f"Open the web UI (one-time link): {link}")
+        """Print a link to the web UI, if the node has one."""
 
     @deferred
     async def _report_to_parent(self) -> None:
         """Wait for the first join attempt, then report to twistd's parent process."""
         try:
-            problems = await self.node.first_join_problems(FIRST_JOIN_TIMEOUT)
+            problems = await self.member.health.first_join_problems(FIRST_JOIN_TIMEOUT)
             self._startup_warnings += problems
         finally:
             self._process.release_parent(self._startup_warnings)
@@ -340,24 +353,24 @@ class NodeService(Service):
         runtime keeps its value. If the configuration is invalid, nothing changes.
         Changes to other settings are logged as requiring a restart.
         """
-        node = self.node
-        if self._is_stopping or node.is_leaving:
+        member = self.member
+        if self._is_stopping or member.is_leaving:
             return
         try:
             new = self._reload_settings()
-            old_tags = node.settings.tags
+            old_tags = member.settings.tags
             changed_tags = dict(sorted(new.tags.items() - old_tags.items()))
             removed_tags = sorted(old_tags.keys() - new.tags.keys())
-            await node.set_tags(changed_tags, drop=removed_tags)
+            await member.set_tags(changed_tags, drop=removed_tags)
         except UsageError as exc:
             log.error("configuration not reloaded: {error}", error=str(exc))
             return
 
-        if new.auto_listen and node.settings.auto_listen:
-            new = replace(new, listen=node.settings.listen)
-        node.log.level = new.log_level
-        node.settings = replace(
-            node.settings,
+        if new.auto_listen and member.settings.auto_listen:
+            new = replace(new, listen=member.settings.listen)
+        member.log.level = new.log_level
+        member.settings = replace(
+            member.settings,
             tags=new.tags,
             event_handlers=new.event_handlers,
             log_level=new.log_level,
@@ -368,7 +381,7 @@ class NodeService(Service):
             setting.name
             for setting in fields(new)
             if setting.compare
-            and getattr(new, setting.name) != getattr(node.settings, setting.name)
+            and getattr(new, setting.name) != getattr(member.settings, setting.name)
         ]
         if unapplied:
             log.warn(
@@ -377,22 +390,18 @@ class NodeService(Service):
             )
 
     def _handle_event(self, event: object) -> None:
-        if self._join_relay is not None and isinstance(event, InviteFrameReceived):
-            self._join_relay.handle_frame(event)
-            return
-        log_details(event, self.node.peer.name_of)
+        log_details(event, self.member.peer.name_of)
         if self._should_save_address and self._is_other_member_joining(event):
             self._should_save_address = False
-            save_listen_address(self.node.settings.data, self.node.bound)
-        self.node.observers.notify(event)
-        if self.node.settings.event_handlers:
+            save_listen_address(self.member.settings.data, self.member.bound)
+        if self.member.settings.event_handlers:
             self._event_handlers.handle_event(event)
 
     def _is_other_member_joining(self, event: object) -> bool:
         return (
             isinstance(event, Change)
             and event.kind is ChangeKind.JOINED
-            and event.member.name != self.node.name
+            and event.member.name != self.member.name
         )
 
     # --- Stopping ---------------------------------------------------------------------
@@ -405,22 +414,21 @@ class NodeService(Service):
         self._delayed_exit.cancel()
         if self._has_started:
             self._process.release_parent(self._startup_warnings)
-            self.node.revocations.try_to_flush()
-            await self.node.driver.settled()
-            await self.node.leave()
+            await self._finish_writing()
+            await self.member.leave()
         # Start no more event handlers. Do not wait for a running one either, because it
         # may be the one that requested this shutdown.
-        self.node.settings = replace(self.node.settings, event_handlers=())
+        self.member.settings = replace(self.member.settings, event_handlers=())
         for frontend in reversed(self._frontends):
             with log.failuresHandled("error while stopping a frontend"):
                 await maybeDeferred(frontend.stopService)
-        await self.node.close()
+        await self.member.close()
+
+    async def _finish_writing(self) -> None:
+        """Wait for the writes that should reach other members before the leave."""
 
     def _is_in_use(self) -> bool:
-        node = self.node
-        if node.enrollment.is_busy or node.invites.open_invites():
-            return True
-        return node.has_chat and node.people.has_sessions()
+        return self._team_services is not None and self._team_services.is_in_use
 
     def _exit(self) -> None:
         if not self._is_stopping:
@@ -433,7 +441,7 @@ class NodeService(Service):
 
     def _restart(self, *, is_alone: bool) -> None:
         self._process.restart_on_exit(awaits_team=is_alone)
-        self.node.leave()
+        self.member.leave()
 
     def _handle_crash(self) -> None:
         self._process.fail_on_exit()

@@ -7,7 +7,6 @@ The roster and the cluster key share one file, which is replaced atomically. A c
 therefore leaves either the old state or the new one.
 """
 
-import os
 import shutil
 from hashlib import sha256
 from pathlib import Path
@@ -17,7 +16,7 @@ import msgspec
 from msgspec import Struct, msgpack
 
 from gossipchat.errors import StoreError, unsupported_data_error
-from gossipchat.node.config.settings import TEAM_DIRECTORY
+from gossipchat.node.config.settings import TEAM_DIRECTORY, is_in_team
 from gossipchat.node.datadir.data_dir import replace_file
 from gossipchat.system.platforms import move_file, sync_directory
 from gossipchat.team.stored import StoredTeam, TeamRevision
@@ -77,11 +76,6 @@ class TeamFile:
         # Checking without the lock avoids waiting for an unrelated write.
         if staged is not None and staged.number > self._saved_number:
             self.save(staged)
-
-
-def is_in_team(data: Path) -> bool:
-    """Return whether a data directory belongs to a device of a team."""
-    return os.path.lexists(data / TEAM_DIRECTORY)
 
 
 def read_team(data: Path) -> StoredTeam | None:

@@ -29,14 +29,14 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
     """A snapshot of a node's measurements, usable as a Prometheus collector."""
 
     status: NodeStatus
-    has_chat: bool
     started_ms: int
     """The wall-clock time at which the node started."""
     health_score: int
     traffic: Counter[str]
     """The transport's counters."""
     probe_durations: DurationHistogram
-    commit_durations: DurationHistogram
+    commit_durations: DurationHistogram | None
+    """The durations of writes to the log, or None if the node has no log."""
 
     def to_text(self) -> str:
         """Return the metrics in Prometheus's text exposition format."""
@@ -70,8 +70,8 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         if self.status.team is not None:
             yield from self._team_metrics(self.status.team)
-        if self.has_chat:
-            yield from self._storage_metrics()
+        if self.commit_durations is not None:
+            yield from self._storage_metrics(self.commit_durations)
 
     def _count(self, name: str) -> int:
         return self.status.counts.get(name, 0)
@@ -202,7 +202,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             {usage.name: usage.overflows for usage in tables},
         )
 
-    def _storage_metrics(self) -> Iterator[Metric]:
+    def _storage_metrics(self, commits: DurationHistogram) -> Iterator[Metric]:
         status = self.status
         yield _single("entries", "Log entries that this node has.", status.entries)
         yield _single(
@@ -258,7 +258,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _histogram(
             "store_commit_duration_seconds",
             "Time from submitting a write until it is on disk.",
-            self.commit_durations,
+            commits,
         )
 
     def _traffic_by_direction(self, counter: str) -> dict[str, int]:

@@ -1,15 +1,17 @@
 """A node's status, the warnings that it contains, and subscriptions to it."""
 
+from __future__ import annotations
+
 import sys
 from collections.abc import Callable, Iterable
 from math import ceil
+from typing import TYPE_CHECKING
 
 from msgspec import Struct, field
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.effects import LinkLost, MemberForgotten, WarningCleared, WarningRaised
-from gossipchat.files.config import FileUsage
 from gossipchat.membership.events import (
     MemberChanged,
     PacketReceived,
@@ -33,10 +35,12 @@ from gossipchat.replication.events import (
 )
 from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
-from gossipchat.team.machine import TeamMachine
-from gossipchat.types import AuthorKey, NodeName, escape_invisible
+from gossipchat.types import AuthorKey, FileUsage, NodeName, escape_invisible
 from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import Ping
+
+if TYPE_CHECKING:
+    from gossipchat.team.machine import TeamMachine
 
 MAX_WARNINGS = 100
 """Maximum number of warnings about members. The same limit applies separately to
@@ -156,7 +160,7 @@ class TeamStatus(Struct, frozen=True, kw_only=True):
     device_count: int
 
     @classmethod
-    def of(cls, team: TeamMachine) -> "TeamStatus":
+    def of(cls, team: TeamMachine) -> TeamStatus:
         """Build the status summary from the current state of a ``TeamMachine``."""
         return cls(
             is_removed=team.is_removed,

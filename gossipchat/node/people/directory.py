@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
 
-from gossipchat.chat.core.token_bucket import TokenBucket
 from gossipchat.chat.model.conversation import PublicRoom, Room
 from gossipchat.chat.model.presence_types import (
     Kicked,
@@ -27,6 +26,7 @@ from gossipchat.identity.person import (
     PersonKind,
 )
 from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import AuthorKey, NodeName, RoomName
 
 if TYPE_CHECKING:

@@ -13,21 +13,14 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping, Set
 from contextlib import suppress
-from itertools import islice
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import Deferred, DeferredLock, succeed
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
-from gossipchat.chat.core.events import RevokeRequest
-from gossipchat.chat.model.entries import MAX_IDS_PER_REVOCATION
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
 from gossipchat.node.async_utils import CoalescedCall, Signal, deferred
-from gossipchat.node.runtime.member import RunningMember
-
-if TYPE_CHECKING:
-    from gossipchat.store.startup import StoredState
 
 log = Logger()
 
@@ -68,26 +61,60 @@ class Issuer(Protocol):
         """Durably write the file, or fail with ``StoreError``."""
 
 
+class RevocationFeed:
+    """
+    The permanent record of a device's revocations, which other members can return.
+
+    This base class records nothing. It serves a node without chat, which has no feed,
+    so that its revocations are only in the issuers' files.
+
+    Attributes:
+        is_restored: Whether the node's data was restored or moved before this start.
+        suspended: The IDs that were last passed to ``record_suspended``.
+    """
+
+    is_restored = False
+    suspended: Collection[str] = ()
+
+    def find_revoked(self, ids: Collection[str]) -> Set[str]:
+        """Return those of the IDs that the feed revokes. This blocks briefly."""
+        return frozenset()
+
+    def publish(self, ids: Collection[str]) -> Deferred[Any]:
+        """Durably add IDs to the feed."""
+        return succeed(None)
+
+    def record_suspended(self, ids: Collection[str]) -> None:
+        """Save which credentials are suspended after a restore."""
+
+    def could_be_returned(self) -> bool:
+        """Return whether another node is known that may have this device's feeds."""
+        return False
+
+    def is_caught_up(self) -> bool:
+        """Return whether no neighbor has more of this device's feeds."""
+        return True
+
+
 class Revocations:
     """
     Revoke the credentials of all issuers, and write the issuers' files.
 
-    A write that fails is repeated until it succeeds. A node without chat has no feed,
-    so its revocations are only in the files.
+    A write that fails is repeated until it succeeds.
 
     Args:
-        member: The node, which need not be open yet.
+        feed: The device's permanent record of revocations.
         reactor: The reactor that times the retries.
     """
 
-    def __init__(self, member: RunningMember, reactor: Any) -> None:
-        self._member = member
+    def __init__(self, feed: RevocationFeed, reactor: Any) -> None:
+        self._feed = feed
         self._reactor = reactor
         self._issuers: list[Issuer] = []
         self._unpublished: set[str] = set()
         self._unwritten: set[Issuer] = set()
-        self._is_restored = False
-        self._suspended: set[str] = set()
+        self._is_restored = feed.is_restored
+        self._suspended = set(feed.suspended)
         self._flush_lock = DeferredLock()
         self._write_lock = DeferredLock()
         self._retry = CoalescedCall(reactor, self.try_to_flush)
@@ -95,11 +122,6 @@ class Revocations:
         self._is_closed = False
 
     # --- Starting and stopping --------------------------------------------------------
-
-    def load(self, stored: StoredState) -> None:
-        """Take over what the store knows of a restore, before any issuer is added."""
-        self._is_restored = stored.is_restored
-        self._suspended = set(stored.suspended)
 
     def add_issuer(self, issuer: Issuer, *, survives_restore: bool) -> None:
         """
@@ -117,8 +139,8 @@ class Revocations:
         loaded = issuer.credentials()
         known = self._credentials().keys() | {None}
         outdated = {id for id, creator in loaded.items() if creator not in known}
-        if loaded and self._member.has_chat:
-            outdated |= self._member.store.find_revoked(loaded)
+        if loaded:
+            outdated |= self._feed.find_revoked(loaded)
         if self._is_restored and survives_restore:
             self._suspended.update(loaded)
         elif self._is_restored:
@@ -128,7 +150,7 @@ class Revocations:
     async def run(self) -> None:
         """Save what was discarded at startup, and lift any suspension when possible."""
         self._suspended &= self._credentials().keys()
-        if self._suspended and not self._could_be_told():
+        if self._suspended and not self._feed.could_be_returned():
             log.warn(
                 "this node's data was restored or moved; if you ended a session or"
                 " changed a password after the copy was made, do so again"
@@ -136,14 +158,14 @@ class Revocations:
             self._suspended.clear()
         await self._flush_until_saved()
         if self._is_restored:
-            self._member.store.record_suspended(self._suspended)
+            self._feed.record_suspended(self._suspended)
         if not self._suspended:
             return
 
         await self._catch_up()
         self._suspended.clear()
         await self._flush_until_saved()
-        self._member.store.record_suspended(())
+        self._feed.record_suspended(())
 
     @deferred
     async def close(self) -> None:
@@ -250,13 +272,9 @@ class Revocations:
                 issuer.discard(issued)
 
     async def _publish(self) -> None:
-        if not self._member.has_chat:
-            self._unpublished.clear()
         while self._unpublished:
-            ids = tuple(islice(self._unpublished, MAX_IDS_PER_REVOCATION))
-            await self._member.driver.request(
-                RevokeRequest(request_id=object(), ids=ids)
-            )
+            ids = tuple(self._unpublished)
+            await self._feed.publish(ids)
             self._unpublished.difference_update(ids)
 
     async def _write_files(self) -> None:
@@ -289,17 +307,8 @@ class Revocations:
         while self._failure:
             await deferLater(self._reactor, RETRY_DELAY)
 
-    def _could_be_told(self) -> bool:
-        """Return whether another node is known that may have this device's feeds."""
-        member = self._member
-        if member.peer.team is not None:
-            return len(member.team.roster.devices) > 1
-        return len(member.names()) > 1 or bool(member.settings.seeds)
-
     async def _catch_up(self) -> None:
-        replication = self._member.peer.replication
         passed = 0
         while passed < CATCH_UP_CHECKS and self._suspended:
             await deferLater(self._reactor, CATCH_UP_INTERVAL)
-            is_caught_up = replication.has_own_feeds(self._reactor.seconds())
-            passed = passed + 1 if is_caught_up else 0
+            passed = passed + 1 if self._feed.is_caught_up() else 0

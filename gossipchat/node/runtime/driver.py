@@ -2,16 +2,19 @@
 Connect the sans-I/O state machines to the network, the clock and the disk.
 
 ``Driver.feed`` passes an event to the ``Peer`` and carries out the effects that it
-returns. Events are handled one at a time in the reactor thread. The store works in its
-own threads and reports back through ``Driver.feed_from_thread``.
+returns. Events are handled one at a time in the reactor thread. Other threads report
+back through ``Driver.feed_from_thread``.
+
+The driver itself knows the effects of membership and of links. Chat, files and the team
+add theirs with ``Driver.add_handlers``.
 """
 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Hashable
-from functools import partial
-from typing import TYPE_CHECKING, Any, get_args
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from types import UnionType
+from typing import Any
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -21,34 +24,22 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 
 from gossipchat import effects
-from gossipchat.admission.events import DialSeed, TrustLink
-from gossipchat.chat.core import events as chat
 from gossipchat.effects import Count, HandlingFailed, Moment, Notify, StartTimer
 from gossipchat.errors import (
-    GossipChatError,
     NotPersistedError,
     RateLimitError,
     RefusedError,
 )
-from gossipchat.files import events as files
-from gossipchat.identity.statements import PersistPeople
 from gossipchat.membership import events as membership
 from gossipchat.membership.events import QueryReply
 from gossipchat.net.connections import wall_ms
 from gossipchat.net.streams import MessageStream
 from gossipchat.net.transport import Transport
-from gossipchat.node.async_utils import deferred
 from gossipchat.node.datadir.data_dir import KeyringManager
-from gossipchat.node.runtime.team_worker import TeamWorker
 from gossipchat.peer import Effect, Event, Peer
 from gossipchat.replication import events as replication
 from gossipchat.routing.events import SendIfRoom
 from gossipchat.system.platforms import suspend_aware_clock
-from gossipchat.team import events as team_events
-from gossipchat.types import DurationHistogram
-
-if TYPE_CHECKING:
-    from gossipchat.store.store import Store
 
 log = Logger()
 
@@ -60,13 +51,10 @@ MAX_DRAIN_SECONDS = 0.005
 results wait for the next turn. One commit can complete a thousand writes."""
 
 SETTLE_TIMEOUT = 2.0
-"""Maximum seconds that shutdown waits for pending messages to be written to disk."""
+"""Maximum seconds that shutdown waits for pending requests."""
 
 SETTLE_POLL_INTERVAL = 0.005
-"""Seconds between checks for pending messages during shutdown."""
-
-DISK_ERROR_LOG_INTERVAL = 600.0
-"""Minimum seconds between log entries about failed writes."""
+"""Seconds between checks for pending requests during shutdown."""
 
 UNTRUSTED_EVENTS = (
     membership.PacketReceived,
@@ -75,7 +63,6 @@ UNTRUSTED_EVENTS = (
     membership.PacketRejected,
     replication.FrameReceived,
     replication.FramesReceived,
-    files.TransferFrameReceived,
     # Salvage resumes after a restart, so a bad batch would crash the node every time.
     replication.Salvaged,
 )
@@ -88,10 +75,6 @@ BEST_EFFORT_EFFECTS = (
     replication.SendFrames,
     replication.EndLink,
     SendIfRoom,
-    files.SendTransferFrame,
-    files.EndTransfer,
-    chat.Deliver,
-    chat.DeliverBroadcasts,
     Notify,
     Count,
 )
@@ -114,43 +97,34 @@ class Driver:
     Args:
         peer: The combined state machines.
         transport: The network transport, which also provides the reactor and timers.
-        store: The database. A node without chat passes a ``MemberFile`` instead, since
-            it only ever needs ``remember``.
+        remember: Saves changes to the members and counters.
         keys: Applies changes to the keyring.
-        on_event: Called in order with the event of each ``Notify`` effect and with each
-            delivered chat message.
+        on_event: Called in order with the event of each ``Notify`` effect.
         on_crash: Called if a bug has left the peer in a state that cannot be trusted.
             The node must then shut down. Data on disk is not affected.
-        team_worker: Carries out the team's effects, if the node is in a team.
 
     Attributes:
         counts: The totals of all ``Count`` effects, and the driver's own counters.
-        commit_durations: The times from submitting a write until it was on disk.
-        on_file_effect: Carries out the effects on stored files, and responds through
-            ``feed_from_thread``. It must be set before the first event about a file.
+        on_event: The argument of the same name, which may be replaced.
     """
 
     def __init__(
         self,
         peer: Peer,
         transport: Transport,
-        store: Store,
+        remember: Callable[[Sequence[Any]], None],
         keys: KeyringManager,
         on_event: Callable[[object], None],
         on_crash: Callable[[], None],
-        team_worker: TeamWorker | None = None,
     ) -> None:
         self.counts: Counter[str] = Counter()
-        self.commit_durations = DurationHistogram()
-        self.on_file_effect: Callable[[files.DiskEffect], None] | None = None
+        self.on_event = on_event
         self._peer = peer
         self._transport = transport
         self._reactor = transport.reactor
         self._links = transport.links
-        self._store = store
+        self._save = remember
         self._keys = keys
-        self._team_worker = team_worker
-        self._on_event = on_event
         self._on_crash = on_crash
         self._events: deque[Event] = deque()
         self._events_from_threads: deque[Event] = deque()
@@ -158,10 +132,24 @@ class Driver:
         self._is_handling = False
         self._is_stopped = False
         self._last_stall_ended_at = 0.0
-        self._disk_error_logged_at = float("-inf")
         self._pending: dict[Hashable, _PendingRequest] = {}
         self._logged_bugs: set[tuple[str, type, type]] = set()
         self._effect_handlers = self._build_effect_handlers()
+        self._droppable: dict[type, Callable[[Any], object]] = {}
+
+    def add_handlers(self, handlers: Mapping[type, Callable[[Any], object]]) -> None:
+        """Carry out further types of effect, with one function for each."""
+        self._effect_handlers.update(handlers)
+
+    def tolerate_failures(
+        self, *kinds: type, clean_up: Callable[[Any], object] = lambda item: None
+    ) -> None:
+        """
+        Drop further types of event or effect if they trigger a bug, and keep running.
+
+        ``clean_up`` is called with each item that is dropped.
+        """
+        self._droppable.update(dict.fromkeys(kinds, clean_up))
 
     # --- Events -----------------------------------------------------------------------
 
@@ -216,17 +204,15 @@ class Driver:
         self.feed(request)
         return result
 
-    async def settled(self) -> None:
-        """
-        Wait up to ``SETTLE_TIMEOUT`` for pending chat messages to be written to disk.
-        """
+    async def settled(self, kinds: type | UnionType) -> None:
+        """Wait up to ``SETTLE_TIMEOUT`` for the pending requests of certain kinds."""
         deadline = self._reactor.seconds() + SETTLE_TIMEOUT
-        sends = {
+        awaited = {
             request_id
             for request_id, pending in self._pending.items()
-            if isinstance(pending.request, chat.WriteRequest)
+            if isinstance(pending.request, kinds)
         }
-        while not sends.isdisjoint(self._pending):
+        while not awaited.isdisjoint(self._pending):
             if self._reactor.seconds() >= deadline:
                 return
             await deferLater(self._reactor, SETTLE_POLL_INTERVAL)
@@ -253,14 +239,15 @@ class Driver:
         try:
             return self._peer.handle(event, Moment(self._reactor.seconds(), wall_ms()))
         except Exception as exc:
-            if isinstance(event, UNTRUSTED_EVENTS):
+            if isinstance(event, UNTRUSTED_EVENTS) or type(event) in self._droppable:
                 return [Notify(HandlingFailed(item=event, exc=exc))]
-            self._crash("internal error while handling an event")
+            self.crash("internal error while handling an event")
             return []
 
     # --- Containing bugs --------------------------------------------------------------
 
-    def _crash(self, reason: str) -> None:
+    def crash(self, reason: str) -> None:
+        """Log the exception that is being handled, and shut the node down."""
         log.failure("shutting down: {reason}", reason=reason)
         self._is_stopped = True
         self._on_crash()
@@ -288,9 +275,8 @@ class Driver:
         elif isinstance(item, replication.FrameReceived | replication.SendFrames):
             self._links.end(item.link, "error")
             self.feed(replication.LinkEnded(link=item.link, reason="error"))
-        elif isinstance(item, files.TransferFrameReceived | files.SendTransferFrame):
-            self._transport.transfers.end(item.connection, "error")
-            self.feed(files.TransferEnded(item.connection))
+        elif type(item) in self._droppable:
+            self._droppable[type(item)](item)
 
     # --- Effects ----------------------------------------------------------------------
 
@@ -299,8 +285,6 @@ class Driver:
             StartTimer: self._start_timer,
             Count: self._count,
             Notify: self._notify,
-            chat.Deliver: self._deliver,
-            chat.DeliverBroadcasts: self._deliver_broadcasts,
             # Requests
             effects.RequestCompleted: self._complete_request,
             effects.RequestRejected: self._reject_request,
@@ -314,30 +298,11 @@ class Driver:
             replication.SendFrames: self._send_frames,
             replication.EndLink: self._end_link,
             SendIfRoom: self._send_if_room,
-            DialSeed: self._dial_seed,
-            TrustLink: self._trust_link,
             # Disk
-            chat.Persist: self._persist,
-            **dict.fromkeys(get_args(chat.StoreRequest), self._execute),
-            chat.RememberRoom: self._remember,
-            PersistPeople: self._remember,
-            effects.Rename: self._rename_feed,
-            replication.Load: self._load,
             membership.PersistMember: self._remember_member,
             membership.ForgetMember: self._remember,
             membership.PersistCounter: self._remember,
             membership.KeyTask: self._perform_key_task,
-            # Files
-            files.DialTransfer: self._dial_transfer,
-            files.TrustTransfer: self._trust_transfer,
-            files.SendTransferFrame: self._send_transfer_frame,
-            files.EndTransfer: self._end_transfer,
-            **dict.fromkeys(get_args(files.DiskEffect), self._perform_on_file),
-            # Team
-            team_events.VerifyStatements: self._perform_for_team,
-            team_events.PersistTeam: self._perform_for_team,
-            team_events.StageTeam: self._perform_for_team,
-            team_events.UseKeys: self._perform_for_team,
         }
 
     def _perform(self, effect: Effect) -> None:
@@ -354,10 +319,13 @@ class Driver:
         try:
             handler(effect)
         except Exception as exc:
-            if isinstance(effect, BEST_EFFORT_EFFECTS):
+            if (
+                isinstance(effect, BEST_EFFORT_EFFECTS)
+                or type(effect) in self._droppable
+            ):
                 self._drop("effects.failed", effect, exc)
             else:
-                self._crash(f"internal error while performing {type(effect).__name__}")
+                self.crash(f"internal error while performing {type(effect).__name__}")
 
     def _start_timer(self, timer: StartTimer) -> None:
         due = self._reactor.seconds() + timer.delay
@@ -384,15 +352,7 @@ class Driver:
         if isinstance(event, HandlingFailed):
             self._drop("messages.failed", event.item, event.exc)
         else:
-            self._on_event(event)
-
-    def _deliver(self, delivery: chat.Deliver) -> None:
-        for message in delivery.messages:
-            self._on_event(message)
-
-    def _deliver_broadcasts(self, delivery: chat.DeliverBroadcasts) -> None:
-        for broadcast in delivery.broadcasts:
-            self._on_event(broadcast)
+            self.on_event(event)
 
     # --- Effects: requests ------------------------------------------------------------
 
@@ -441,12 +401,6 @@ class Driver:
     def _dial(self, dial: replication.Dial) -> None:
         self._links.dial(dial.peer, dial.address)
 
-    def _dial_seed(self, dial: DialSeed) -> None:
-        self._links.dial_seed(dial.address)
-
-    def _trust_link(self, trust: TrustLink) -> None:
-        self._links.trust(trust.link)
-
     def _send_frames(self, send: replication.SendFrames) -> None:
         has_room_for_more = self._links.send(send.link, send.frames)
         if has_room_for_more:
@@ -460,97 +414,15 @@ class Driver:
 
     # --- Effects: disk ----------------------------------------------------------------
 
-    def _persist(self, write: chat.Persist) -> None:
-        started_at = self._reactor.seconds()
-        self._store.persist(write, partial(self._write_finished, write, started_at))
-
-    def _write_finished(
-        self,
-        write: chat.Persist,
-        started_at: float,
-        result: chat.Persisted | GossipChatError,
-    ) -> None:
-        if not isinstance(result, GossipChatError):
-            # Only the store's writer thread reports success, so no lock is needed.
-            duration = self._reactor.seconds() - started_at
-            self.commit_durations = self.commit_durations.with_sample(duration)
-            self.feed_from_thread(result)
-            return
-        reason = str(result)
-        self.feed_from_thread(chat.PersistFailed(number=write.number, reason=reason))
-        if started_at - self._disk_error_logged_at >= DISK_ERROR_LOG_INTERVAL:
-            self._disk_error_logged_at = started_at
-            log.error("cannot store messages: {reason}", reason=reason)
-
-    def _execute(self, request: chat.StoreRequest) -> None:
-        self._store.execute(request, self.feed_from_thread)
-
-    def _load(self, load: replication.Load) -> None:
-        def on_result(result: object) -> None:
-            # The result is an exception if the read failed.
-            batches = tuple(result) if isinstance(result, list) else ()
-            loaded = replication.Loaded(
-                link=load.link,
-                feed=load.feed,
-                first=load.first,
-                last=load.last,
-                batches=batches,
-            )
-            self.feed_from_thread(loaded)
-
-        self._store.read(
-            lambda reader: reader.batches(
-                load.feed, load.first, load.last, load.max_bytes
-            ),
-            on_result,
-        )
-
     def _remember(self, change: Any) -> None:
-        self._store.remember((change,))
+        self._save((change,))
 
     def _remember_member(self, member: membership.PersistMember) -> None:
         # The membership state machine has no wall clock.
         self._remember(replace(member, wall_ms=wall_ms()))
 
-    def _rename_feed(self, rename: effects.Rename) -> None:
-        self._store.rename(rename)
-
     def _perform_key_task(self, task: membership.KeyTask) -> None:
         self._keys.perform(task).addCallback(self.feed)
-
-    # --- Effects: files ---------------------------------------------------------------
-
-    def _dial_transfer(self, dial: files.DialTransfer) -> None:
-        self._transport.transfers.dial(dial.peer, dial.address)
-
-    def _trust_transfer(self, trust: files.TrustTransfer) -> None:
-        self._transport.transfers.trust(trust.connection)
-
-    def _send_transfer_frame(self, send: files.SendTransferFrame) -> None:
-        self._transport.transfers.write(send.connection, send.frame)
-
-    def _end_transfer(self, end: files.EndTransfer) -> None:
-        self._transport.transfers.end(end.connection, end.reason)
-
-    def _perform_on_file(self, effect: files.DiskEffect) -> None:
-        if self.on_file_effect is not None:
-            self.on_file_effect(effect)
-        elif isinstance(effect, files.OpenDownload):
-            self.feed(files.DownloadFailed(effect.file, "this node stores no files"))
-
-    # --- Effects: team ----------------------------------------------------------------
-
-    @deferred
-    async def _perform_for_team(self, effect: team_events.DriverEffect) -> None:
-        if self._team_worker is None:
-            return
-        try:
-            response = await self._team_worker.perform(effect)
-        except Exception:
-            self._crash(f"internal error while performing {type(effect).__name__}")
-            return
-        if response is not None:
-            self.feed(response)
 
 
 def use_monotonic_clock(reactor: Any, clock: Callable[[], float] | None = None) -> None:

@@ -1,122 +1,89 @@
 """
 A running cluster member: its lifecycle, and its membership and Serf operations.
 
-``RunningMember`` has two users. The library (``gossipchat.cluster``) embeds it in an
-application. A standalone node extends it with chat (``chat_node``) and runs it as a
-service (``service``).
+``RunningMember`` knows nothing about chat. The library (``gossipchat.cluster``) embeds
+one in an application, ``daemon.service`` runs one as a process, and ``ChatNode`` builds
+on one.
 """
 
-import ipaddress
+from __future__ import annotations
+
 import os
-from collections import Counter, deque
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from enum import Enum
-from functools import partial
-from typing import Any, TypeVar
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
-from twisted.internet.defer import CancelledError, Deferred, execute, maybeDeferred
-from twisted.internet.task import deferLater
+from twisted.internet.defer import Deferred, execute
 from twisted.logger import Logger
-from twisted.python.failure import Failure
 
-from gossipchat.admission.events import BeaconReceived
-from gossipchat.chat.model.message import ChatMessage
+from gossipchat import __version__
 from gossipchat.effects import (
     LeaveRequest,
     MemberForgotten,
     Started,
-    WarningCleared,
-    WarningRaised,
 )
 from gossipchat.errors import (
-    AddressUnavailableError,
-    GossipChatError,
     RefusedError,
     UsageError,
 )
-from gossipchat.files.config import FileUsage
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Status
-from gossipchat.membership.identity import KIND_TAG
 from gossipchat.membership.serf.queries import MAX_RESPONSE_BYTES
 from gossipchat.membership.serf.serf import coordinate_of, estimate_rtt
 from gossipchat.memory import MemoryUsage
-from gossipchat.net.addresses import (
-    choose_advertise_address,
-    is_local_address,
-    resolve,
-    source_address_for,
-)
-from gossipchat.net.connections import ClockOffsetMeasured, team_key, wall_ms
-from gossipchat.net.discovery import Discovery
+from gossipchat.net.connections import ClockOffsetMeasured, wall_ms
 from gossipchat.net.proxy import Proxy
 from gossipchat.net.transport import Transport
 from gossipchat.node.async_utils import (
     Signal,
     Unsubscribe,
     Watchers,
-    call_in_worker,
     deferred,
     public_api,
 )
-from gossipchat.node.config.settings import NodeSettings, check_tags, is_loopback
+from gossipchat.node.config.settings import (
+    NodeSettings,
+    check_tags,
+    is_in_team,
+)
 from gossipchat.node.datadir import data_dir
-from gossipchat.node.datadir.starting_point import read_first_contacts
-from gossipchat.node.datadir.team_files import TeamFile
-from gossipchat.node.monitoring.log_events import EventLog
+from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.monitoring.status import (
-    OLDER_VERSION_KIND,
-    REMOVED_WARNING,
     ActiveWarnings,
-    ClockWarnings,
-    InboundMonitor,
     NodeStatus,
-    StatusWarning,
     StatusWatch,
-    TeamStatus,
-    file_warnings,
-    limit_warnings,
-    local_network_warnings,
-    memory_warnings,
-    name_contributor,
-    refusal_warnings,
-    removed_author_warnings,
-    retention_warnings,
-    team_warnings,
 )
-from gossipchat.node.runtime.bootstrap import make_peer, make_team
+from gossipchat.node.runtime.bootstrap import make_peer
+from gossipchat.node.runtime.changes import LIVE_STATUSES, ChangeTracker, UserEvent
 from gossipchat.node.runtime.driver import Driver
-from gossipchat.node.runtime.seeds import AdvertisedAddress, Seeds, watch_bound_address
-from gossipchat.node.runtime.team_worker import TeamWorker
+from gossipchat.node.runtime.health import Health
+from gossipchat.node.runtime.joining import Joining
+from gossipchat.node.runtime.local_address import LocalAddress
+from gossipchat.node.runtime.resources import Resources
+from gossipchat.node.runtime.storage import MemberStorage, Remembered
 from gossipchat.peer import Event
-from gossipchat.replication.allowance import (
-    UPTIME_COUNTER,
-    RefusedAuthor,
-    device_owners,
-)
-from gossipchat.replication.events import FloorRaised, LinkOpened
-from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import Route
-from gossipchat.store.reader import Reader
-from gossipchat.store.startup import StoredState
-from gossipchat.system.platforms import shell_command
-from gossipchat.team.admission_mode import AdmissionMode
-from gossipchat.team.machine import TeamMachine
-from gossipchat.types import Address, AuthorKey, NodeName, split_host_port
+from gossipchat.system.platforms import cpu_architecture
+from gossipchat.types import (
+    Address,
+    NodeName,
+    hash_arguments,
+)
 from gossipchat.wire.go_codec import MAX_NAME_BYTES
 from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import PushPull
 from gossipchat.wire.serf import Coordinate, QueryResponse, encode_serf
 from gossipchat.wire.streams import KEY_REQUIRED
 
+if TYPE_CHECKING:
+    from gossipchat.node.runtime.team_device import TeamDevice
+    from gossipchat.team.machine import TeamMachine
+
 log = Logger()
-
-T = TypeVar("T")
-
-LIVE_STATUSES = (Status.ALIVE, Status.SUSPECT)
 
 LEAVE_TIMEOUT = 4.0
 """Maximum seconds spent announcing a leave, so that shutdown takes at most 5 s."""
@@ -125,77 +92,8 @@ JOIN_GRACE = 0.5
 """Seconds that a leave waits for joins in progress. Otherwise a seed that is just
 adding this node would miss the leave, and later declare the node dead."""
 
-FIRST_CONTACT_POLL_INTERVAL = 0.02
-"""Seconds between checks for the first incoming packet after a join."""
-
 MAX_EVENTS = 128
 """Number of recent user events that are retained. Each fits in one packet."""
-
-FEEDS_PER_TURN = 256
-"""Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
-
-NO_RELAY_WARNING = (
-    "this node cannot accept connections and has no relay, so it reaches only members"
-    " on its own LAN; check its internet connection, and that a member with a public"
-    " address or a forwarded port is running"
-)
-
-RELAY_WITHOUT_CHAT_WARNING = (
-    "this node's relays run with --no-chat, so its messages do not leave its own LAN;"
-    " run a reachable member with chat"
-)
-
-OLDER_VERSION_WARNING = (
-    "is running gossipchat 1.0.0rc1 or earlier, whose log format is incompatible, so no"
-    " messages are exchanged with it; upgrade it and give it a new data directory"
-)
-
-
-class UserEvent(Struct, frozen=True):
-    """A Serf user event from any member, including this one."""
-
-    ltime: int
-    """The event's Lamport time. It is higher than that of every event that the sender
-    had seen."""
-    name: str
-    payload: bytes
-    received_ms: int
-    """The time at which this member received the event, in Unix milliseconds."""
-    coalesce: bool = True
-    """Whether a Serf agent may skip the event for a newer one with the same name."""
-
-
-class ChangeKind(Enum):
-    """The kinds of member event that Serf reports. Suspicions are not reported."""
-
-    JOINED = "joined"
-    """The member is new, or has come back."""
-    FAILED = "failed"
-    """The member was declared dead. It may come back."""
-    LEFT = "left"
-    """The member left gracefully, or was forced to leave."""
-    UPDATED = "updated"
-    """The member's tags or address changed."""
-    DECLARED_DEAD = "declared-dead"
-    """Others had declared the local member dead, and it is now back. Only the library
-    reports this."""
-    RENAMED = "renamed"
-    """The local member took another name because of a conflict, or got its own name
-    back. Only the library reports this."""
-
-
-class Change(Struct, frozen=True):
-    """A change to the member list."""
-
-    kind: ChangeKind
-    member: Member
-    """The member as it is after the change."""
-
-
-class MemberReaped(Struct, frozen=True):
-    """An event reporting that a known member was removed from the member list."""
-
-    member: Member
 
 
 class RunningMember:
@@ -209,57 +107,62 @@ class RunningMember:
     Args:
         settings: The member's settings.
         reactor: The reactor to run on.
-        on_event: Called with every event and chat message, after it has been logged.
+        storage: What the member keeps between runs.
         on_crash: Called if the member can no longer work. The caller must ``close`` it.
         keyring: The cluster's keys, if they do not come from a file. Changes to these
             keys are not persisted.
 
     Attributes:
         keyring: The keys in use, or None if the cluster is not encrypted.
-        bound: The address that the member listens on, once it is open.
         joined: Fires when the member first knows another live member and has merged
             the member lists of the seeds that responded, or has no seed but itself.
         left: Fires when the leave has been announced, or the member has stopped.
+        is_leaving: Whether ``leave`` has been called.
+        observers: Called with every event, after it has been logged. This includes each
+            ``Change``, ``UserEvent`` and query.
+        resources: The background jobs, and what ``close`` releases.
+        team_device: The member's place in its team, or None outside a team.
+        lock_descriptor: The open file that locks the data directory.
+        warnings: The warnings in the status.
+        warning_sources: Functions that return further warnings, which only the node's
+            owner sees.
+        memory_sources: The ``usage`` method of each table outside the state machines.
+        frontends: The address of each frontend by name, or ``none`` if it is off.
+        log: The process's log. Only a standalone node has one.
     """
+
+    log: LogOutput
 
     def __init__(
         self,
         settings: NodeSettings,
         reactor: Any,
-        on_event: Callable[[object], None],
+        storage: MemberStorage,
         on_crash: Callable[[], None],
         keyring: KeyRing | None = None,
     ) -> None:
         self.settings = settings
+        self.reactor = reactor
         self.keyring = keyring
-        self.has_chat = not settings.no_chat
         self.joined: Signal[None] = Signal()
         self.left: Signal[None] = Signal()
-        self._other_seeds = set(settings.seeds)
-        self._reactor = reactor
-        self._on_event = on_event
-        self._on_crash = on_crash
-        # One cleanup function per open resource. ``close`` runs them in reverse order.
-        self._closers: list[Callable[[], Any]] = []
-        self._started: Signal[None] = Signal()
-        self._jobs: list[Deferred[None]] = []
+        self.is_leaving = False
+        self.observers: Watchers[object] = Watchers()
+        self.resources = Resources()
+        self.team_device: TeamDevice | None = None
         self.lock_descriptor: int | None = None
-        """The open file that locks the data directory."""
-        self._is_leaving = False
-        self._event_log = EventLog(reactor.seconds, self._is_offline)
-        self._warnings = ActiveWarnings(reactor.seconds)
-        self.memory_sources: list[Callable[[], MemoryUsage]] = []
-        """The ``usage`` method of each table outside the state machines."""
+        self.warnings = ActiveWarnings(reactor.seconds)
         self.warning_sources: list[Callable[[], list[str]]] = []
-        """Functions that return further warnings, which only the node's owner sees."""
-        self._inbound = InboundMonitor(
-            reactor.seconds, settings.config_for("membership").probe_interval
-        )
+        self.memory_sources: list[Callable[[], MemoryUsage]] = []
+        self.frontends = {"irc": "none", "web": "none"}
+        self._storage = storage
+        self._on_crash = on_crash
         self._status_watch = StatusWatch(reactor, self.status)
+        self._changes = ChangeTracker(self.observers.notify)
         self._member_watchers: Watchers[Member] = Watchers()
         self._event_watchers: Watchers[UserEvent] = Watchers()
         self._recent_events: deque[UserEvent] = deque(maxlen=MAX_EVENTS)
-        self._last_changes: dict[NodeName, Change] = {}
+        self._event_handlers: list[Callable[[object], None]] = []
 
     # --- Lifecycle --------------------------------------------------------------------
 
@@ -274,7 +177,7 @@ class RunningMember:
         """
         if self.settings.data_dir is not None and self.lock_descriptor is None:
             self.lock_descriptor = data_dir.lock_data_dir(self.settings.data)
-            self._closers.append(self._unlock_data_dir)
+            self.resources.on_close(self._unlock_data_dir)
 
     def _unlock_data_dir(self) -> None:
         if self.lock_descriptor is not None:
@@ -306,143 +209,47 @@ class RunningMember:
         Raises:
             GossipChatError: The member cannot run. The caller must still ``close`` it.
         """
-        settings = self.settings
         self.lock_data_dir()
-        identity = data_dir.read_identity(settings.data_dir)
-        team = make_team(settings, identity)
-        if team is not None:
-            if self.keyring is not None:
-                raise RefusedError(
-                    f"{settings.data} belongs to a team, which manages its own keys;"
-                    " do not pass a keyring"
-                )
-            self.keyring = KeyRing(team.keys)
-        keyring_file = settings.keyring_file if self.keyring is None else None
-        if keyring_file is not None:
-            is_ours = settings.keyring is None
-            self.keyring = data_dir.read_keyring(keyring_file, is_ours=is_ours)
-
-        self.transport = Transport(
-            reactor=self._reactor,
-            config=settings.config_for("net"),
-            on_event=self._handle_network_event,
-            identity=identity,
-            keyring=self.keyring,
-            label=settings.label.encode(),
-            has_log=self.has_chat,
-            proxy=Proxy(self._reactor, settings.proxy) if settings.proxy else None,
-            team_id=team.roster.team.id if team else None,
+        identity = data_dir.read_identity(self.settings.data_dir)
+        keyring_file = self._load_keys(identity)
+        self._create_transport(identity)
+        stored = self._storage.open(self.transport)
+        self.resources.on_close(self._storage.close)
+        self._local = LocalAddress(
+            self.transport, listen, allow_other_port=allow_other_port, seed_ips=seed_ips
         )
-        self.key = self.transport.key
-        self.memory_sources += [
-            self.transport.stream_bytes_quota.memory_usage,
-            self.transport.links.buffers.usage,
-            self.transport.transfers.buffers.usage,
-        ]
-        storage, stored = self._open_storage()
-        self.bound = self._bind(listen, allow_other_port)
-        self._closers.append(self.transport.stop)
-        self._seed_ips = seed_ips
-        self._advertised = self._choose_address(advertise, allow_offline)
-
-        self.peer = make_peer(settings, self.transport, self.address, stored, team)
-        self.transport.name = self.name
-        keys = data_dir.KeyringManager(
-            ring=self.keyring,
-            path=keyring_file,
-            in_thread=self.transport.in_thread,
-            on_change=self.transport.links.keys_changed,
+        self.resources.on_close(self.transport.stop)
+        self._local.advertise(
+            advertise, self._address_changed, allow_offline=allow_offline
         )
-        self.team_worker: TeamWorker | None = None
-        if team is not None and self.keyring is not None:
-            team_file = TeamFile(settings.data)
-            if self.has_chat:
-                self.store.before_commit = team_file.flush
-            self.team_worker = TeamWorker(
-                team_file, self.keyring, self.transport.in_thread
-            )
-            self._closers.append(self.team_worker.close)
-        self.driver = Driver(
-            peer=self.peer,
+        self._create_driver(stored, keyring_file)
+
+        self.joining = Joining(
+            settings=self.settings,
             transport=self.transport,
-            store=storage,
-            keys=keys,
-            on_event=self._handle_event,
-            on_crash=self._fail,
-            team_worker=self.team_worker,
+            peer=self.peer,
+            driver=self.driver,
+            local=self._local,
+            resources=self.resources,
+            warnings=self.warnings.local,
+            joined=self.joined,
         )
-        # Acquiring the lock waits for any write to the keyring to finish.
-        self._closers += [keys.lock.acquire, self.driver.stop, self._cancel_jobs]
-        self._clock_warnings = ClockWarnings(
-            local_name=self.name,
-            name_of=self.peer.name_of,
-            on_warning=self._handle_event,
-        )
-        self._opened_at = self._reactor.seconds()
-        self.started_ms = wall_ms()
-
-        self._schedule_joins(stored)
-        self._schedule_discovery()
-        self._schedule_address_checks()
-        if self.has_chat:
-            self._open_chat(stored)
+        self.health = Health(self, self.joining, self._storage)
+        self._event_handlers += [self.health.handle_event, self.joining.handle_event]
+        self.joining.schedule_joins(stored.members)
+        self.joining.schedule_discovery(self.keyring, self.team_device)
+        self.joining.schedule_address_checks(self.handle_event)
 
     def start(self) -> None:
         """Start the protocol and look for other members, once the reactor runs."""
         self.driver.feed(Started())
-        self._started.fire(None)
-        self._check_joined()
+        self.resources.start_jobs()
+        self.joining.check_joined()
 
     @deferred
     async def join_any(self, seeds: Sequence[str]) -> int:
-        """
-        Make one attempt to join through each of the given ``HOST:PORT`` seeds.
-
-        Returns:
-            The number of addresses at which the join succeeded.
-
-        Raises:
-            UsageError: A seed is not a valid address.
-            RefusedError: No join succeeded.
-        """
-        parsed_seeds = [split_host_port(seed) for seed in seeds]
-        addresses: list[Address] = []
-        errors = []
-        for host, port in parsed_seeds:
-            try:
-                addresses += await self._resolve_seed(host, port)
-            except AddressUnavailableError as exc:
-                errors.append(str(exc))
-
-        joins = [self._seeds.join(address) for address in dict.fromkeys(addresses)]
-        joined_count = 0
-        for join in joins:
-            error = await join
-            if error is None:
-                joined_count += 1
-            else:
-                errors.append(error)
-        if not joined_count:
-            raise RefusedError(f"could not join the cluster: {'; '.join(errors)}")
-        return joined_count
-
-    def seed_problems(self) -> list[str]:
-        """Describe the problem with each seed that has not responded."""
-        return self._seeds.problems()
-
-    async def first_join_problems(self, max_wait: float) -> list[str]:
-        """Wait for the first attempt to join, and describe what went wrong with it."""
-        errors = await self._seeds.first_attempt_errors(max_wait)
-        if errors:
-            option = shell_command(["--data", str(self.settings.data)])
-            return [
-                *errors,
-                "the node is running and will keep trying to join; check on it with"
-                f" `gossipchat status {option}`, or stop it with `gossipchat stop"
-                f" {option}`",
-            ]
-        await self._wait_for_first_contact()
-        return self._reachability_warnings()
+        """Make one attempt to join through each seed. See ``Joining.join_any``."""
+        return await self.joining.join_any(seeds)
 
     def leave(self) -> Deferred[None]:
         """
@@ -452,22 +259,25 @@ class RunningMember:
             A Deferred that fires once the announcement has been sent, or after
             ``LEAVE_TIMEOUT``.
         """
-        if not self._is_leaving:
-            self._is_leaving = True
-            self._cancel_jobs()
+        if not self.is_leaving:
+            self.is_leaving = True
+            self.resources.cancel_jobs()
             call_later = self.transport.call_later
-            joins_finished = self._seeds.stop(JOIN_GRACE)
+            joins_finished = self.joining.seeds.stop(JOIN_GRACE)
             call_later(LEAVE_TIMEOUT, self.left.fire, None)
             joins_finished.addBoth(
                 lambda _: call_later(0, self.driver.feed, LeaveRequest())
             )
         return self.left.wait()
 
+    def fail(self) -> None:
+        """Report that the member can no longer work, because of a bug."""
+        self._on_crash()
+        self.left.fire(None)
+
     async def close(self) -> None:
         """Release all resources. A failure is logged and does not stop the cleanup."""
-        while self._closers:
-            with log.failuresHandled("error while closing the node"):
-                await maybeDeferred(self._closers.pop())
+        await self.resources.close()
         self.left.fire(None)
 
     # --- Members ----------------------------------------------------------------------
@@ -486,18 +296,6 @@ class RunningMember:
             raise RefusedError("this node is not in a team")
         return self.peer.team
 
-    @property
-    def admission_mode(self) -> AdmissionMode:
-        """Whether this member is in a team, in a shared-key cluster or in neither."""
-        if self.peer.team is not None:
-            return AdmissionMode.TEAM
-        settings = self.settings
-        if self.keyring is not None or settings.open or settings.seeds:
-            return AdmissionMode.SHARED_KEY
-        if self.knows_other_members():
-            return AdmissionMode.SHARED_KEY
-        return AdmissionMode.ALONE
-
     def knows_other_members(self) -> bool:
         """Return whether the member list has another node that has not left."""
         return any(
@@ -506,14 +304,14 @@ class RunningMember:
         )
 
     @property
-    def is_leaving(self) -> bool:
-        """Whether ``leave`` has been called."""
-        return self._is_leaving
+    def bound(self) -> Address:
+        """The address that this member listens on."""
+        return self._local.bound
 
     @property
     def address(self) -> Address:
         """The address that this member advertises."""
-        return self._advertised.address
+        return self._local.advertised.address
 
     @property
     def tags(self) -> dict[str, str]:
@@ -541,11 +339,11 @@ class RunningMember:
 
     def route_to(self, member: Member) -> Route:
         """Describe how this member's packets reach another one."""
-        return self.peer.routing.route_to(member, self._reactor.seconds())
+        return self.peer.routing.route_to(member, self.reactor.seconds())
 
     def changed_ms(self, member: Member) -> int:
         """Return the time of a member's last status change, in Unix milliseconds."""
-        age = self._reactor.seconds() - member.changed_at
+        age = self.reactor.seconds() - member.changed_at
         return wall_ms() - int(age * 1000)
 
     @public_api
@@ -757,98 +555,10 @@ class RunningMember:
 
     # --- Status -----------------------------------------------------------------------
 
-    @public_api
     @deferred
     async def status(self) -> NodeStatus:
         """Return this member's health and its view of the cluster."""
-        await self._wait_for_first_contact()
-        behind: dict[AuthorKey, int] = {}
-        backfill = None
-        store_ok = True
-        store_bytes = 0
-        counts = dict(self.driver.counts)
-        if self.has_chat:
-            counts |= {f"store.{name}": n for name, n in self.store.counts.items()}
-            behind, backfill = await self._count_missing_entries()
-            try:
-                store_bytes = await self._read(lambda reader: reader.bytes_on_disk())
-                store_ok = self.store.ok
-            except GossipChatError:
-                store_ok = False
-
-        membership = self.peer.membership
-        replication = self.peer.replication
-        linked = [self.peer.name_of(key) for key in replication.links()]
-        memory = self._memory_usage()
-        team = self.peer.team
-        for_owner = tuple(
-            StatusWarning(member=None, text=text, is_for_owner=True)
-            for source in self.warning_sources
-            for text in source()
-        )
-        refusals = tuple(
-            StatusWarning(member=None, text=text, is_refusal=True)
-            for text in self._refusals()
-        )
-        return NodeStatus(
-            members=membership.count_by_status(),
-            unreachable=tuple(membership.dead_names()),
-            linked=tuple(sorted(name for name in linked if name)),
-            warnings=refusals
-            + tuple(memory_warnings(memory))
-            + self._warnings.list(
-                *team_warnings(team),
-                *local_network_warnings(
-                    is_lan_unroutable=self.transport.is_lan_unroutable
-                ),
-                *self._reachability_warnings(),
-                *self._storage_warnings(),
-                *file_warnings(self._file_usage()),
-                *(self.peer.chat.people.warnings() if self.has_chat else ()),
-            )
-            + for_owner,
-            uptime_s=self._reactor.seconds() - self._opened_at,
-            counts=dict(sorted(counts.items())),
-            entries=replication.entries,
-            behind=behind,
-            backfill=backfill,
-            store_ok=store_ok,
-            store_bytes=store_bytes,
-            files=self._file_usage(),
-            memory=memory,
-            refused_name=membership.state.names.preferred_name,
-            is_leaving=self._is_leaving,
-            silent_seeds=tuple(sorted(self._seeds.unreached)),
-            is_reachable=self._inbound.is_reachable,
-            is_relayed=self.peer.routing.is_relayed,
-            relays=self.peer.routing.relay_names(),
-            proxy=self._proxy_in_use(),
-            relay_clients=self.peer.routing.client_count(),
-            team=TeamStatus.of(team) if team else None,
-        )
-
-    @deferred
-    async def metrics(self) -> str:
-        """Return this member's metrics in Prometheus's text format."""
-        # Importing prometheus_client takes about 0.1 s, and most nodes never need it.
-        from gossipchat.node.monitoring.metrics import NodeMetrics
-
-        status = await self.status()
-        state = self.peer.membership.state
-        metrics = NodeMetrics(
-            status=status,
-            has_chat=self.has_chat,
-            started_ms=self.started_ms,
-            health_score=state.health_score,
-            traffic=self.transport.counters,
-            probe_durations=state.probing.durations,
-            commit_durations=self.driver.commit_durations,
-        )
-        return metrics.to_text()
-
-    def add_warning(self, kind: str, text: str) -> None:
-        """Show a warning in the status, replacing any earlier one of the same kind."""
-        self._warnings.local[kind] = text
+        return await self.health.status()
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """
@@ -858,380 +568,139 @@ class RunningMember:
         """
         return self._status_watch.add(watcher)
 
-    async def _wait_for_first_contact(self) -> None:
-        """Right after a join, wait to find out whether members can reach this node."""
-        while self._inbound.is_awaiting_first_contact and self._closers:
-            await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
-
-    def _reachability_warnings(self) -> list[str]:
-        if self._is_leaving or (self.peer.team and self.peer.team.is_removed):
-            return []
-        if self.peer.routing.is_relayed:
-            return self._relay_warnings()
-        if self._inbound.is_reachable:
-            return []
-        return [
-            f"other members are not reaching this node at {self.address} and may"
-            " consider it dead; if they are running, allow UDP and TCP to that port, or"
-            " restart the node with a --listen or --advertise address they can reach"
-        ]
-
-    def _relay_warnings(self) -> list[str]:
-        relays = [self.member_named(name) for name in self.peer.routing.relay_names()]
-        if not relays:
-            return [NO_RELAY_WARNING]
-        if self.has_chat and all(relay and KIND_TAG in relay.tags for relay in relays):
-            return [RELAY_WITHOUT_CHAT_WARNING]
-        return []
-
-    async def _count_missing_entries(
-        self,
-    ) -> tuple[dict[AuthorKey, int], BackfillProgress | None]:
-        """
-        Return each author's count of missing log entries, and the backfill progress.
-        """
-        replication = self.peer.replication
-        missing: Counter[AuthorKey] = Counter()
-        remaining = 0
-        # Right after a join there can be thousands of feeds, so yield between chunks.
-        feeds = replication.offered_feeds()
-        for start in range(0, len(feeds), FEEDS_PER_TURN):
-            if start:
-                await deferLater(self._reactor, 0)
-            chunk = feeds[start : start + FEEDS_PER_TURN]
-            missing.update(replication.behind(chunk))
-            remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
-        return dict(missing), replication.backfill_progress(remaining)
-
-    def _file_usage(self) -> FileUsage:
-        """
-        Return the disk usage of attachments, which is zero unless the node has chat.
-        """
-        return FileUsage()
-
-    def _memory_usage(self) -> tuple[MemoryUsage, ...]:
-        tables = [*self.peer.memory_usage()]
-        for source in self.memory_sources:
-            tables.append(source())
-        return tuple(name_contributor(usage, self.peer.name_of) for usage in tables)
-
-    def _storage_warnings(self) -> list[str]:
-        if not self.has_chat:
-            return []
-        replication = self.peer.replication
-        warnings = retention_warnings(
-            is_nearly_full=self.store.is_nearly_full,
-            excess_bytes=self.store.excess_bytes,
-        ) + limit_warnings(
-            feed_limit_used=replication.feed_limit_used,
-            own_allowance_used=replication.own_allowance_used,
-        )
-        if self.store.corruption and not self.store.failure:
-            warnings.append(self.store.corruption)
-        return warnings + removed_author_warnings(
-            self._refused_authors(is_admitted=False), self._name_author
-        )
-
-    def _refusals(self) -> Iterator[str]:
-        """Describe every reason for which the node is refusing messages."""
-        if not self.has_chat:
-            return
-        if self.store.failure:
-            yield (
-                f"{self.store.failure}; until this is fixed, the node cannot send or"
-                " store messages"
-            )
-        if self.store.refusal:
-            yield f"incoming messages are paused, because {self.store.refusal}"
-        yield from refusal_warnings(
-            self._refused_authors(is_admitted=True), self._name_author
-        )
-
-    def _refused_authors(self, *, is_admitted: bool) -> list[RefusedAuthor]:
-        return [
-            refusal
-            for refusal in self.peer.replication.refusals()
-            if self.peer.chat.people.is_admitted(refusal.author) == is_admitted
-        ]
-
-    def _name_author(self, author: AuthorKey) -> str:
-        """Return the nick of a device's owner, or else the best name for the device."""
-        people = self.peer.chat.people
-        person = people.person_on(author)
-        if person in people:
-            return people.get(person).nick
-        return self.peer.name_of(author) or f"node {author.hex()[:8]}"
+    def info(self) -> dict[str, Any]:
+        """Describe the node's configuration in the sections used by ``serf info``."""
+        settings = self.settings
+        return {
+            "agent": {
+                "name": self.name,
+                "address": str(self.address),
+                "version": __version__,
+                "data": str(settings.data),
+                "chat": self._storage.has_log,
+                "profile": settings.profile,
+                "log_level": settings.log_level,
+            },
+            "event_handlers": [str(handler) for handler in settings.event_handlers],
+            "runtime": {
+                "os": sys.platform,
+                "arch": cpu_architecture(),
+                "version": f"python{sys.version.split()[0]}",
+                "pid": os.getpid(),
+                "arguments_hash": hash_arguments(sys.argv[1:]),
+            },
+            "serf": {
+                "encrypted": self.keyring is not None,
+                **self.peer.membership.stats(),
+            },
+            "tags": self.tags,
+        }
 
     # --- Opening ----------------------------------------------------------------------
 
-    def _open_storage(self) -> tuple[Any, StoredState]:
-        """Open the database, or the member file if chat is off, and load its state."""
-        if not self.has_chat:
-            member_file = data_dir.MemberFile(self._reactor, self.settings.data_dir)
-            members, counters = member_file.open()
-            self._closers.append(member_file.flush)
-            stored = StoredState(feeds={}, members=members, counters=counters, last_n=0)
-            return member_file, stored
+    def _load_keys(self, identity: Ed25519PrivateKey) -> Path | None:
+        """Load the team or the keyring, and return the keyring's file if it has one."""
+        settings = self.settings
+        if settings.data_dir is not None and is_in_team(settings.data_dir):
+            # Only the device of a team needs the code for rosters and admission.
+            from gossipchat.node.runtime.team_device import TeamDevice
 
-        # A member without chat never loads the store.
-        from gossipchat.store.store import Store
+            self.team_device = TeamDevice(settings, identity)
+            if self.keyring is not None:
+                raise RefusedError(
+                    f"{settings.data} belongs to a team, which manages its own keys;"
+                    " do not pass a keyring"
+                )
+            self.keyring = self.team_device.keyring
+        keyring_file = settings.keyring_file if self.keyring is None else None
+        if keyring_file is not None:
+            is_ours = settings.keyring is None
+            self.keyring = data_dir.read_keyring(keyring_file, is_ours=is_ours)
+        return keyring_file
 
-        self.store = Store(
-            self.settings.data / "gossipchat.db",
-            on_crash=partial(self._reactor.callFromThread, self._store_crashed),
+    def _create_transport(self, identity: Ed25519PrivateKey) -> None:
+        settings = self.settings
+        team = self.team_device
+        self.transport = Transport(
+            reactor=self.reactor,
+            config=settings.config_for("net"),
+            on_event=self._handle_network_event,
+            identity=identity,
+            keyring=self.keyring,
+            label=settings.label.encode(),
+            has_log=self._storage.has_log,
+            proxy=Proxy(self.reactor, settings.proxy) if settings.proxy else None,
+            team_id=team.machine.roster.team.id if team else None,
         )
-        stored = self.store.open(wall_ms(), local_author=self.key)
-        self._closers.append(partial(self.transport.in_thread, self.store.close))
-        return self.store, stored
-
-    def _bind(self, listen: Address, allow_other_port: bool) -> Address:
-        try:
-            return self.transport.start(listen)
-        except UsageError:
-            if not allow_other_port:
-                raise
-        # If the port was not the problem, this raises the same error again.
-        return self.transport.start(Address(listen.host, 0))
-
-    def _choose_address(
-        self, advertise: Address | None, allow_offline: bool
-    ) -> AdvertisedAddress:
-        bound = self.bound
-        try:
-            if advertise is None:
-                address = self._guess_address()
-            else:
-                address = choose_advertise_address(bound, advertise)
-        except AddressUnavailableError as exc:
-            if not allow_offline:
-                raise
-            log.warn("starting offline: {error}", error=str(exc))
-            address = Address("127.0.0.1", bound.port)
-        return AdvertisedAddress(
-            address=address,
-            is_settled=advertise is not None or address == bound,
-            route_to=self._route_to,
-            on_change=self._address_changed,
-        )
-
-    def _guess_address(self) -> Address:
-        for seed_ip in self._seed_ips:
-            local_ip = self._route_to(seed_ip)
-            if local_ip is not None and not is_loopback(local_ip):
-                return Address(local_ip, self.bound.port)
-        return choose_advertise_address(self.bound)
-
-    def _route_to(self, host: str) -> str | None:
-        """Return the local IP that routes to a host, or None if none is usable."""
-        # A seed's name may resolve to IPv6 as well, which an IPv4 socket cannot serve.
-        if ":" in host and ":" not in self.bound.host:
-            return None
-        return source_address_for(host)
-
-    async def _resolve_seed(self, host: str, port: int) -> Sequence[Address]:
-        addresses = await resolve(self._reactor, host, port)
-        if self.transport.proxy is not None:
-            self.transport.proxy.record_name(host, addresses)
-        return addresses
-
-    def _proxy_in_use(self) -> str | None:
-        proxy = self.transport.proxy
-        return str(proxy.config) if proxy is not None and proxy.is_needed else None
-
-    def _schedule_joins(self, stored: StoredState) -> None:
-        self._seeds = Seeds(
-            reactor=self._reactor,
-            resolve=self._resolve_seed,
-            request_join=self._request_join,
-            is_live_at=self._has_live_member_at,
-            warnings=self._warnings.local,
-            has_peers=self._has_live_peers,
-            is_own_address=self._is_own_address,
-            on_own_seed=self._own_seed_found,
-        )
-        self._closers.append(self._seeds.stop)
-        for host, port in self.settings.seeds:
-            self._add_job(self._seeds.keep_trying, host, port)
-        remembered = [
-            member.address
-            for member in stored.members
-            if member.name != self.name and not member.address.is_relayed
+        self.key = self.transport.key
+        self.memory_sources += [
+            self.transport.stream_bytes_quota.memory_usage,
+            self.transport.links.buffers.usage,
         ]
-        if self.settings.data_dir is not None:
-            remembered += read_first_contacts(self.settings.data_dir)
-        self._add_job(self._seeds.try_remembered, remembered)
 
-    def _is_own_address(self, address: Address) -> bool:
-        if address in (self.address, self.bound):
-            return True
-        bound_ip = ipaddress.ip_address(self.bound.host)
-        if address.port != self.bound.port or not bound_ip.is_unspecified:
-            return False
-        is_served = bound_ip.version == 6 or ":" not in address.host
-        return is_served and is_local_address(address.host)
-
-    def _own_seed_found(self, seed: tuple[str, int]) -> None:
-        self._other_seeds.discard(seed)
-        self._check_joined()
-
-    def _check_joined(self, *, has_member_list: bool = False) -> None:
-        """
-        Fire ``self.joined`` if this node has found a peer or has no seed to join.
-
-        While a join is in progress, the signal waits for the seed's member list.
-        """
-        if self.joined.has_fired:
-            return
-        is_complete = has_member_list or not self._seeds.is_joining
-        if not self._other_seeds or (self._has_live_peers() and is_complete):
-            # Let the owner receive the remaining events of this turn first.
-            self.transport.call_later(0, self.joined.fire, None)
-
-    def _has_live_peers(self) -> bool:
-        return self.peer.membership.state.members.live_count > 1
-
-    def _has_live_member_at(self, address: Address) -> bool:
-        if self.peer.membership.has_live_member_at(address):
-            return True
-        return self.peer.routing.has_live_member_at(address, self._reactor.seconds())
-
-    def _is_offline(self) -> bool:
-        """Return whether this node seems to have lost its own network connection."""
-        if self.peer.membership.state.isolated:
-            return True
-        return self.peer.routing.is_cut_off(self._reactor.seconds())
-
-    def _schedule_discovery(self) -> None:
-        if self.keyring is not None and self.settings.uses_discovery:
-            keyring = self.keyring
-            join: Callable[[Address], object] = self._seeds.join
-            if self.transport.team_id is not None:
-                # Derive the beacon key from the team's ID, because a device that has
-                # been offline may not have the current cluster key.
-                keyring = KeyRing([team_key(self.transport.team_id, b"beacon")])
-                join = self._respond_to_beacon
-            discovery = Discovery(
-                net=self.transport,
-                keyring=keyring,
-                bound=self.bound,
-                advertise=self.address if self._advertised.is_settled else None,
-                live_keys=self.peer.membership.live_keys,
-                join=join,
-            )
-            self._add_job(discovery.run)
-        elif self.settings.discover:
-            raise RefusedError(
-                "members cannot discover each other without a shared key; create one"
-                " with `gossipchat keygen --write` and copy it to every node"
-            )
-
-    def _schedule_address_checks(self) -> None:
-        bound = self.bound
-        if not self._advertised.is_settled:
-            self._add_job(self._advertised.watch, self._reactor, self._guess_address)
-        elif not is_loopback(bound.host):
-            self._add_job(
-                watch_bound_address, self._reactor, self.name, bound, self._handle_event
-            )
-
-    def _open_chat(self, stored: StoredState) -> None:
-        """
-        Perform chat-specific setup during ``open``. ``ChatNode`` extends this hook.
-        """
-        # A member without chat never loads the store.
-        from gossipchat.node.runtime.maintenance import StoreMaintenance
-
-        if stored.recovery_notice:
-            self._warnings.local["recovery"] = stored.recovery_notice
-            log.error("{notice}", notice=stored.recovery_notice)
-        maintenance = StoreMaintenance(
-            reactor=self._reactor,
-            store=self.store,
-            feed=self.driver.feed,
-            warnings=self._warnings.local,
+    def _create_driver(self, stored: Remembered, keyring_file: Path | None) -> None:
+        team = self.team_device
+        self.peer = make_peer(
+            self.settings, self.transport, self.address, self._storage, stored, team
         )
-        self.store.reader.on_corruption = maintenance.report_corruption
-        store_config = self.settings.config_for("store")
-        self.store.on_erased = self.driver.feed_from_thread
-        self.store.on_paused = self.driver.feed_from_thread
-        if self.peer.team is not None:
-            self.store.set_owners(device_owners(self.peer.team.roster))
-        self.store.enforce(store_config, on_floor=self._floor_raised)
-        self._add_job(maintenance.trim, store_config)
-        self._add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
-        self._add_job(maintenance.limit_log, self.settings.data / "node.log")
-        if stored.salvage_from is not None:
-            holds = self.peer.replication.holds
-            self._add_job(maintenance.salvage, stored.salvage_from, holds)
-
-    def _floor_raised(self, floor: FloorRaised) -> None:
-        """
-        Report that retention has deleted old entries. This runs on the writer thread.
-        """
-        self.driver.feed_from_thread(floor)
-        self._reactor.callFromThread(self._history_trimmed)
-
-    def _history_trimmed(self) -> None:
-        """React to the deletion of old messages. ``ChatNode`` overrides this hook."""
-
-    def _add_job(
-        self, job: Callable[..., Coroutine[Any, Any, None]], *args: Any
-    ) -> None:
-        """Run a background job from ``start`` until the member leaves or closes."""
-        running = self._started.wait().addCallback(lambda _: deferred(job)(*args))
-        self._jobs.append(running.addErrback(_log_job_failure))
-
-    def _cancel_jobs(self) -> None:
-        for job in self._jobs:
-            job.cancel()
+        self.transport.name = self.name
+        keys = data_dir.KeyringManager(
+            ring=self.keyring,
+            path=keyring_file,
+            in_thread=self.transport.in_thread,
+            on_change=self.transport.links.keys_changed,
+        )
+        self.driver = Driver(
+            peer=self.peer,
+            transport=self.transport,
+            remember=self._storage.remember,
+            keys=keys,
+            on_event=self.handle_event,
+            on_crash=self.fail,
+        )
+        if team is not None:
+            team.connect(self.driver, self.transport)
+            self._event_handlers.append(team.handle_event)
+            self.resources.on_close(team.close)
+        # Acquiring the lock waits for any write to the keyring to finish.
+        self.resources.on_close(
+            keys.lock.acquire, self.driver.stop, self.resources.cancel_jobs
+        )
 
     # --- Handling events --------------------------------------------------------------
 
-    def _handle_network_event(self, event: Event | ClockOffsetMeasured) -> None:
-        """Inspect an event from the transport, and pass it on to the peer."""
-        self._inbound.handle_network_event(event, self.name)
-        match event:
-            case ClockOffsetMeasured():
-                self._handle_event(event)
-                return
-            case LinkOpened():
-                self._check_peer_version(event)
-            case events.PacketRejected():
-                self.driver.counts["dropped.undecodable"] += 1
-                # In a team, a packet with an unknown key is normal after a key
-                # rotation. The nodes exchange the new key over a link.
-                if self.peer.team is None or not event.unknown_key:
-                    self._handle_event(event)
-            case events.StreamReceived(message=PushPull()):
-                # Do this first, so that our response advertises the right address.
-                self._advertised.member_contacted(event.source.host)
-        self.driver.feed(event)
-
-    def _check_peer_version(self, link: LinkOpened) -> None:
-        name = self.peer.name_of(link.peer)
-        if not name:
-            return
-        if link.is_older:
-            self._handle_event(
-                WarningRaised(
-                    member=name, message=OLDER_VERSION_WARNING, kind=OLDER_VERSION_KIND
-                )
-            )
-        else:
-            self._handle_event(WarningCleared(member=name, kind=OLDER_VERSION_KIND))
-
-    def _handle_event(self, event: object) -> None:
-        """Log a state machine's event, handle it, and pass it to ``on_event``."""
+    def handle_event(self, event: object) -> None:
+        """Log a state machine's event, handle it, and pass it to the observers."""
         if isinstance(event, events.JoinFailed):
             event = self._explain_missing_key(event)
-        # Chat messages can arrive by the thousand, so they skip the bookkeeping.
-        if not isinstance(event, ChatMessage):
-            self._event_log.write(event)
-            self._clock_warnings.handle_event(event)
-            self._warnings.handle_event(event)
-            self._status_watch.refresh()
-            self._dispatch(event)
-        self._on_event(event)
+        for handle in self._event_handlers:
+            handle(event)
+        self._status_watch.refresh()
+        match event:
+            case events.MemberChanged(member):
+                self._member_watchers.notify(member)
+                self._changes.member_updated(member)
+            case MemberForgotten(name):
+                self._changes.member_forgotten(name)
+            case events.UserEventReceived():
+                self._user_event_received(event)
+            case events.NameChanged(name):
+                self.transport.name = name
+            case events.LeaveDone():
+                self.left.fire(None)
+        self.observers.notify(event)
+
+    def _handle_network_event(self, event: Event | ClockOffsetMeasured) -> None:
+        """Inspect an event from the transport, and pass it on to the peer."""
+        self.health.handle_network_event(event)
+        match event:
+            case ClockOffsetMeasured():
+                self.handle_event(event)
+                return
+            case events.StreamReceived(message=PushPull()):
+                # Do this first, so that our response advertises the right address.
+                self._local.advertised.member_contacted(event.source.host)
+        self.driver.feed(event)
 
     def _explain_missing_key(self, failure: events.JoinFailed) -> events.JoinFailed:
         """Add advice to the error of a join that failed for lack of a cluster key."""
@@ -1246,69 +715,6 @@ class RunningMember:
         )
         return replace(failure, reason=reason)
 
-    def _dispatch(self, event: object) -> None:
-        match event:
-            case events.MemberChanged():
-                self._member_changed(event.member, event.previous_status)
-            case MemberForgotten(name):
-                self._member_forgotten(name)
-            case events.UserEventReceived():
-                self._user_event_received(event)
-            case events.Joined(address):
-                self._advertised.member_contacted(address.host)
-                self._seeds.join_finished(address, None)
-                self._check_joined(has_member_list=True)
-            case events.JoinFailed(address, reason):
-                self._seeds.join_finished(address, reason)
-                self._check_joined()
-            case events.NameChanged(name):
-                self.transport.name = name
-            case RosterChanged():
-                self._log_own_admission(event)
-                if self.has_chat:
-                    self.store.set_owners(device_owners(event.roster))
-            case events.LeaveDone():
-                self.left.fire(None)
-
-    def _log_own_admission(self, change: RosterChanged) -> None:
-        is_on_roster = self.key in change.roster.devices
-        if is_on_roster == (self.key in change.previous.devices):
-            return
-        if is_on_roster:
-            log.info("this device is part of the team again")
-        else:
-            log.warn(REMOVED_WARNING)
-
-    def _member_changed(self, member: Member, previous_status: Status | None) -> None:
-        if member.status is not previous_status:
-            self.driver.counts[f"members.{member.status.value}"] += 1
-        if member.status is Status.ALIVE and member.name != self.name:
-            self._seeds.unreached.clear()
-            self._check_joined()
-        self._update_has_peers()
-        self._member_watchers.notify(member)
-
-        kind = classify_change(member, self._last_changes.get(member.name))
-        if kind is not None:
-            change = Change(kind=kind, member=member)
-            self._last_changes[member.name] = change
-            self._on_event(change)
-
-    def _member_forgotten(self, name: NodeName) -> None:
-        self._update_has_peers()
-        last_change = self._last_changes.pop(name, None)
-        if last_change is None:
-            return
-        member = last_change.member
-        if member.status in LIVE_STATUSES:
-            # A live member is forgotten when it gives up its fallback name.
-            departed = replace(member, status=Status.LEFT)
-            self._on_event(Change(kind=ChangeKind.LEFT, member=departed))
-        self._on_event(MemberReaped(member))
-
-    def _update_has_peers(self) -> None:
-        self._inbound.set_has_peers(self._has_live_peers())
-
     def _user_event_received(self, received: events.UserEventReceived) -> None:
         event = UserEvent(
             ltime=received.ltime,
@@ -1319,52 +725,11 @@ class RunningMember:
         )
         self._recent_events.append(event)
         self._event_watchers.notify(event)
-        self._on_event(event)
+        self.observers.notify(event)
 
     def _address_changed(self, address: Address) -> None:
         log.info("now advertising {address}", address=address)
         self.driver.feed(events.AddressChanged(address))
-
-    def _request_join(self, address: Address) -> None:
-        self._advertised.before_join(address.host)
-        self.driver.feed(events.JoinClusterRequest(address))
-
-    def _respond_to_beacon(self, address: Address) -> None:
-        self._advertised.before_join(address.host)
-        self.driver.feed(BeaconReceived(address))
-
-    def _store_crashed(self, exc: BaseException) -> None:
-        log.failure("the database stopped working", Failure(exc))
-        self._fail()
-
-    def _fail(self) -> None:
-        self._on_crash()
-        self.left.fire(None)
-
-    def _read(self, query: Callable[[Reader], T]) -> Deferred[T]:
-        """Run a database query in the store's reader thread."""
-        return call_in_worker(self._reactor, self.store.read, query)
-
-
-def classify_change(member: Member, last: Change | None) -> ChangeKind | None:
-    """
-    Decide how to report an update to a member, following Serf's member events.
-
-    Args:
-        member: The member after the update.
-        last: The last change that was reported for this member, if any.
-
-    Returns:
-        The kind of change, or None if there is nothing new to report.
-    """
-    if member.status not in LIVE_STATUSES:
-        kind = ChangeKind.LEFT if member.status is Status.LEFT else ChangeKind.FAILED
-        return kind if last is not None and last.kind is not kind else None
-    if last is None or last.member.status not in LIVE_STATUSES:
-        return ChangeKind.JOINED
-    if member.tags != last.member.tags or member.address != last.member.address:
-        return ChangeKind.UPDATED
-    return None
 
 
 def _max_response_payload(query: events.QueryReceived, sender: NodeName) -> int:
@@ -1377,8 +742,3 @@ def _max_response_payload(query: events.QueryReceived, sender: NodeName) -> int:
     )
     overhead = len(encode_serf(sample)) - len(sample_payload)
     return MAX_RESPONSE_BYTES - overhead
-
-
-def _log_job_failure(failure: Failure) -> None:
-    if not failure.check(CancelledError):
-        log.failure("a background job failed", failure=failure)

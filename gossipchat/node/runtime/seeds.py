@@ -69,7 +69,7 @@ class Seeds(Struct):
     on_own_seed: Callable[[tuple[str, int]], None] = lambda seed: None
     """Called with the host and port of a seed that turns out to be this node."""
     unreached: set[str] = field(default_factory=set)
-    """Seeds that have not responded. ``RunningMember`` clears this set when it sees
+    """Seeds that have not responded. ``Joining`` clears this set when it sees
     another member."""
     _pending: dict[Address, Signal[str | None]] = field(default_factory=dict)
     _resolved: dict[str, Sequence[Address]] = field(default_factory=dict)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -59,11 +59,10 @@ from gossipchat.node.datadir.starting_point import (
     write_owner_name,
 )
 from gossipchat.node.datadir.team_files import write_team
-from gossipchat.node.people.accounts import Accounts
-from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.people.revocations import Revocations
 from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.team.admission import admission_mode_of
 from gossipchat.node.team.join_client import JoinClient
-from gossipchat.node.team.team_admin import TeamAdmin
 from gossipchat.team.admission_mode import AdmissionMode
 from gossipchat.team.join_code import JoinCode, fingerprint_of
 from gossipchat.team.join_messages import (
@@ -74,6 +73,12 @@ from gossipchat.team.join_messages import (
 )
 from gossipchat.team.joiner import apply_to_join, found_team, inquire, verify_approval
 from gossipchat.types import DEFAULT_PORT, Address, escape_invisible, split_host_port
+
+if TYPE_CHECKING:
+    # A node without chat can join a team too, and does not load these.
+    from gossipchat.node.people.accounts import Accounts
+    from gossipchat.node.people.directory import PeopleService
+    from gossipchat.node.team.team_admin import TeamAdmin
 
 SHARED_KEY_CLUSTER = (
     "this node is in a shared-key cluster, which cannot become part of a team; use a"
@@ -95,6 +100,7 @@ class OwnerServices(NamedTuple):
 
     people: PeopleService
     accounts: Accounts
+    revocations: Revocations
     team_admin: TeamAdmin | None
 
 
@@ -166,9 +172,9 @@ class Enrollment:
             The team's name.
         """
         node = self._node
-        if node.admission_mode is AdmissionMode.SHARED_KEY:
+        if admission_mode_of(node) is AdmissionMode.SHARED_KEY:
             raise RefusedError(SHARED_KEY_CLUSTER)
-        if node.admission_mode is AdmissionMode.TEAM:
+        if admission_mode_of(node) is AdmissionMode.TEAM:
             raise RefusedError(f"this node is already in the team {self._team_name}")
         handle = self._owner_name().handle
         name = validate_display_name(name) or f"{handle}'s team"
@@ -299,7 +305,7 @@ class Enrollment:
             RefusedError: The node is not in a team, or the team would have no owner.
         """
         node = self._node
-        if node.admission_mode is not AdmissionMode.TEAM:
+        if admission_mode_of(node) is not AdmissionMode.TEAM:
             raise RefusedError("this node is not in a team")
         self._require_not_needed_as_owner()
         with self._exclusively():
@@ -347,7 +353,7 @@ class Enrollment:
         return self._is_removed() or len(self._node.team.roster.devices) == 1
 
     def _require_free_to_join(self, code: JoinCode, *, may_leave: bool) -> None:
-        mode = self._node.admission_mode
+        mode = admission_mode_of(self._node)
         if mode is AdmissionMode.ALONE:
             return
         if mode is AdmissionMode.SHARED_KEY:

@@ -15,13 +15,13 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredList
 from twisted.logger import Logger
 
-from gossipchat.chat.core.token_bucket import TokenBucket
 from gossipchat.effects import InviteFrameReceived
 from gossipchat.errors import PeerError
 from gossipchat.net.joins import send_invite_query
 from gossipchat.node.async_utils import deferred
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.team.join_code import fingerprint_of
+from gossipchat.token_bucket import TokenBucket
 from gossipchat.types import Address, AuthorKey, BoundedDict
 from gossipchat.wire.frames import InviteDelivery, InviteQuery, InviteReply
 

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
-from twisted.internet.defer import Deferred, DeferredLock
+from twisted.internet.defer import DeferredLock
 from twisted.internet.task import deferLater
 from twisted.logger import Logger
 
@@ -44,6 +44,7 @@ from gossipchat.node.datadir.data_dir import read_json, write_json
 from gossipchat.node.datadir.recovery_key import parse_recovery_key, recovery_key_path
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.team.removal_text import (
     DiscardedGroup,
     describe_consequences,
@@ -52,7 +53,6 @@ from gossipchat.node.team.removal_text import (
 )
 from gossipchat.node.team.roster_text import RosterText
 from gossipchat.store.cutoffs import Rewound, read_arrivals, rewind
-from gossipchat.store.reader import Reader
 from gossipchat.team.events import AddStatementsRequest
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey
@@ -125,9 +125,10 @@ class TeamAdmin:
         team: TeamMachine,
         people: PeopleService,
         reactor: Any,
-        read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
+        storage: ChatStorage,
     ) -> None:
-        self._read = read
+        self._read = storage.read
+        self._store = storage.store
         self._team = team
         self._member = member
         self._people = people
@@ -583,7 +584,7 @@ class TeamAdmin:
         # only copy. If a power failure lost them, no node could verify, and therefore
         # fetch, the entries before them. A failing database must not prevent a removal.
         with suppress(StoreError):
-            await call_in_worker(self._reactor, self._member.store.sync)
+            await call_in_worker(self._reactor, self._store.sync)
         request = AddStatementsRequest(
             request_id=object(), statements=tuple(statements)
         )

@@ -19,11 +19,9 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.frontends.metrics import MetricsFrontend
-from gossipchat.node.monitoring.status import NodeStatus
 from testbed.lab import Lab, NodeProcess, pause
 from testbed.lab.disks import fill, small_disk
 from testbed.lab.namespaces import OPEN, NamespaceLab
@@ -344,11 +342,10 @@ def test_idle_and_malformed_connections_do_not_block_health_checks(lab: Lab) -> 
 
 
 def test_leaving_node_passes_the_liveness_probe_but_fails_the_readiness_probe() -> None:
-    class LeavingNode(FakeNode):
-        def status(self) -> Deferred[NodeStatus]:
-            return super().status().addCallback(replace, is_leaving=True)
+    member = FakeNode().member
+    member.is_leaving = True
 
-    frontend = MetricsFrontend(LeavingNode(), "tcp:0", DOCS, None)
+    frontend = MetricsFrontend(member, "tcp:0", DOCS, None)
     responses: list[object] = []
     for path in (b"/readyz", b"/livez"):
         Deferred.fromCoroutine(frontend.respond(b"GET", path)).addBoth(responses.append)

@@ -1,12 +1,16 @@
-"""Tests that ``gossipchat node`` imports optional components only if they are used."""
+"""Tests that a node or a library member loads only the components that it uses."""
 
 import re
+import subprocess
 import sys
+from collections.abc import Iterable
+from pathlib import Path
 from urllib.request import urlopen
 
 import pytest
 
 from testbed.lab import Lab, NodeProcess
+from testbed.team_builder import TeamBuilder
 
 pytestmark = pytest.mark.processes
 
@@ -17,6 +21,23 @@ CHAT_MODULES = {
     "gossipchat.store.store",
 }
 UNUSED_MODULES = {"click", "prometheus_client", "urwid"}
+
+CHAT_FILE_OR_TEAM = re.compile(
+    r"sqlite3|gossipchat\.(chat|files|store|team|admission|identity\.(?!handles$|person$)"
+    r"|node\.(chat_node|attachments|messaging|people|storage|team)|net\.transfers)"
+)
+TEAM_CODE = r"\.(team|admission|identity\.(roster|encryption_keys))"
+
+LIBRARY_PROGRAM = """
+import sys
+from gossipchat import Cluster
+
+with Cluster(data=sys.argv[1]) as cluster:
+    cluster.joined()
+    cluster.event("deploy")
+    cluster.status()
+print(*sys.modules)
+"""
 
 
 class VerboseNode(NodeProcess):
@@ -37,11 +58,42 @@ def start_verbose_node(lab: Lab, *options: str) -> VerboseNode:
     return node
 
 
-def test_node_without_chat_imports_no_store_or_chat_frontend(lab: Lab) -> None:
-    imported = start_verbose_node(lab, "--no-chat").imported_modules()
+def chat_file_and_team_modules(imported: Iterable[str]) -> list[str]:
+    return sorted(name for name in imported if CHAT_FILE_OR_TEAM.match(name))
+
+
+def test_node_without_chat_loads_no_chat_file_or_team_code(lab: Lab) -> None:
+    anna = start_verbose_node(lab, "--no-chat")
+    anna.status()
+    imported = anna.imported_modules()
 
     assert {"gossipchat.peer", "twisted.scripts.twistd"} <= imported
-    assert imported & {*CHAT_MODULES, *UNUSED_MODULES, "twisted.web"} == set()
+    assert chat_file_and_team_modules(imported) == []
+    assert imported & {*UNUSED_MODULES, "twisted.web"} == set()
+    assert not list(anna.data_dir.glob("*.db"))
+
+
+def library_modules(data_dir: Path) -> list[str]:
+    command = [sys.executable, "-c", LIBRARY_PROGRAM, str(data_dir)]
+    modules = subprocess.check_output(command, text=True, timeout=120).split()
+    assert "gossipchat.membership.machine" in modules
+    assert not list(data_dir.glob("*.db"))
+    return modules
+
+
+def test_library_member_loads_no_chat_file_or_team_code(tmp_path: Path) -> None:
+    assert chat_file_and_team_modules(library_modules(tmp_path / "data")) == []
+
+
+def test_library_member_in_a_team_loads_only_the_code_that_admits_peers(
+    tmp_path: Path,
+) -> None:
+    TeamBuilder().install("anna", tmp_path)
+
+    loaded = chat_file_and_team_modules(library_modules(tmp_path))
+
+    assert "gossipchat.team.machine" in loaded
+    assert [name for name in loaded if not re.search(TEAM_CODE, name)] == []
 
 
 def test_node_with_chat_serves_the_web_ui_without_importing_the_cli(lab: Lab) -> None:

@@ -11,8 +11,6 @@ from gossipchat.admission.events import (
     DialSeed,
     Event,
     Release,
-    SeedNotReached,
-    SeedReached,
     TrustLink,
 )
 from gossipchat.admission.machine import (
@@ -25,10 +23,10 @@ from gossipchat.effects import (
     Notify,
     RequestCompleted,
     RequestRejected,
+    RosterChanged,
     StartTimer,
     TimerFired,
 )
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.membership.events import JoinClusterRequest, JoinFailed
 from gossipchat.replication.events import (
@@ -37,6 +35,8 @@ from gossipchat.replication.events import (
     FrameReceived,
     LinkEnded,
     LinkOpened,
+    SeedNotReached,
+    SeedReached,
     SendFrames,
 )
 from gossipchat.team import events as team_events

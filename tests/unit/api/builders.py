@@ -11,10 +11,10 @@ from twisted.internet.task import Clock
 from twisted.internet.testing import StringTransport
 from twisted.python.failure import Failure
 
-from gossipchat.api.connection import ApiConnection
+from gossipchat.api.chat_api import ChatConnection
+from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.pacing import TURN_BUDGET, Pacer
 from gossipchat.api.protocol import JsonObject
-from gossipchat.api.streams import MessageTotals
 from gossipchat.identity.person import PersonId
 from tests.fakes import FakeNode
 
@@ -62,7 +62,7 @@ class InMemoryClient:
         self.now_ms = 1_700_000_000_000
         self.clock = Clock()
         pacer = Pacer(self.clock, step_timer())
-        self.connection = ApiConnection(
+        self.connection = ChatConnection(
             node, lambda: self.now_ms, pacer, self.totals, person=person
         )
         self.connection.makeConnection(self.transport)  # type: ignore[no-untyped-call]

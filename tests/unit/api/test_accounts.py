@@ -11,7 +11,7 @@ def node_with_accounts(*handles: str) -> tuple[FakeNode, list[InMemoryClient]]:
     """Create a node that serves the web UI and IRC, and a client for each account."""
     node = FakeNode()
     node.web_url = "http://127.0.0.1:8080/"
-    node.frontends["irc"] = "127.0.0.1:6667"
+    node.member.frontends["irc"] = "127.0.0.1:6667"
     owner = InMemoryClient(node)
     ids = [owner.call("add_account", account=handle)["id"] for handle in handles]
     return node, [InMemoryClient(node, person=PersonId(person)) for person in ids]

@@ -105,8 +105,8 @@ def test_tags_request_returns_the_remaining_tags() -> None:
 
 def test_reachability_lists_acked_and_unresponsive_members() -> None:
     node = FakeNode()
-    node.update_member(FakeNode.member("bob"))
-    node.update_member(FakeNode.member("carl", Status.SUSPECT))
+    node.update_member(FakeNode.make_member("bob"))
+    node.update_member(FakeNode.make_member("carl", Status.SUSPECT))
 
     (response,) = InMemoryClient(node).request(1, "reachability")
 
@@ -115,7 +115,7 @@ def test_reachability_lists_acked_and_unresponsive_members() -> None:
 
 def test_rtt_defaults_to_the_local_node_and_refuses_unknown_members() -> None:
     node = FakeNode()
-    node.update_member(FakeNode.member("bob"))
+    node.update_member(FakeNode.make_member("bob"))
     client = InMemoryClient(node)
 
     (response,) = client.request(1, "rtt", a="bob")

@@ -9,7 +9,12 @@ from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api.connection import MAX_STREAMS
-from gossipchat.api.streams import MAX_QUEUED_MESSAGES, PAGE_SIZE, MessageTotals, Tail
+from gossipchat.api.message_streams import (
+    MAX_QUEUED_MESSAGES,
+    PAGE_SIZE,
+    MessageTotals,
+    Tail,
+)
 from gossipchat.chat.model.bodies import Edit, Say
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.message import ChatMessage
@@ -91,8 +96,8 @@ def test_streamed_member_changes_have_a_timestamp_but_the_initial_list_does_not(
     (alice,) = client.request(1, "members", follow=True)
     assert alice["item"]["time"] is None
 
-    node.update_member(FakeNode.member("bob"))
-    node.update_member(FakeNode.member("bob", Status.DEAD))
+    node.update_member(FakeNode.make_member("bob"))
+    node.update_member(FakeNode.make_member("bob", Status.DEAD))
 
     changes = items(client.receive())
     assert [change["status"] for change in changes] == ["alive", "dead"]
@@ -106,7 +111,7 @@ def test_slow_reader_receives_only_the_latest_state_of_each_member() -> None:
     client.pause_reading()
 
     for status in (Status.ALIVE, Status.SUSPECT, Status.DEAD) * 100:
-        node.update_member(FakeNode.member("bob", status))
+        node.update_member(FakeNode.make_member("bob", status))
 
     assert client.receive() == []
     changes = items(client.resume_reading())

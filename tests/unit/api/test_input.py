@@ -322,7 +322,7 @@ def test_commands_are_listed_and_no_two_share_a_name(typist: Typist) -> None:
 def test_who_command_lists_people_on_an_unreachable_node_as_offline(
     typist: Typist,
 ) -> None:
-    typist.node.update_member(FakeNode.member("bob", Status.DEAD))
+    typist.node.update_member(FakeNode.make_member("bob", Status.DEAD))
 
     assert typist.shown("/who") == "Online in #lobby: alice\nOffline: bob"
 

@@ -21,7 +21,7 @@ def test_irc_client_settings_for_loopback_need_no_tls_and_include_the_password()
     None
 ):
     node = FakeNode()
-    node.frontends["irc"] = "127.0.0.1:6667"
+    node.member.frontends["irc"] = "127.0.0.1:6667"
 
     settings = describe_irc_settings(node, node.owner.person, "1a2b")
 
@@ -33,8 +33,8 @@ def test_irc_client_settings_for_loopback_need_no_tls_and_include_the_password()
 
 def test_irc_client_settings_for_remote_access_pin_the_certificate() -> None:
     node = FakeNode()
-    node.frontends["irc"] = "[2001:db8::1]:7000"
-    path = node.settings.data / CERTIFICATE_FILE
+    node.member.frontends["irc"] = "[2001:db8::1]:7000"
+    path = node.member.settings.data / CERTIFICATE_FILE
     load_tls_options(path)
 
     settings = describe_irc_settings(node, node.owner.person)

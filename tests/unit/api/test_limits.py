@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
-from gossipchat.api.streams import (
+from gossipchat.api.message_streams import (
     MAX_QUEUED_BYTES,
     MAX_TOTAL_QUEUED_BYTES,
     MessageQueue,

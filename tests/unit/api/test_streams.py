@@ -3,7 +3,8 @@
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.api.streams import PAGE_SIZE, Listing
+from gossipchat.api.message_streams import PAGE_SIZE
+from gossipchat.api.streams import Listing
 from gossipchat.api.times import iso_time
 from gossipchat.membership.events import Status
 from tests.fakes import FakeNode
@@ -125,7 +126,7 @@ def test_room_list_includes_user_count_topic_and_last_activity() -> None:
 
 def test_member_list_includes_the_documented_fields() -> None:
     node = FakeNode()
-    node.update_member(FakeNode.member("bob", Status.SUSPECT, role="web"))
+    node.update_member(FakeNode.make_member("bob", Status.SUSPECT, role="web"))
 
     _alice, bob, _end = InMemoryClient(node).request(1, "members")
 
@@ -143,7 +144,7 @@ def test_long_member_list_is_sent_over_several_reactor_turns() -> None:
     node = FakeNode("a")
     names = [f"n{number:03}" for number in range(2 * STEPS_PER_TURN)]
     for name in names:
-        node.update_member(FakeNode.member(name))
+        node.update_member(FakeNode.make_member(name))
     client = InMemoryClient(node)
 
     client.feed(b'{"v":1,"id":1,"do":"members"}\n')
@@ -151,7 +152,7 @@ def test_long_member_list_is_sent_over_several_reactor_turns() -> None:
     assert 0 < len(first_turn) <= STEPS_PER_TURN
     assert first_turn == ["a", *names][: len(first_turn)]
 
-    node.update_member(FakeNode.member(names[-1], Status.DEAD))
+    node.update_member(FakeNode.make_member(names[-1], Status.DEAD))
     *remaining, end = client.receive()
     last_member = remaining[-1]["item"]
     assert (last_member["name"], last_member["status"]) == (names[-1], "dead")

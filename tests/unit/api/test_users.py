@@ -170,8 +170,8 @@ def test_status_stream_skips_intermediate_updates_for_a_slow_reader() -> None:
     assert initial["linked"] == []
 
     client.pause_reading()
-    node.update_member(FakeNode.member("bob"))
-    node.update_member(FakeNode.member("bob", Status.DEAD))
+    node.update_member(FakeNode.make_member("bob"))
+    node.update_member(FakeNode.make_member("bob", Status.DEAD))
 
     (latest,) = items(client.resume_reading())
     assert latest["unreachable"] == ["bob"]

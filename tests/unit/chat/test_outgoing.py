@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat.core import events
 from gossipchat.chat.core.events import Persist
-from gossipchat.chat.core.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.chat.delivery.incoming import messages_of
 from gossipchat.chat.delivery.outgoing import MAX_WAITING_BYTES, SINGLE_MESSAGE_COST
 from gossipchat.chat.model.authority import is_action
@@ -35,6 +34,7 @@ from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Bold, Mention, Text
 from gossipchat.effects import RequestCompleted, RequestRejected
 from gossipchat.identity.person import AccountId, PersonKind
+from gossipchat.token_bucket import MAX_SLOWDOWN, TokenBucket
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.chat.builders import (
     ANN,

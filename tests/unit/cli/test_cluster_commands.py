@@ -39,7 +39,9 @@ async def test_status_prints_the_documented_fields(served: ServedNode) -> None:
 async def test_members_command_prints_a_table_without_the_identity_tag(
     served: ServedNode,
 ) -> None:
-    served.node.update_member(FakeNode.member("bartholomew", role="web", gc="secret"))
+    served.node.update_member(
+        FakeNode.make_member("bartholomew", role="web", gc="secret")
+    )
 
     assert (await run_on(served, "members")).lines == [
         "NAME         STATUS  ADDRESS         RTT      TAGS",
@@ -58,8 +60,10 @@ async def test_member_filters_match_entire_values_as_in_serf(
     served: ServedNode,
 ) -> None:
     """A missing tag counts as empty, and Serf's "failed" is a synonym for "dead"."""
-    served.node.update_member(FakeNode.member("bob", role="web"))
-    served.node.update_member(FakeNode.member("bobby", Status.DEAD, role="webmail"))
+    served.node.update_member(FakeNode.make_member("bob", role="web"))
+    served.node.update_member(
+        FakeNode.make_member("bobby", Status.DEAD, role="webmail")
+    )
 
     async def names(*options: str) -> list[str]:
         members = await run_on(served, "members", "--json", *options)
@@ -81,9 +85,9 @@ async def test_members_command_with_follow_prints_the_list_and_then_each_change(
     follower = start_on(served, "members", "--follow", "--json")
     await follower.wait_for_lines(1)
 
-    served.node.update_member(FakeNode.member("bob"))
+    served.node.update_member(FakeNode.make_member("bob"))
     await follower.wait_for_lines(2)
-    served.node.update_member(FakeNode.member("bob", Status.DEAD))
+    served.node.update_member(FakeNode.make_member("bob", Status.DEAD))
     await follower.wait_for_lines(3)
 
     assert [row["status"] for row in follower.rows] == ["alive", "alive", "dead"]
@@ -96,7 +100,7 @@ async def test_reachability_command_fails_if_a_member_does_not_respond(
     served: ServedNode,
 ) -> None:
     assert (await run_on(served, "reachability")).lines == ["alice responded"]
-    served.node.update_member(FakeNode.member("bob", Status.SUSPECT))
+    served.node.update_member(FakeNode.make_member("bob", Status.SUSPECT))
 
     command = await run_on(served, "reachability", "--json")
 
@@ -108,7 +112,7 @@ async def test_reachability_command_fails_if_a_member_does_not_respond(
 async def test_rtt_command_uses_the_local_node_if_the_second_member_is_omitted(
     served: ServedNode,
 ) -> None:
-    served.node.update_member(FakeNode.member("bob"))
+    served.node.update_member(FakeNode.make_member("bob"))
 
     to_local = await run_on(served, "rtt", "bob", "--json")
     between_two = await run_on(served, "rtt", "alice", "bob")
@@ -130,12 +134,12 @@ async def test_join_succeeds_if_any_address_responds(served: ServedNode) -> None
 
 
 async def test_forget_removes_a_dead_member(served: ServedNode) -> None:
-    served.node.update_member(FakeNode.member("bob", Status.DEAD))
+    served.node.update_member(FakeNode.make_member("bob", Status.DEAD))
 
     command = await run_on(served, "cluster", "forget", "bob")
 
     assert command.lines == ["Removed bob from the member list."]
-    assert served.node.names() == ["alice"]
+    assert served.node.member.names() == ["alice"]
 
 
 @pytest.mark.parametrize("name", ["leave", "stop"])

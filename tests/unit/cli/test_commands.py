@@ -194,7 +194,7 @@ async def test_web_prints_only_a_sign_in_link_on_standard_output(
     served: ServedNode, options: list[str]
 ) -> None:
     url = "http://127.0.0.1:8080/"
-    served.node.frontends["web"] = url
+    served.node.member.frontends["web"] = url
     served.node.web_url = url
     without_display = ("env", "DISPLAY=", "WAYLAND_DISPLAY=", *GOSSIPCHAT)
 

@@ -47,7 +47,7 @@ async def test_bash_completes_commands_options_and_names_from_the_node(
     node = served.node
     node.receive_message("lobby", "bob", "hello")
     node.receive_message("ops", "bob", "hello")
-    node.update_member(node.member("Carl's laptop"))
+    node.update_member(node.make_member("Carl's laptop"))
     name, *rest = args
     if rest and name != "node":
         rest = ["--data", str(served.data_dir), *rest]

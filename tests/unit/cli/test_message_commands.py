@@ -40,7 +40,7 @@ async def test_say_and_send_commands_send_a_message_and_print_a_confirmation(
 async def test_mistyped_direct_message_is_refused_instead_of_being_sent_to_a_room(
     served: ServedNode, args: tuple[str, ...]
 ) -> None:
-    served.node.update_member(served.node.member("desk"))
+    served.node.update_member(served.node.make_member("desk"))
     served.node.add_user("bob", "desk")
 
     command = await run_on(served, *args, stdin="psst\n" if "-" in args else None)

@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from twisted.internet import reactor
 
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.errors import RefusedError
 from gossipchat.frontends.socket import SocketFrontend
 from tests.fakes import CHAT_CONFIG, FakeNode
@@ -195,7 +196,7 @@ async def test_follow_command_resumes_without_gaps_or_duplicates_after_a_restart
     await served.frontend.stopService()
     served.node.receive_message("lobby", "bob", "during")
     await follower.until(lambda: b"has stopped" in follower.errors)
-    served.frontend = SocketFrontend(served.node, served.path, reactor)
+    served.frontend = SocketFrontend(ChatApi(served.node), served.path, reactor)
     served.frontend.startService()
     await follower.wait_for_lines(2)
     served.node.receive_message("lobby", "bob", "after")

@@ -16,7 +16,7 @@ from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
 from gossipchat.chat.model.spans import Text
-from gossipchat.client.connection import Client, command_for, connect, default_data_dir
+from gossipchat.client.connection import Client, command_for, connect
 from gossipchat.errors import (
     NodeNotRunningError,
     RefusedError,
@@ -24,6 +24,7 @@ from gossipchat.errors import (
     UnsupportedError,
     UsageError,
 )
+from gossipchat.system.platforms import default_data_dir
 from tests.privileges import requires_other_users
 from tests.unit.frontends.conftest import ServedNode
 

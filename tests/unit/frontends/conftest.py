@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest_twisted
 from twisted.internet import reactor
 
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from tests.fakes import FakeNode
 
@@ -19,13 +20,13 @@ class ServedNode:
         self.data_dir = data_dir
         self.node = FakeNode()
         self.path = data_dir / "api.sock"
-        self.frontend = SocketFrontend(self.node, self.path, reactor)
+        self.frontend = SocketFrontend(ChatApi(self.node), self.path, reactor)
 
     async def replace_node(self, node: FakeNode) -> None:
         """Serve another node instead, such as one with other settings."""
         await self.frontend.stopService()
         self.node = node
-        self.frontend = SocketFrontend(node, self.path, reactor)
+        self.frontend = SocketFrontend(ChatApi(node), self.path, reactor)
         self.frontend.startService()
 
 

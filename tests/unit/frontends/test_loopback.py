@@ -16,6 +16,7 @@ from twisted.internet.testing import MemoryReactorClock, StringTransport
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.api.handshake import (
     LOOPBACK_HOST,
     NONCE_BYTES,
@@ -59,7 +60,7 @@ async def api_file(tmp_path: Path, node: FakeNode) -> AsyncIterator[Path]:
     """Serve a node in a directory that has a stale API file from a crashed node."""
     path = tmp_path / "api.json"
     path.write_text("stale")
-    frontend = LoopbackFrontend(node, path, reactor)
+    frontend = LoopbackFrontend(ChatApi(node), path, reactor)
     frontend.startService()
     yield path
     await frontend.stopService()
@@ -147,7 +148,10 @@ def test_api_connections_are_limited_to_reserve_sockets_for_the_cluster(
     busy_reactor: Any = MemoryReactorClock()
     busy_reactor.addReader(StringTransport())
     frontend = LoopbackFrontend(
-        node, tmp_path / "api.json", busy_reactor, max_sockets=CLUSTER_SOCKET_RESERVE
+        ChatApi(node),
+        tmp_path / "api.json",
+        busy_reactor,
+        max_sockets=CLUSTER_SOCKET_RESERVE,
     )
     frontend.startService()
     ((_, factory, _, _),) = busy_reactor.tcpServers

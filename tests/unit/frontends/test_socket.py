@@ -13,6 +13,7 @@ from twisted.internet.task import deferLater
 from twisted.internet.threads import deferToThread
 
 from gossipchat.api import schema
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.client.connection import connect
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.frontends.socket import (
@@ -123,14 +124,16 @@ def test_regular_file_at_the_socket_path_is_not_removed(tmp_path: Path) -> None:
     path.write_text("precious", encoding="ascii")
 
     with pytest.raises(StoreError, match=r"api\.sock.*not a socket"):
-        SocketFrontend(FakeNode(), path).startService()
+        SocketFrontend(ChatApi(FakeNode()), path).startService()
 
     assert path.read_text(encoding="ascii") == "precious"
 
 
 def test_missing_directory_raises_an_error_that_names_the_path(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match=r"nowhere/api\.sock"):
-        SocketFrontend(FakeNode(), tmp_path / "nowhere" / "api.sock").startService()
+        SocketFrontend(
+            ChatApi(FakeNode()), tmp_path / "nowhere" / "api.sock"
+        ).startService()
 
 
 async def test_response_to_a_leave_request_is_delivered_before_the_service_stops(
@@ -147,7 +150,7 @@ async def test_response_to_a_leave_request_is_delivered_before_the_service_stops
         sock.sendall(b'{"v":1,"id":1,"do":"leave"}\n')
         return read_until_closed(sock)
 
-    served.node.leave = leave_and_stop  # type: ignore[method-assign]
+    served.node.member.leave = leave_and_stop  # type: ignore[method-assign]
 
     _greeting, *responses = await deferToThread(request_leave)
 

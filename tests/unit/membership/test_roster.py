@@ -2,9 +2,8 @@
 
 from msgspec.structs import replace
 
-from gossipchat.effects import MemberForgotten, RequestRejected, WantLink
+from gossipchat.effects import MemberForgotten, RequestRejected, RosterChanged, WantLink
 from gossipchat.identity.roster.evaluation import TeamRoster
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status

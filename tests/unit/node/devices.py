@@ -12,7 +12,7 @@ import shutil
 from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import TypeVar, cast
 
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
@@ -22,18 +22,18 @@ from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
-from gossipchat.effects import MemberIdentified, Publish, Started
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import REGISTERS, Author
-from gossipchat.node.messaging.conversations import ConversationState, RefreshScheduler
+from gossipchat.node.chat_node import ChatNode
+from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
-from tests.fakes import FakeDriver, FakeNode
-from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
+from tests.fakes import FakeNode, InlineStorage
+from tests.inline_chat import ChatOnlyPeer, CompleteLog, InlineExecutor, InlineStore
 
 T = TypeVar("T")
 
@@ -71,10 +71,12 @@ class Device(FakeNode):
 
     def _start_chat(self, nick: str, config: ChatConfig) -> None:
         self._config = config
-        self.key = self._builder.device(self.name)
         identity = self._builder.identities[self.name]
-        self.store = InlineStore(self.settings.data / "messages.db")
-        stored = self.store.open(_WALL_CLOCK.read(), self.key)
+        self.member.use_identity(identity)
+        path = self.member.settings.data / "messages.db"
+        storage = InlineStorage(self.member, path, _WALL_CLOCK.read())
+        self.store = cast(InlineStore, storage.store)
+        stored = storage.stored
         chat = Chat(
             Author(identity, next(_EPOCHS), resume=stored.local_end),
             AuthorIntroduction(self.name),
@@ -87,18 +89,8 @@ class Device(FakeNode):
             person=self._builder.person(self.name),
         )
         peer = ChatOnlyPeer(chat, self._log, _WALL_CLOCK.read, self._transmit)
-        self.peer = cast(Any, peer)
-        self.transport = cast(Any, InlineTransport(self.clock))
-        cast(Any, self.transport).identity = identity
-        self.driver = FakeDriver(
-            peer=self.peer,
-            transport=self.transport,
-            store=self.store,
-            keys=cast(Any, None),
-            on_event=self._handle_event,
-            on_crash=_crash,
-        )
-        self._open_chat(stored)
+        self.driver = self.member.run(peer, self.store)
+        ChatNode.__init__(self, self.member, storage, InlineExecutor)
         self.driver.feed(Started())
         self.file_service.start()
 
@@ -115,16 +107,13 @@ class Device(FakeNode):
     def restart(self) -> None:
         """Crash, and start again from the data directory."""
         self.stop()
-        self._views.clear()
-        self.warning_sources.clear()
-        self._refreshes = RefreshScheduler(self.clock, self._conversation_lists)
         self._start_chat(self.name, self._config)
 
     def restore(self, backup: Path) -> None:
         """Crash, and start again from a copy of the data directory."""
         self.stop()
-        shutil.rmtree(self.settings.data)
-        shutil.copytree(backup, self.settings.data)
+        shutil.rmtree(self.member.settings.data)
+        shutil.copytree(backup, self.member.settings.data)
         self._log = CompleteLog()
         self.restart()
 

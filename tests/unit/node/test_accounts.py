@@ -19,6 +19,7 @@ from gossipchat.node.people.accounts import (
     SessionKind,
 )
 from gossipchat.node.people.revocations import Revocations
+from gossipchat.node.storage.revocation_feed import StoredRevocationFeed
 from tests.fakes import FakeNode
 
 
@@ -37,7 +38,10 @@ class Host:
         self.accounts = Accounts(
             data_dir=self.data_dir,
             people=self.people,
-            revocations=Revocations(self.node, self.node.clock),
+            revocations=Revocations(
+                StoredRevocationFeed(self.node.member, self.node.storage),
+                self.node.clock,
+            ),
             in_thread=maybeDeferred,
             wall_ms=lambda: self.wall_ms,
         )

@@ -12,6 +12,7 @@ from twisted.python.failure import Failure
 from gossipchat.chat.core.events import SendRequest
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import Kicked
 from gossipchat.effects import BackfillRequest, Gap, MemberForgotten
 from gossipchat.identity.person import PersonId
@@ -29,7 +30,10 @@ from gossipchat.node.monitoring.status import (
     STATUS_REFRESH_DELAY,
     NodeStatus,
 )
-from gossipchat.node.runtime.member import FEEDS_PER_TURN, Change
+from gossipchat.node.runtime.changes import Change
+from gossipchat.node.runtime.health import Health
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import FEEDS_PER_TURN, ChatStorage
 from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
@@ -60,18 +64,10 @@ class MockedNode(ChatNode):
         self.gaps: list[Gap] = []
         self.fed: list[Any] = []
         self.emitted: list[Any] = []
-        super().__init__(
-            NodeSettings(data_dir, nick="amy"),
-            self.clock,
-            on_event=self.emitted.append,
-            on_crash=pytest.fail,
-        )
-        self.key = FEED.author
-        self._opened_at = 0
-        self._clock_warnings = MagicMock()
-        self._seeds = MagicMock()
-        self.memory_sources = []
-        self.transport = MagicMock()
+        settings = NodeSettings(data_dir, nick="amy")
+        storage = ChatStorage(settings)
+        member = RunningMember(settings, self.clock, storage, on_crash=pytest.fail)
+        member.observers.add(self.emitted.append)
         self.peer = MagicMock(team=None)
         self.peer.replication = MagicMock(
             gaps=lambda: self.gaps,
@@ -92,12 +88,25 @@ class MockedNode(ChatNode):
             excess_bytes=0,
             read=self._run_query,
         )
-        self._open_chat(MagicMock(last_n=0))
+        member.key = FEED.author
+        member.transport = MagicMock(reactor=self.clock)
+        member.peer = self.peer
+        member.driver = self.driver
+        member.health = Health(member, MagicMock(), storage)
+        storage._reactor = self.clock
+        storage.store = self.store
+        storage.stored = MagicMock(last_n=0)
+        storage.transfers = MagicMock()
+        super().__init__(member, storage)
+        member.memory_sources.clear()
         self.fed.clear()
 
     def emit(self, event: object) -> None:
         """Simulate an event from the peer."""
-        self._handle_event(event)
+        if isinstance(event, ChatMessage):
+            self.storage.effects.on_delivered(event)
+        else:
+            self.driver.on_event(event)
 
     def request_page(self, *gaps: Gap) -> list[Any]:
         """Request a page of history that has the given gaps."""
@@ -218,7 +227,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     replication.backfill_remaining.side_effect = lambda chunk, _: len(chunk)
     replication.backfill_progress.side_effect = lambda remaining: (7, remaining)
 
-    results = outcome(node.status())
+    results = outcome(node.member.status())
     assert replication.behind.call_count == 1
     assert results == []
 
@@ -234,7 +243,7 @@ def test_status_reports_dead_members(
     node.peer.membership.count_by_status = lambda: counts
     node.peer.membership.dead_names = lambda: ["amy", "zoe"]
 
-    (status,) = outcome(node.status())
+    (status,) = outcome(node.member.status())
 
     assert status.members == counts
     assert status.unreachable == ("amy", "zoe")
@@ -253,11 +262,11 @@ def test_node_is_unhealthy_and_names_the_person_for_as_long_as_it_refuses_messag
     refusals = [RefusedAuthor(FEED.author, reason)]
     peer.replication.refusals = lambda: refusals
 
-    (during,) = outcome(node.status())
+    (during,) = outcome(node.member.status())
     peer.chat.people.is_admitted.return_value = False
-    (removed,) = outcome(node.status())
+    (removed,) = outcome(node.member.status())
     refusals.clear()
-    (after,) = outcome(node.status())
+    (after,) = outcome(node.member.status())
 
     assert not during.healthy
     assert "from mallory are" in during.refusals[0]
@@ -273,7 +282,7 @@ def test_status_warns_of_a_corrupt_database_that_can_still_be_written(
 ) -> None:
     node.store.corruption = "the database is corrupt; restart the node"
 
-    (status,) = outcome(node.status())
+    (status,) = outcome(node.member.status())
 
     assert node.store.corruption in [warning.text for warning in status.warnings]
     assert not status.refusals
@@ -286,7 +295,7 @@ def test_status_warns_before_the_limit_on_feeds_or_the_own_allowance_is_reached(
     replication.feed_limit_used = 0.9
     replication.own_allowance_used = 0.9
 
-    (status,) = outcome(node.status())
+    (status,) = outcome(node.member.status())
 
     feeds, allowance, *_ = (warning.text for warning in status.warnings)
     assert "close to replication.max_feeds" in feeds
@@ -302,7 +311,7 @@ def test_status_reports_deletions_by_retention_and_any_excess_over_max_bytes(
     store.is_nearly_full = True
     store.excess_bytes = 5 << 20
 
-    (status,) = outcome(node.status())
+    (status,) = outcome(node.member.status())
 
     assert status.counts["store.deleted.size"] == 7
     deleted, excess, *_ = (warning.text for warning in status.warnings)
@@ -316,14 +325,14 @@ def test_status_watcher_gets_the_current_status_and_then_only_changes(
     first: list[NodeStatus] = []
     second: list[NodeStatus] = []
 
-    unsubscribe_first = node.watch_status(first.append)
+    unsubscribe_first = node.member.watch_status(first.append)
     node.clock.pump([0, STATUS_POLL_INTERVAL, STATUS_POLL_INTERVAL])
     node.peer.membership.dead_names = lambda: ["bob"]
     node.emit("any event")
     node.clock.advance(STATUS_REFRESH_DELAY)
     assert [status.unreachable for status in first] == [(), ("bob",)]
 
-    unsubscribe_second = node.watch_status(second.append)
+    unsubscribe_second = node.member.watch_status(second.append)
     node.clock.advance(0)
     assert len(first) == 2
     assert len(second) == 1
@@ -388,9 +397,11 @@ def test_burst_of_messages_causes_one_unread_recount_or_none_if_no_client_watche
 
 def test_close_continues_after_failing_to_release_a_resource(node: MockedNode) -> None:
     closed: list[str] = []
-    node._closers += [lambda: closed.append("port"), Path("/nowhere").rmdir]
+    node.member.resources.on_close(
+        lambda: closed.append("port"), Path("/nowhere").rmdir
+    )
 
     with logging_failures(FileNotFoundError):
-        Deferred.fromCoroutine(node.close())
+        Deferred.fromCoroutine(node.member.close())
 
     assert closed == ["port"]

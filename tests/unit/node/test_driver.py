@@ -27,6 +27,7 @@ from gossipchat.node.runtime.driver import (
     Driver,
     use_monotonic_clock,
 )
+from gossipchat.node.storage.chat_effects import ChatEffects
 from gossipchat.replication.events import (
     Drained,
     FrameReceived,
@@ -65,11 +66,12 @@ class Harness(Clock):
         self.driver = Driver(
             peer=fake,
             transport=fake,
-            store=fake,
+            remember=print,
             keys=fake,
             on_event=print,
             on_crash=self._record_crash,
         )
+        ChatEffects(self.driver, reactor=fake, store=fake, transfers=fake)
 
     def perform(self, *effects: object) -> None:
         """Make the peer return these effects to the driver."""
@@ -208,10 +210,10 @@ def test_query_replies_are_still_delivered_after_the_callback_raises() -> None:
 def test_shutdown_waits_briefly_for_pending_messages_but_not_other_requests() -> None:
     harness = Harness()
     harness.request(1)
-    assert Deferred.fromCoroutine(harness.driver.settled()).called
+    assert Deferred.fromCoroutine(harness.driver.settled(SendRequest)).called
 
     harness.driver.request(SendRequest(2, ANN_ID, LOBBY, Say(text="hello")))
-    settled = outcome(Deferred.fromCoroutine(harness.driver.settled()))
+    settled = outcome(Deferred.fromCoroutine(harness.driver.settled(SendRequest)))
     assert settled == []
 
     harness.advance(SETTLE_TIMEOUT)

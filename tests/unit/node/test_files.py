@@ -64,7 +64,7 @@ def copy_file(
     """Copy a file to a device as a replica, or only its first block if incomplete."""
     (path,) = (
         path
-        for path in stored_files(source.settings.data)
+        for path in stored_files(source.member.settings.data)
         if file.digest.hex() in path.name
     )
     stored = path.read_bytes()
@@ -87,7 +87,7 @@ def share(devices: Devices, *, is_complete: bool = True) -> EntryId:
 
 
 def count_files(device: Device) -> int:
-    return len(stored_files(device.settings.data))
+    return len(stored_files(device.member.settings.data))
 
 
 def written_upload(device: Device) -> Upload:
@@ -270,7 +270,7 @@ def test_file_invalidated_by_a_device_removal_is_not_served_and_is_later_deleted
 def test_retention_removes_a_file_together_with_its_message(devices: Devices) -> None:
     bert = devices.bert
     share(devices)
-    bert.store.enforce(StoreConfig(max_age=1), on_floor=bert._floor_raised)
+    bert.store.enforce(StoreConfig(max_age=1), on_floor=bert.storage._floor_raised)
 
     bert.store.trim(2 * bert.wall_ms, lambda _: None)
     bert.settle()
@@ -286,7 +286,7 @@ def test_files_survive_database_loss_and_are_served_once_messages_are_backfilled
     sent = share(devices)
     file = file_of(bert, sent)
     bert.stop()
-    for path in bert.settings.data.glob("messages.db*"):
+    for path in bert.member.settings.data.glob("messages.db*"):
         path.unlink()
 
     bert.restart()
@@ -332,7 +332,9 @@ def test_file_is_stored_before_its_message_and_deleted_if_the_message_is_lost(
     anna.settle()
 
     assert len(anna.driver.stalled) == 1
-    assert [path.suffix for path in stored_files(anna.settings.data)] == [".kept"]
+    assert [path.suffix for path in stored_files(anna.member.settings.data)] == [
+        ".kept"
+    ]
     anna.restart()
     assert count_files(anna) == 0
 

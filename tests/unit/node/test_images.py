@@ -73,7 +73,7 @@ def test_photo_arrives_upright_and_without_its_location(
         assert image.height == height
         assert color_at(image, 0.1, 0.1) == RED
         assert color_at(image, 0.9, 0.9) == BLUE
-    assert len(stored_files(node.settings.data)) == 2
+    assert len(stored_files(node.member.settings.data)) == 2
 
 
 def test_image_sent_as_an_original_is_unchanged_but_gets_an_upright_thumbnail(
@@ -113,7 +113,7 @@ def test_decompression_bomb_is_refused(node: FakeNode, original: bool) -> None:
 
     assert isinstance(error, RefusedError)
     assert "64 megapixels" in str(error)
-    assert not stored_files(node.settings.data)
+    assert not stored_files(node.member.settings.data)
     assert not node.stored_messages
 
 
@@ -126,7 +126,7 @@ def test_corrupt_image_is_refused_but_can_be_sent_as_an_ordinary_file(
 
     assert "corrupt or incomplete" in str(error)
     assert "send it as the original" in str(error)
-    assert not stored_files(node.settings.data)
+    assert not stored_files(node.member.settings.data)
 
     sent = result_of(send_file(node.owner, LOBBY, truncated, "a.jpg", original=True))
 

@@ -51,7 +51,7 @@ def is_handover(batch: Batch) -> bool:
 
 
 def warnings_of(device: Device) -> list[str]:
-    return [text for source in device.warning_sources for text in source()]
+    return [text for source in device.member.warning_sources for text in source()]
 
 
 def exchange_through(carrier: Device, devices: list[Device]) -> None:
@@ -592,7 +592,7 @@ def test_choices_outlive_the_database(team: Devices) -> None:
     laptop.pull(phone)
 
     laptop.stop()
-    for path in laptop.settings.data.glob("messages.db*"):
+    for path in laptop.member.settings.data.glob("messages.db*"):
         path.unlink()
     laptop.restart()
 
@@ -606,7 +606,7 @@ def test_restored_device_adopts_its_own_later_choices_instead_of_undoing_them(
     phone = team.link("phone")
     result_of(laptop.owner.mute(OPS))
     laptop.stop()
-    shutil.copytree(laptop.settings.data, tmp_path / "backup")
+    shutil.copytree(laptop.member.settings.data, tmp_path / "backup")
     laptop.restart()
     result_of(laptop.owner.unmute(OPS))
     result_of(laptop.owner.mute(LOBBY))

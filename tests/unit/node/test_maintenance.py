@@ -8,7 +8,7 @@ from twisted.internet.defer import CancelledError, Deferred
 
 from gossipchat.errors import StoreError
 from gossipchat.membership.events import PersistCounter
-from gossipchat.node.runtime.maintenance import (
+from gossipchat.node.storage.maintenance import (
     FIRST_CHECK_DELAY,
     MAX_LOG_BYTES,
     MAX_SALVAGE_ROUNDS,

@@ -14,7 +14,7 @@ from gossipchat.node.datadir.team_files import (
     update_team,
     write_team,
 )
-from gossipchat.node.runtime.bootstrap import make_team
+from gossipchat.node.runtime.team_device import TeamDevice
 from gossipchat.team.stored import TeamRevision
 from testbed.team_builder import TeamBuilder
 
@@ -70,7 +70,7 @@ def test_altered_statement_on_disk_is_reported_as_corruption(tmp_path: Path) -> 
     path.write_bytes(path.read_bytes().replace(b"anna", b"anne"))
 
     with pytest.raises(StoreError, match="is corrupt"):
-        make_team(NodeSettings(data_dir=tmp_path), team.identities["anna"])
+        TeamDevice(NodeSettings(data_dir=tmp_path), team.identities["anna"])
 
 
 @pytest.mark.parametrize("option", [{"open": True}, {"keyring": Path("/keys.json")}])
@@ -82,7 +82,7 @@ def test_options_for_shared_keys_are_refused_in_a_team(
     (name,) = option
 
     with pytest.raises(RefusedError, match=f"--{name} cannot be used in a team"):
-        make_team(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
+        TeamDevice(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
 
 
 def test_delayed_write_does_not_overwrite_a_later_revision_of_the_team_file(

@@ -7,6 +7,7 @@ from typing import Any, cast
 import pytest
 from msgspec.structs import replace
 
+from gossipchat.chat.machine import Chat
 from gossipchat.effects import (
     BatchesArrived,
     Count,
@@ -41,6 +42,8 @@ class FakeStateMachine:
         received: The events that were delivered.
         respond: Returns the effects of an event.
     """
+
+    EVENTS = Chat.EVENTS
 
     def __init__(self) -> None:
         self.received: list[object] = []

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from gossipchat.identity.roster.events import RosterChanged
+from gossipchat.effects import RosterChanged
 from gossipchat.membership.events import PacketReceived
 from testbed.team_builder import TeamBuilder
 from tests.unit.routing.builders import RoutingHarness, key_of, routed

@@ -36,9 +36,9 @@ from gossipchat.chat.model.modes import parse_mode_changes
 from gossipchat.chat.model.presence_types import PeopleEdited
 from gossipchat.chat.model.room_view import PrivateRoomView, RoomMember
 from gossipchat.chat.private_rooms.room_access import RoomAccess
+from gossipchat.effects import RosterChanged
 from gossipchat.errors import RefusedError
 from gossipchat.identity.person import AccountId, PersonId, PersonKind
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.identity.statements import PersistPeople
 from gossipchat.log.batch import Batch

@@ -7,9 +7,15 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from gossipchat.effects import CloseLink, Count, LinkMade, PauseFetching, SendOverLinks
+from gossipchat.effects import (
+    CloseLink,
+    Count,
+    LinkMade,
+    PauseFetching,
+    RosterChanged,
+    SendOverLinks,
+)
 from gossipchat.identity.roster.evaluation import evaluate
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.identity.roster.statements import (
     DeviceList,
     RosterGrant,

@@ -16,20 +16,20 @@ def ui_with_colleagues(*nicks: str) -> ScreenDriver:
     node = FakeNode()
     for nick in nicks:
         node.add_user(nick, f"{nick}-pc", "lobby")
-        node.update_member(node.member(f"{nick}-pc"))
+        node.update_member(node.make_member(f"{nick}-pc"))
     return ScreenDriver(node, size=(100, 24))
 
 
 def set_status(ui: ScreenDriver, status: Status, *nicks: str, at: float = 0) -> None:
     for nick in nicks:
-        member = ui.node.member(f"{nick}-pc", status)
+        member = ui.node.make_member(f"{nick}-pc", status)
         ui.node.update_member(replace(member, changed_at=at))
     ui.refresh()
 
 
 def set_warnings(node: FakeNode, *warnings: StatusWarning) -> None:
     node.warnings = warnings
-    node.update_member(node.member(node.name))
+    node.update_member(node.make_member(node.name))
 
 
 def test_partition_shows_one_banner_that_disappears_after_recovery() -> None:
@@ -96,7 +96,7 @@ def test_plain_mode_prints_each_warning_once() -> None:
 
     set_warnings(chat.node, StatusWarning(None, "carl is back in the team"))
     assert chat.refresh() == ["-- Warning: carl is back in the team"]
-    chat.node.update_member(chat.node.member("desk"))
+    chat.node.update_member(chat.node.make_member("desk"))
     assert chat.refresh() == []
 
 

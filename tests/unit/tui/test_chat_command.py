@@ -10,6 +10,7 @@ import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 
+from gossipchat.api.chat_api import ChatApi
 from gossipchat.frontends.socket import SocketFrontend
 from testbed.lab import child_pids, is_running
 from tests.integration.support import wait_until
@@ -143,7 +144,7 @@ async def test_chat_survives_a_node_restart_without_losing_or_repeating_messages
     await terminal.wait_for("Reconnecting…")
     served.node.receive_message("lobby", "bob", "meanwhile")
     terminal.press(b"typed meanwhile\r")
-    served.frontend = SocketFrontend(served.node, served.path, reactor)
+    served.frontend = SocketFrontend(ChatApi(served.node), served.path, reactor)
     served.frontend.startService()
     await terminal.wait_for(
         "Reconnected.", "<bob> meanwhile", "<alice> typed meanwhile"

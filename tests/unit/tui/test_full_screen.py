@@ -540,11 +540,11 @@ def test_status_bar_names_a_member_while_it_is_not_responding() -> None:
     node = FakeNode()
     ui = ScreenDriver(node)
 
-    node.update_member(node.member("bob", Status.SUSPECT))
+    node.update_member(node.make_member("bob", Status.SUSPECT))
     ui.refresh()
     assert ui.status_bar == "1 #lobby Not responding: bob"
 
-    node.update_member(node.member("bob", Status.ALIVE))
+    node.update_member(node.make_member("bob", Status.ALIVE))
     ui.refresh()
     assert ui.status_bar == "1 #lobby 2 online"
 
@@ -554,8 +554,8 @@ def test_member_panel_lists_unhealthy_members_first() -> None:
     node = FakeNode()
     node.remote("bob")
     ui = ScreenDriver(node)
-    node.update_member(node.member("bob", Status.DEAD))
-    node.update_member(node.member("carol", Status.SUSPECT))
+    node.update_member(node.make_member("bob", Status.DEAD))
+    node.update_member(node.make_member("carol", Status.SUSPECT))
     ui.type("did everyone get this?")
     assert ui.status_bar == "1 #lobby Not responding: carol"
 

@@ -260,7 +260,7 @@ def test_only_the_start_and_end_of_a_partition_are_announced(
         ("laptop", Status.ALIVE, [f"-- {PARTITION_ENDED}"]),
         ("desk", Status.ALIVE, []),
     ]:
-        chat.node.update_member(chat.node.member(name, status))
+        chat.node.update_member(chat.node.make_member(name, status))
         assert chat.refresh() == expected
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from gossipchat.api.streams import MessageQueue
+from gossipchat.api.message_streams import MessageQueue
 from gossipchat.chat.model.bodies import (
     WRITTEN_KINDS,
     MessageKind,

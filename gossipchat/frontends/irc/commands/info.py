@@ -83,7 +83,9 @@ def lusers(call: Call) -> None:
     """Handle ``LUSERS``, counting each live cluster member as a server."""
     directory = call.directory
     live_statuses = (Status.ALIVE, Status.SUSPECT)
-    servers = sum(member.status in live_statuses for member in call.node.members())
+    servers = sum(
+        member.status in live_statuses for member in call.node.member.members()
+    )
     total = len(directory.users)
     invisible = sum("i" in user.modes for user in directory.users.values())
     operators = sum("o" in user.modes for user in directory.users.values())
@@ -123,9 +125,9 @@ def admin(call: Call) -> None:
     if _require_this_server(call):
         owner = call.people.get(call.people.owner)
         call.reply("256", call.network.server_name, "Administrative info")
-        call.reply("257", f"Node: {call.node.name}")
+        call.reply("257", f"Node: {call.node.member.name}")
         call.reply("258", "Each node is administered by the person who runs it")
-        call.reply("259", f"{owner.nick} on {call.node.name}")
+        call.reply("259", f"{owner.nick} on {call.node.member.name}")
 
 
 def info(call: Call) -> None:
@@ -133,7 +135,7 @@ def info(call: Call) -> None:
     if _require_this_server(call):
         call.reply("371", "gossipchat is peer-to-peer chat with no central server.")
         call.reply(
-            "371", f"This is node {call.node.name}, up since {_start_time(call)}"
+            "371", f"This is node {call.node.member.name}, up since {_start_time(call)}"
         )
         call.reply("374", "End of /INFO list")
 

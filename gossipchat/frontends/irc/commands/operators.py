@@ -54,7 +54,7 @@ def wallops(call: Call) -> None:
     reply = Reply(call.source, "WALLOPS", [call.params[0]])
     for user in list(call.directory.local_users.values()):
         if "w" in user.modes:
-            user.relay(reply, call.node.key)
+            user.relay(reply, call.node.member.key)
 
 
 def rehash(call: Call) -> None:

@@ -39,7 +39,7 @@ async def handle_status_query(call: Call, text: str) -> None:
             is_owner = call.view.id == call.people.owner
             lines = await _describe_node(call.node, is_owner=is_owner)
         case "members":
-            lines = _describe_some(call.node.members(), _describe_member)
+            lines = _describe_some(call.node.member.members(), _describe_member)
         case "users":
             lines = _describe_some(call.directory.users.values(), _describe_user)
         case "mute" if argument:
@@ -90,9 +90,10 @@ def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[s
 
 
 async def _describe_node(node: ChatNode, *, is_owner: bool) -> list[str]:
-    status = await node.status()
+    status = await node.member.status()
     alive = status.members.get(Status.ALIVE, 0)
-    lines = [f"{node.name}: {alive} members alive, {status.entries} log entries stored"]
+    name = node.member.name
+    lines = [f"{name}: {alive} members alive, {status.entries} log entries stored"]
     if status.unreachable:
         lines.append(f"Unreachable: {', '.join(status.unreachable)}")
     if status.behind:

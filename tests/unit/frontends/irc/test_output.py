@@ -5,7 +5,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from gossipchat.api.streams import MAX_QUEUED_MESSAGES
+from gossipchat.api.message_streams import MAX_QUEUED_MESSAGES
 from gossipchat.chat.model.bodies import Edit, Emote, Kick, Say
 from gossipchat.frontends.irc.client import SKIP_NOTICE
 from gossipchat.frontends.irc.directory import MAX_DIRECTORY_BYTES
@@ -339,7 +339,7 @@ def test_flood_of_users_is_bounded_and_displaces_nobody_from_the_directory(
     assert len(directory.members) == 1 + 128 * (len(directory.users) - 1)
     (usage,) = [
         source()
-        for source in server.node.memory_sources
+        for source in server.node.member.memory_sources
         if source().name == "irc_directory"
     ]
     assert usage.is_exhausted

@@ -33,14 +33,14 @@ def test_partition_and_recovery_are_each_reported_in_one_notice(server: Server) 
     anna = server.register("anna")
 
     for name in ("north", "south"):
-        server.node.update_member(FakeNode.member(name, Status.DEAD))
+        server.node.update_member(FakeNode.make_member(name, Status.DEAD))
     assert anna.receive() == []
     server.advance(PARTITION_NOTICE_DELAY)
     (notice,) = anna.receive()
     assert "north, south" in notice
 
     for name in ("north", "south"):
-        server.node.update_member(FakeNode.member(name, Status.ALIVE))
+        server.node.update_member(FakeNode.make_member(name, Status.ALIVE))
     (notice,) = anna.receive()
     assert "reachable again" in notice
 

@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 import pytest
 
-from gossipchat.api.streams import PAGE_SIZE
+from gossipchat.api.message_streams import PAGE_SIZE
 from gossipchat.chat.model.bodies import Emote, Say
 from gossipchat.frontends.irc.protocol import parse_tags
 from gossipchat.frontends.irc.rendering import REPLY_TAGS

@@ -66,7 +66,7 @@ class WebServer:
     @property
     def port(self) -> int:
         """The port of the frontend that was started most recently."""
-        return int(self.node.frontends["web"].strip("/").rpartition(":")[2])
+        return int(self.node.member.frontends["web"].strip("/").rpartition(":")[2])
 
     async def create_token(self, person: PersonId) -> str:
         return await self.node.accounts.create_browser_token(person, "test")
@@ -199,7 +199,7 @@ async def test_new_sign_in_link_does_not_add_a_session_for_a_signed_in_browser(
 
 async def test_what_a_browser_created_ends_with_its_session(web: WebServer) -> None:
     accounts = web.node.accounts
-    web.node.frontends["irc"] = "127.0.0.1:6667"
+    web.node.member.frontends["irc"] = "127.0.0.1:6667"
     (phone,) = accounts.sessions()
     unrelated = accounts.create_sign_in_link(web.node.people.owner)
 
@@ -307,7 +307,7 @@ async def test_remote_client_is_redirected_to_https(
 async def test_one_port_serves_http_locally_and_https_to_other_devices(
     web: WebServer, lan_address: str
 ) -> None:
-    assert web.node.frontends["web"] == f"http://127.0.0.1:{web.port}/"
+    assert web.node.member.frontends["web"] == f"http://127.0.0.1:{web.port}/"
     assert web.node.web_url == f"https://{lan_address}:{web.port}/"
     assert (web.data_dir / "web.pem").stat().st_mode & 0o777 == 0o600
 
@@ -351,7 +351,7 @@ async def test_network_access_to_the_web_ui_persists_across_restarts_until_disab
     web.frontend = web.make_frontend("tcp:0")
     web.frontend.startService()
     assert not web.frontend.is_open
-    assert web.node.web_url == web.node.frontends["web"]
+    assert web.node.web_url == web.node.member.frontends["web"]
 
 
 async def test_web_ui_cannot_disable_network_access_that_the_web_option_enabled(
@@ -635,7 +635,7 @@ async def test_fallback_port_is_remembered_when_the_default_port_is_in_use(
         for _ in range(2):
             frontend = web.make_frontend(endpoint=None)
             frontend.startService()
-            urls.append(web.node.frontends["web"])
+            urls.append(web.node.member.frontends["web"])
             await frontend.stopService()
 
     assert urls[0] == urls[1] != f"http://127.0.0.1:{busy_port}/"

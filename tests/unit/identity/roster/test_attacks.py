@@ -14,7 +14,6 @@ from nacl import bindings
 
 from gossipchat.errors import DecodeError, UsageError
 from gossipchat.identity.roster.changes import sign_grant, statements_to_review
-from gossipchat.identity.roster.device_limits import DeviceLimits
 from gossipchat.identity.roster.evaluation import MAX_LARGE_STATEMENTS, evaluate
 from gossipchat.identity.roster.statements import (
     MAX_NUMBER,
@@ -383,9 +382,9 @@ def test_claiming_a_removed_device_to_hide_its_messages_works_only_for_an_admin(
     )
 
     expected = tips if role is MEMBER else frozenset()
-    assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
+    assert team.roster.limits_for(team.device("anna")).tips[device] == expected
     team.remove("mallory")
-    assert DeviceLimits(team.roster, team.device("anna")).tips[device] == expected
+    assert team.roster.limits_for(team.device("anna")).tips[device] == expected
 
 
 def test_messages_of_a_stolen_device_become_valid_again_when_the_thief_is_removed() -> (
@@ -398,7 +397,7 @@ def test_messages_of_a_stolen_device_become_valid_again_when_the_thief_is_remove
     team.unlink("phone", by="bert", tips={phone: list(tips)})
     team.link("stolen", to="mallory", key=team.identities["phone"])
     team.unlink("stolen", by="mallory")
-    assert not DeviceLimits(team.roster, team.device("anna")).tips[phone]
+    assert not team.roster.limits_for(team.device("anna")).tips[phone]
 
     removal = sign_grant(
         team.roster,
@@ -410,4 +409,4 @@ def test_messages_of_a_stolen_device_become_valid_again_when_the_thief_is_remove
     )
     team.statements.append(removal)
 
-    assert DeviceLimits(team.roster, team.device("anna")).tips[phone] == tips
+    assert team.roster.limits_for(team.device("anna")).tips[phone] == tips

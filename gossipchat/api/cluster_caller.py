@@ -1,0 +1,77 @@
+"""The client at the other end of a connection, as far as membership is concerned."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Protocol
+
+from gossipchat.api.requests.base import Access
+from gossipchat.errors import RefusedError
+from gossipchat.node.runtime.member import RunningMember
+
+if TYPE_CHECKING:
+    from gossipchat.identity.person import Person
+    from gossipchat.node.team.enrollment import Enrollment
+    from gossipchat.node.team.invites import InviteManager
+
+
+class InviteServices(Protocol):
+    """What the requests about invites need."""
+
+    invites: InviteManager
+    enrollment: Enrollment
+
+
+class ClusterCaller:
+    """
+    A client on the local socket of a node without chat. ``Caller`` adds chat.
+
+    Args:
+        member: The member that carries out the requests.
+        wall_ms: Returns the wall-clock time in milliseconds since the Unix epoch.
+        invite_services: Returns the services for the requests about invites.
+
+    Attributes:
+        stop_stream: Stops the stream with the given request ID, and returns whether it
+            existed. The connection sets this.
+        session: The ID of the session that the client signed in with, if any.
+    """
+
+    stop_stream: Callable[[int], bool]
+    session: str | None = None
+
+    def __init__(
+        self,
+        member: RunningMember,
+        wall_ms: Callable[[], int],
+        invite_services: Callable[[], InviteServices],
+    ) -> None:
+        self.member = member
+        self.wall_ms = wall_ms
+        self.invite_services = invite_services
+
+    @property
+    def access(self) -> Access:
+        """The connection's access level, which determines the requests it may send."""
+        return Access.LOCAL
+
+    @property
+    def is_remote(self) -> bool:
+        """Whether the client signed in from another device, such as a phone."""
+        return False
+
+    @property
+    def person(self) -> Person | None:
+        """The person that the connection acts as, if the node has people."""
+        return None
+
+    def require(self, access: Access, action: str) -> None:
+        """Raise ``RefusedError`` unless the connection has the rights for an action."""
+        if self.access >= access:
+            return
+        if access is Access.OWNER:
+            raise RefusedError(f"only the owner of this node can {action}")
+        raise RefusedError(f"only the command line on the node's host can {action}")
+
+    def close(self) -> None:
+        """Release what the client has used, because it has disconnected."""

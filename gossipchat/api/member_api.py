@@ -1,0 +1,56 @@
+"""The client API of a node that runs with ``--no-chat``."""
+
+from collections.abc import Callable
+from typing import Any
+
+from gossipchat.api.cluster_caller import ClusterCaller, InviteServices
+from gossipchat.api.connection import ApiConnection
+from gossipchat.api.dispatch import HasRights
+from gossipchat.api.handlers import cluster
+from gossipchat.api.pacing import Pacer
+from gossipchat.api.protocol import JsonObject
+from gossipchat.errors import RefusedError
+from gossipchat.net.connections import wall_ms
+from gossipchat.node.runtime.member import RunningMember
+
+NO_CHAT = (
+    "chat is disabled because this node was started with --no-chat; use another node,"
+    " or restart this one without that option"
+)
+
+INVITE_REQUESTS = frozenset(
+    ["accept", "create_team", "invite", "invites", "leave_team", "revoke_invite"]
+)
+"""The requests of ``handlers.invites``. With them, any node can enter a team."""
+
+
+class MemberApi:
+    """
+    Creates the connections for the local socket of a node without chat.
+
+    Args:
+        member: The member that carries out the requests.
+        invite_services: Returns the services for the requests about invites.
+    """
+
+    def __init__(
+        self, member: RunningMember, invite_services: Callable[[], InviteServices]
+    ) -> None:
+        self.member = member
+        self._invite_services = invite_services
+
+    def connect(self, pacer: Pacer) -> ApiConnection:
+        """Create the connection for a new client."""
+        caller = ClusterCaller(self.member, wall_ms, self._invite_services)
+        return ApiConnection(caller, self, pacer)
+
+    def dispatch(self, caller: HasRights, name: str, fields: JsonObject) -> Any:
+        """Carry out a request about the cluster or invites, and refuse any other."""
+        if name in cluster.HANDLERS:
+            return cluster.HANDLERS.dispatch(caller, name, fields)
+        if name not in INVITE_REQUESTS:
+            raise RefusedError(NO_CHAT)
+        # A node that has nothing to do with a team never loads the code for one.
+        from gossipchat.api.handlers import invites
+
+        return invites.HANDLERS.dispatch(caller, name, fields)

@@ -1,0 +1,378 @@
+"""Streams of chat messages, which fall back on the store when a client is slow."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from twisted.internet.defer import Deferred, maybeDeferred
+
+from gossipchat.api.schema import Result
+from gossipchat.api.streams import ItemStream
+from gossipchat.chat.model.bodies import Edit
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.memory import MemoryUsage
+from gossipchat.node.async_utils import Unsubscribe
+
+PAGE_SIZE = 128
+"""Number of messages that a ``Tail`` reads from the store at a time."""
+
+MAX_QUEUED_MESSAGES = 512
+"""Maximum number of new messages that a ``Tail`` queues for a slow client. Later
+messages are read back from the store when the client catches up."""
+
+MAX_QUEUED_BYTES = 256 * 1024
+"""Maximum size of the messages that a stream holds for a slow client. Members choose
+the size of their messages, so a limit on the count is not enough."""
+
+MAX_TOTAL_QUEUED_BYTES = 2 * 1024 * 1024
+"""Maximum size of the messages that all streams of one frontend hold together."""
+
+MIN_QUEUED_BYTES = 4096
+"""Bytes that a stream may always queue, even if slow clients have used up
+``MAX_TOTAL_QUEUED_BYTES``."""
+
+MESSAGE_OVERHEAD_BYTES = 200
+"""Estimated bytes of memory that a queued message uses in addition to its content."""
+
+RenderMessage = Callable[[ChatMessage], Result | Deferred[Any]]
+"""Converts a message to a stream item, or to a Deferred that fires with one."""
+
+
+class MessageSource(Protocol):
+    """The messages that one reader may see. ``PersonView`` implements this."""
+
+    def messages(
+        self, conversation: Conversation | None, since: int | None, limit: int, /
+    ) -> Deferred[list[ChatMessage]]:
+        """
+        Return up to ``limit`` messages that arrived after arrival number ``since``.
+
+        If ``since`` is None, return the most recent messages.
+        """
+
+    def watch_messages(self, watcher: Callable[[ChatMessage], None], /) -> Unsubscribe:
+        """Call a watcher with each new message."""
+
+
+@dataclass
+class MessageTotals:
+    """The size of the messages in all the ``MessageQueue``s of one frontend."""
+
+    name: str
+    size: int = 0
+
+    def usage(self) -> MemoryUsage:
+        """Return the memory usage of the queues, for the node's status and metrics."""
+        return MemoryUsage(self.name, self.size, MAX_TOTAL_QUEUED_BYTES, is_cache=True)
+
+
+class MessageQueue:
+    """
+    Stored messages that are waiting for a client, in a bounded amount of memory.
+
+    Once the queue is full, it holds only a message's arrival number, and reads the
+    message from the store again when its turn comes. The owner must call ``close``.
+
+    Args:
+        source: Where the messages can be read again.
+        totals: Shared with the frontend's other queues.
+        messages: The initial contents.
+    """
+
+    def __init__(
+        self,
+        source: MessageSource,
+        totals: MessageTotals,
+        messages: Iterable[ChatMessage] = (),
+    ) -> None:
+        self._totals = totals
+        self._is_closed = False
+        self._source = source
+        self._items: deque[ChatMessage | int] = deque()
+        self._size = 0
+        self.extend(messages)
+
+    def __len__(self) -> int:
+        """Return the number of messages, whether or not they are in memory."""
+        return len(self._items)
+
+    @property
+    def is_full(self) -> bool:
+        """
+        Whether the queue has reached its limit on the messages that it holds in memory.
+        """
+        is_total_reached = self._totals.size >= MAX_TOTAL_QUEUED_BYTES
+        limit = MIN_QUEUED_BYTES if is_total_reached else MAX_QUEUED_BYTES
+        return self._size >= limit
+
+    def extend(self, messages: Iterable[ChatMessage]) -> None:
+        """Add messages to the end of the queue, unless it has been closed."""
+        if self._is_closed:
+            return
+        for message in messages:
+            if self.is_full or message.is_elided:
+                self._items.append(message.n)
+            else:
+                self._items.append(message)
+                self._charge(_size_of(message))
+
+    def close(self) -> None:
+        """Drop the remaining messages. This is idempotent."""
+        self._is_closed = True
+        self._items.clear()
+        self._charge(-self._size)
+
+    def pop(self) -> ChatMessage | Deferred[ChatMessage | None]:
+        """
+        Remove the first message.
+
+        Returns:
+            The message, or a Deferred if it has to be read from the store. The Deferred
+            fires with None if the message has been deleted in the meantime.
+        """
+        item = self._items.popleft()
+        if isinstance(item, int):
+            return Deferred.fromCoroutine(self._read(item))
+        self._charge(-_size_of(item))
+        return item
+
+    def _charge(self, size: int) -> None:
+        self._size += size
+        self._totals.size += size
+
+    async def _read(self, n: int) -> ChatMessage | None:
+        messages = await self._source.messages(None, n - 1, 1)
+        return messages[0] if messages and messages[0].n == n else None
+
+
+class _MessageStream(ItemStream):
+    """A stream of chat messages that wait in a ``MessageQueue``."""
+
+    def __init__(
+        self,
+        source: MessageSource,
+        totals: MessageTotals,
+        render: RenderMessage | None,
+    ) -> None:
+        self._render = render
+        self._is_rendering = False
+        self._rendered: Result | None = None
+        self._queue = MessageQueue(source, totals)
+        self._is_complete = False
+        """True if no more messages will be added to the queue."""
+        self._is_reloading = False
+        self._reloaded: ChatMessage | None = None
+
+    def take(self) -> Result | None:
+        """Return the next message, rendered, or None if none is available right now."""
+        if self._rendered is None and not self._is_rendering:
+            self._render_next()
+        rendered = self._rendered
+        self._rendered = None
+        return rendered
+
+    def take_message(self) -> ChatMessage | None:
+        """Return the next message, or None if none is available right now."""
+        while self._reloaded is None and not self._is_reloading:
+            self._refill()
+            if not self._queue:
+                self.finished = self.finished or self._is_complete
+                return None
+            message = self._queue.pop()
+            if isinstance(message, ChatMessage):
+                return message
+            self._is_reloading = True
+            message.addCallback(self._handle_reloaded).addErrback(self._fail)
+        reloaded = self._reloaded
+        self._reloaded = None
+        return reloaded
+
+    def stop(self) -> None:
+        """Stop the stream and drop its queued messages. This is idempotent."""
+        super().stop()
+        self._queue.close()
+
+    def _refill(self) -> None:
+        """Start reading more messages from the store, if the stream needs them."""
+
+    def _render_next(self) -> None:
+        if self._render is None:
+            raise TypeError("take() requires a render function; use take_message()")
+        message = self.take_message()
+        if message is None:
+            return
+        rendered = self._render(message)
+        if isinstance(rendered, Result):
+            self._rendered = rendered
+        else:
+            self._is_rendering = True
+            rendered.addCallback(self._handle_rendered).addErrback(self._fail)
+
+    def _handle_rendered(self, rendered: Result) -> None:
+        self._is_rendering = False
+        self._rendered = rendered
+        self._wake()
+
+    def _handle_reloaded(self, message: ChatMessage | None) -> None:
+        self._is_reloading = False
+        self._reloaded = message
+        self._wake()
+
+
+class MessagePage(_MessageStream):
+    """
+    Stream a page of stored messages.
+
+    Args:
+        source: The messages that the client may read.
+        totals: Shared with the frontend's other streams.
+        fetch: Reads the page.
+        render: Converts a message to a result.
+        restore: Reapplies the changes that ``fetch`` made to a message, if the message
+            was dropped from memory and read from the store again.
+    """
+
+    def __init__(
+        self,
+        source: MessageSource,
+        totals: MessageTotals,
+        fetch: Callable[[], Deferred[list[ChatMessage]]],
+        render: RenderMessage,
+        restore: Callable[[ChatMessage], ChatMessage] = lambda message: message,
+    ) -> None:
+        super().__init__(source, totals, render)
+        self._fetch = fetch
+        self._restore = restore
+
+    def _handle_reloaded(self, message: ChatMessage | None) -> None:
+        super()._handle_reloaded(None if message is None else self._restore(message))
+
+    def _start(self) -> None:
+        fetched: Deferred[Any] = maybeDeferred(self._fetch)
+        fetched.addCallback(self._handle_fetched).addErrback(self._fail)
+
+    def _handle_fetched(self, messages: list[ChatMessage]) -> None:
+        self._queue.extend(messages)
+        self._is_complete = True
+        self._wake()
+
+
+class Tail(_MessageStream):
+    """
+    Stream chat messages in arrival order, without gaps or duplicates.
+
+    The stream subscribes to new messages before it reads from the store, so that no
+    message is missed in between. It is *behind* while the store has messages that it
+    has not queued yet. In that state it does not queue new messages either, but reads
+    them from the store when it gets to them.
+
+    Args:
+        source: The messages that the client may read.
+        totals: Shared with the frontend's other streams.
+        conversation: The conversation to read, or None for all of them.
+        since: Start after the message with this arrival number.
+        last: If ``since`` is None, start with this many of the latest messages.
+        follow: Continue with new messages until the stream is stopped.
+        render: Converts a message to a result. ``take_message`` does not need it.
+    """
+
+    def __init__(
+        self,
+        source: MessageSource,
+        totals: MessageTotals,
+        conversation: Conversation | None,
+        since: int | None,
+        last: int,
+        follow: bool,
+        render: RenderMessage | None = None,
+    ) -> None:
+        super().__init__(source, totals, render)
+        self.follows = follow
+        self._source = source
+        self._conversation = conversation
+        self._initial_count = last if since is None else 0
+        self._cursor = since or 0
+        """The arrival number up to which messages have been queued or skipped."""
+        self._is_behind = since is not None or last > 0
+        self._is_reading = False
+        self._missed_message = False
+        """True if a message has arrived since the latest read was started."""
+
+    @property
+    def queued_count(self) -> int:
+        """The number of queued messages that have not been sent to the client."""
+        return len(self._queue)
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the store has messages that the stream has not queued yet."""
+        return self._is_behind
+
+    @property
+    def is_reloading(self) -> bool:
+        """
+        Whether the next message is being reloaded from the store.
+
+        That is necessary if the queue was too full to hold the message in memory.
+        """
+        return self._is_reloading
+
+    def _refill(self) -> None:
+        if self._is_behind and not self._queue and not self._is_reading:
+            self._read_page()
+
+    def _start(self) -> None:
+        if self.follows:
+            self._unsubscribe = self._source.watch_messages(self._handle_message)
+        self._is_complete = not (self.follows or self._is_behind)
+        self._wake()
+
+    def _handle_message(self, message: ChatMessage) -> None:
+        if message.n <= self._cursor:
+            return
+        if self._conversation not in (None, message.conversation):
+            return
+        # A late message or an edit may already have been redacted. Only the store
+        # knows that, or a reply's parent, so these are always read back from there.
+        may_be_redacted = message.late or isinstance(message.body, Edit)
+        needs_store = may_be_redacted or message.reply_to is not None
+        queue_is_full = len(self._queue) >= MAX_QUEUED_MESSAGES or self._queue.is_full
+        if self._is_behind or needs_store or queue_is_full:
+            if not self._is_behind:
+                # The cursor is still 0 if this is the stream's first message.
+                self._cursor = message.n - 1
+            self._is_behind = True
+            self._missed_message = True
+        else:
+            self._cursor = message.n
+            self._queue.extend([message])
+        self._wake()
+
+    def _read_page(self) -> None:
+        self._is_reading = True
+        self._missed_message = False
+        reads_latest = self._initial_count > 0
+        since = None if reads_latest else self._cursor
+        limit = self._initial_count if reads_latest else PAGE_SIZE
+        self._initial_count = 0
+        page = maybeDeferred(self._source.messages, self._conversation, since, limit)
+        page.addCallback(self._handle_page, is_latest=reads_latest)
+        page.addErrback(self._fail)
+
+    def _handle_page(self, messages: list[ChatMessage], *, is_latest: bool) -> None:
+        self._is_reading = False
+        if messages:
+            self._cursor = messages[-1].n
+        self._queue.extend(messages)
+        reached_end = is_latest or len(messages) < PAGE_SIZE
+        self._is_behind = self._missed_message or not reached_end
+        self._is_complete = not (self.follows or self._is_behind)
+        self._wake()
+
+
+def _size_of(message: ChatMessage) -> int:
+    return message.content_size + MESSAGE_OVERHEAD_BYTES

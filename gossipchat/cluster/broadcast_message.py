@@ -1,0 +1,23 @@
+"""The broadcasts that a program receives."""
+
+from msgspec import Struct
+
+from gossipchat.types import AuthorKey, EntryId, NodeName
+
+
+class BroadcastMessage(Struct, frozen=True):
+    """A message that a member sent with ``Cluster.broadcast``."""
+
+    id: EntryId
+    topic: str
+    payload: bytes
+    sender: NodeName | None
+    """The sender's name, or None if this member does not know it yet."""
+    sent_ms: int
+    """The time of sending by the sender's clock, in milliseconds since the Unix
+    epoch."""
+
+    @property
+    def key(self) -> AuthorKey:
+        """The sender's public key, which has been verified against its signature."""
+        return self.id.author

@@ -1,0 +1,275 @@
+"""Watch a running member's events, and report its status and metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Protocol
+
+from twisted.internet.task import deferLater
+
+from gossipchat.effects import (
+    MemberForgotten,
+    WarningCleared,
+    WarningRaised,
+)
+from gossipchat.membership import events
+from gossipchat.memory import MemoryUsage
+from gossipchat.net.connections import wall_ms
+from gossipchat.net.transport import Transport
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.monitoring.log_events import EventLog
+from gossipchat.node.monitoring.status import (
+    OLDER_VERSION_KIND,
+    ActiveWarnings,
+    ClockWarnings,
+    InboundMonitor,
+    NodeStatus,
+    StatusWarning,
+    TeamStatus,
+    local_network_warnings,
+    memory_warnings,
+    name_contributor,
+    team_warnings,
+)
+from gossipchat.node.runtime.driver import Driver
+from gossipchat.node.runtime.joining import Joining
+from gossipchat.node.runtime.storage import MemberStorage, StorageReport
+from gossipchat.peer import Peer
+from gossipchat.replication.events import LinkOpened
+from gossipchat.system.platforms import shell_command
+from gossipchat.types import Address
+
+FIRST_CONTACT_POLL_INTERVAL = 0.02
+"""Seconds between checks for the first incoming packet after a join."""
+
+NO_RELAY_WARNING = (
+    "this node cannot accept connections and has no relay, so it reaches only members"
+    " on its own LAN; check its internet connection, and that a member with a public"
+    " address or a forwarded port is running"
+)
+
+OLDER_VERSION_WARNING = (
+    "is running gossipchat 1.0.0rc1 or earlier, whose log format is incompatible, so no"
+    " messages are exchanged with it; upgrade it and give it a new data directory"
+)
+
+
+class ObservedMember(Protocol):
+    """The parts of ``RunningMember`` that ``Health`` looks at."""
+
+    settings: NodeSettings
+    transport: Transport
+    peer: Peer
+    driver: Driver
+    warnings: ActiveWarnings
+    memory_sources: list[Callable[[], MemoryUsage]]
+    warning_sources: list[Callable[[], list[str]]]
+    is_leaving: bool
+
+    @property
+    def address(self) -> Address:
+        """The address that the member advertises."""
+
+    def handle_event(self, event: object) -> None:
+        """Handle an event, and pass it to the member's observers."""
+
+
+class Health:
+    """
+    The log lines, warnings, status and metrics of an open member.
+
+    Args:
+        member: The member.
+        joining: The member's attempts to join.
+        storage: Reports on the member's log.
+    """
+
+    def __init__(
+        self, member: ObservedMember, joining: Joining, storage: MemberStorage
+    ) -> None:
+        self._member = member
+        self._joining = joining
+        self._storage = storage
+        self._peer = member.peer
+        self._transport = member.transport
+        self._reactor = member.transport.reactor
+        self._event_log = EventLog(self._reactor.seconds, self._is_offline)
+        probe_interval = member.settings.config_for("membership").probe_interval
+        self._inbound = InboundMonitor(self._reactor.seconds, probe_interval)
+        self._clock_warnings = ClockWarnings(
+            local_name=self._peer.membership.name,
+            name_of=self._peer.name_of,
+            on_warning=member.handle_event,
+        )
+        self._opened_at = self._reactor.seconds()
+        self._started_ms = wall_ms()
+
+    # --- Events -----------------------------------------------------------------------
+
+    def handle_network_event(self, event: object) -> None:
+        """Look for signs of trouble in an event from the transport."""
+        self._inbound.handle_network_event(event, self._peer.membership.name)
+        match event:
+            case LinkOpened():
+                self._check_peer_version(event)
+            case events.PacketRejected():
+                self._member.driver.counts["dropped.undecodable"] += 1
+                # In a team, a packet with an unknown key is normal after a key
+                # rotation. The nodes exchange the new key over a link.
+                if self._peer.team is None or not event.unknown_key:
+                    self._member.handle_event(event)
+
+    def handle_event(self, event: object) -> None:
+        """Log a state machine's event, and update the warnings and counters."""
+        self._event_log.write(event)
+        self._clock_warnings.handle_event(event)
+        self._member.warnings.handle_event(event)
+        if isinstance(event, events.MemberChanged | MemberForgotten):
+            self._inbound.set_has_peers(self._joining.has_live_peers())
+        if isinstance(event, events.MemberChanged):
+            status = event.member.status
+            if status is not event.previous_status:
+                self._member.driver.counts[f"members.{status.value}"] += 1
+
+    # --- Reports ----------------------------------------------------------------------
+
+    async def status(self) -> NodeStatus:
+        """Return the member's health and its view of the cluster."""
+        await self._wait_for_first_contact()
+        stored = await self._storage.report()
+        member = self._member
+        membership = self._peer.membership
+        replication = self._peer.replication
+        routing = self._peer.routing
+        team = self._peer.team
+        linked = [self._peer.name_of(key) for key in replication.links()]
+        memory = self._memory_usage()
+        return NodeStatus(
+            members=membership.count_by_status(),
+            unreachable=tuple(membership.dead_names()),
+            linked=tuple(sorted(name for name in linked if name)),
+            warnings=self._list_warnings(stored, memory),
+            uptime_s=self._reactor.seconds() - self._opened_at,
+            counts=dict(sorted({**member.driver.counts, **stored.counts}.items())),
+            entries=replication.entries,
+            behind=stored.behind,
+            backfill=stored.backfill,
+            store_ok=stored.store_ok,
+            store_bytes=stored.store_bytes,
+            files=stored.files,
+            memory=memory,
+            refused_name=membership.state.names.preferred_name,
+            is_leaving=member.is_leaving,
+            silent_seeds=tuple(sorted(self._joining.seeds.unreached)),
+            is_reachable=self._inbound.is_reachable,
+            is_relayed=routing.is_relayed,
+            relays=routing.relay_names(),
+            proxy=self._proxy_in_use(),
+            relay_clients=routing.client_count(),
+            team=TeamStatus.of(team) if team else None,
+        )
+
+    async def metrics(self) -> str:
+        """Return the member's metrics in Prometheus's text format."""
+        # Importing prometheus_client takes about 0.1 s, and most nodes never need it.
+        from gossipchat.node.monitoring.metrics import NodeMetrics
+
+        status = await self.status()
+        state = self._peer.membership.state
+        metrics = NodeMetrics(
+            status=status,
+            started_ms=self._started_ms,
+            health_score=state.health_score,
+            traffic=self._transport.counters,
+            probe_durations=state.probing.durations,
+            commit_durations=self._storage.commit_durations,
+        )
+        return metrics.to_text()
+
+    async def first_join_problems(self, max_wait: float) -> list[str]:
+        """Wait for the first attempt to join, and describe what went wrong with it."""
+        errors = await self._joining.seeds.first_attempt_errors(max_wait)
+        if errors:
+            option = shell_command(["--data", str(self._member.settings.data)])
+            return [
+                *errors,
+                "the node is running and will keep trying to join; check on it with"
+                f" `gossipchat status {option}`, or stop it with `gossipchat stop"
+                f" {option}`",
+            ]
+        await self._wait_for_first_contact()
+        return self._reachability_warnings()
+
+    def _list_warnings(
+        self, stored: StorageReport, memory: Sequence[MemoryUsage]
+    ) -> tuple[StatusWarning, ...]:
+        refusals = [
+            StatusWarning(member=None, text=text, is_refusal=True)
+            for text in stored.refusals
+        ]
+        general = self._member.warnings.list(
+            *team_warnings(self._peer.team),
+            *local_network_warnings(
+                is_lan_unroutable=self._transport.is_lan_unroutable
+            ),
+            *self._reachability_warnings(),
+            *stored.warnings,
+        )
+        for_owner = [
+            StatusWarning(member=None, text=text, is_for_owner=True)
+            for source in self._member.warning_sources
+            for text in source()
+        ]
+        return (*refusals, *memory_warnings(memory), *general, *for_owner)
+
+    async def _wait_for_first_contact(self) -> None:
+        """Right after a join, wait to find out whether members can reach this node."""
+        while (
+            self._inbound.is_awaiting_first_contact and not self._transport.is_stopped
+        ):
+            await deferLater(self._reactor, FIRST_CONTACT_POLL_INTERVAL)
+
+    def _reachability_warnings(self) -> list[str]:
+        if self._member.is_leaving or (self._peer.team and self._peer.team.is_removed):
+            return []
+        if self._peer.routing.is_relayed:
+            return [] if self._peer.routing.relay_names() else [NO_RELAY_WARNING]
+        if self._inbound.is_reachable:
+            return []
+        address = self._member.address
+        return [
+            f"other members are not reaching this node at {address} and may"
+            " consider it dead; if they are running, allow UDP and TCP to that port, or"
+            " restart the node with a --listen or --advertise address they can reach"
+        ]
+
+    def _memory_usage(self) -> tuple[MemoryUsage, ...]:
+        tables = [*self._peer.memory_usage()]
+        for source in self._member.memory_sources:
+            tables.append(source())
+        return tuple(name_contributor(usage, self._peer.name_of) for usage in tables)
+
+    def _proxy_in_use(self) -> str | None:
+        proxy = self._transport.proxy
+        return str(proxy.config) if proxy is not None and proxy.is_needed else None
+
+    def _is_offline(self) -> bool:
+        """Return whether this node seems to have lost its own network connection."""
+        if self._peer.membership.state.isolated:
+            return True
+        return self._peer.routing.is_cut_off(self._reactor.seconds())
+
+    def _check_peer_version(self, link: LinkOpened) -> None:
+        name = self._peer.name_of(link.peer)
+        if not name:
+            return
+        if link.is_older:
+            self._member.handle_event(
+                WarningRaised(
+                    member=name, message=OLDER_VERSION_WARNING, kind=OLDER_VERSION_KIND
+                )
+            )
+        else:
+            self._member.handle_event(
+                WarningCleared(member=name, kind=OLDER_VERSION_KIND)
+            )

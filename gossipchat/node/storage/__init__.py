@@ -1,0 +1,1 @@
+"""Give a running member a replicated log, for chat and for broadcasts."""

@@ -1,0 +1,357 @@
+"""The storage of a member with chat: its database, and the log's state machines."""
+
+from __future__ import annotations
+
+import os
+import secrets
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from random import Random
+from typing import Any, TypeVar
+
+from twisted.internet.defer import Deferred
+from twisted.internet.task import deferLater
+from twisted.logger import Logger
+from twisted.python.failure import Failure
+
+from gossipchat import __version__
+from gossipchat.chat.core.events import WriteRequest
+from gossipchat.chat.machine import Chat
+from gossipchat.chat.model.entries import AuthorIntroduction
+from gossipchat.effects import (
+    RosterChanged,
+)
+from gossipchat.errors import (
+    GossipChatError,
+)
+from gossipchat.files.machine import FileTransfers
+from gossipchat.identity.handles import validate_handle
+from gossipchat.identity.people import People
+from gossipchat.log.feed import Author
+from gossipchat.membership.identity import KIND_TAG
+from gossipchat.net.connections import wall_ms
+from gossipchat.net.transfers import TransferManager
+from gossipchat.net.transport import Transport
+from gossipchat.node.async_utils import (
+    call_in_worker,
+    deferred,
+)
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.datadir.data_dir import read_encryption_key
+from gossipchat.node.datadir.default_handle import default_handle, personal_login
+from gossipchat.node.monitoring.status import (
+    file_warnings,
+    limit_warnings,
+    refusal_warnings,
+    removed_author_warnings,
+    retention_warnings,
+)
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.runtime.storage import LogMachines, Remembered, StorageReport
+from gossipchat.node.storage.chat_effects import ChatEffects
+from gossipchat.node.storage.maintenance import StoreMaintenance
+from gossipchat.replication.allowance import (
+    UPTIME_COUNTER,
+    RefusedAuthor,
+    device_owners,
+)
+from gossipchat.replication.events import FloorRaised
+from gossipchat.replication.machine import Replication
+from gossipchat.replication.progress import BackfillProgress
+from gossipchat.routing.machine import Routing
+from gossipchat.routing.transfers import TransferRoutes
+from gossipchat.store.reader import Reader
+from gossipchat.store.store import Store
+from gossipchat.team.machine import TeamMachine
+from gossipchat.types import (
+    AuthorKey,
+    DurationHistogram,
+    FileUsage,
+    NodeName,
+)
+
+log = Logger()
+
+T = TypeVar("T")
+
+FEEDS_PER_TURN = 256
+"""Number of feeds that ``status`` examines per reactor turn, at most 4 ms of work."""
+
+RELAY_WITHOUT_CHAT_WARNING = (
+    "this node's relays run with --no-chat, so its messages do not leave its own LAN;"
+    " run a reachable member with chat"
+)
+
+
+class ChatStorage:
+    """
+    A ``MemberStorage`` that has a replicated log.
+
+    Pass it to a ``RunningMember``, and call ``connect`` once that member is open.
+
+    Attributes:
+        store: The database.
+        stored: The state that the database had when it was opened.
+        effects: Carries out the effects of chat, once ``connect`` has been called.
+        file_usage: Returns the disk usage of attachments.
+        on_trimmed: Called after retention has deleted old messages.
+    """
+
+    has_log = True
+
+    def __init__(self, settings: NodeSettings) -> None:
+        self.file_usage: Callable[[], FileUsage] = FileUsage
+        self.on_trimmed: Callable[[], None] = lambda: None
+        self._settings = settings
+        self._on_crash: Callable[[], None] = lambda: None
+
+    # --- The MemberStorage protocol ---------------------------------------------------
+
+    @property
+    def commit_durations(self) -> DurationHistogram:
+        """The times from submitting a write until it was on disk."""
+        return self.effects.commit_durations
+
+    def open(self, transport: Transport) -> Remembered:
+        """Open the database and load its state, or raise ``StoreError``."""
+        self._transport = transport
+        self._reactor = transport.reactor
+        self.transfers = TransferManager(transport, transport.links)
+        self.store = Store(
+            self._settings.data / "gossipchat.db",
+            on_crash=partial(self._reactor.callFromThread, self._store_crashed),
+        )
+        self.stored = self.store.open(wall_ms(), local_author=transport.key)
+        return Remembered(members=self.stored.members, counters=self.stored.counters)
+
+    def make_machines(
+        self, name: NodeName, rng: Random, routing: Routing, team: TeamMachine | None
+    ) -> LogMachines:
+        """Create the state machines for replication, chat and file transfers."""
+        settings = self._settings
+        stored = self.stored
+        transport = self._transport
+        roster = team.roster if team else None
+        author = Author(
+            transport.identity, secrets.randbits(64), resume=stored.local_end
+        )
+        replication = Replication(
+            transport.key,
+            settings.config_for("replication"),
+            rng,
+            feeds=stored.feeds,
+            author=author,
+            roster=roster,
+            received=stored.received,
+        )
+        introduction = AuthorIntroduction(name=name, program=__version__)
+        chat = Chat(
+            author,
+            introduction,
+            settings.config_for("chat"),
+            stored,
+            random_bytes=os.urandom,
+            log=replication,
+            encryption_key=read_encryption_key(settings.data_dir),
+            roster=roster,
+            person=team.person if team else None,
+        )
+        _name_owner(chat.people, settings, name, transport.key)
+        files = FileTransfers(TransferRoutes(routing.state), secrets.token_bytes(32))
+        return LogMachines(replication=replication, chat=chat, files=files)
+
+    def remember(self, changes: Sequence[Any]) -> None:
+        """Save changes to the members and counters in the background."""
+        self.store.remember(changes)
+
+    @deferred
+    async def report(self) -> StorageReport:
+        """Return the state of the log and the database, and the warnings about them."""
+        counts = {f"store.{name}": n for name, n in self.store.counts.items()}
+        behind, backfill = await self._count_missing_entries()
+        store_bytes = 0
+        try:
+            store_bytes = await self.read(lambda reader: reader.bytes_on_disk())
+            store_ok = self.store.ok
+        except GossipChatError:
+            store_ok = False
+        files = self.file_usage()
+        return StorageReport(
+            counts=counts,
+            behind=behind,
+            backfill=backfill,
+            store_ok=store_ok,
+            store_bytes=store_bytes,
+            files=files,
+            warnings=(
+                *self._relay_warnings(),
+                *self._storage_warnings(),
+                *file_warnings(files),
+                *self._peer.chat.people.warnings(),
+            ),
+            refusals=tuple(self._refusals()),
+        )
+
+    def close(self) -> Deferred[None]:
+        """Finish the pending writes, and close the database."""
+        return self._transport.in_thread(self.store.close)
+
+    # --- For the member's owner -------------------------------------------------------
+
+    def connect(self, member: RunningMember) -> None:
+        """Carry out the effects of an open member's log, and maintain its database."""
+        self._member = member
+        self._peer = member.peer
+        self._on_crash = member.fail
+        self.effects = ChatEffects(
+            member.driver, self._reactor, self.store, self.transfers
+        )
+        self.store.on_erased = member.driver.feed_from_thread
+        self.store.on_paused = member.driver.feed_from_thread
+        member.memory_sources.append(self.transfers.buffers.usage)
+        if member.team_device is not None:
+            self.store.before_commit = member.team_device.file.flush
+            self.store.set_owners(device_owners(member.team.roster))
+        member.observers.add(self._follow_roster)
+        self._schedule_maintenance()
+
+    def read(self, query: Callable[[Reader], T]) -> Deferred[T]:
+        """Run a database query in the store's reader thread."""
+        return call_in_worker(self._reactor, self.store.read, query)
+
+    async def settled(self) -> None:
+        """Wait briefly for the messages that are being sent to reach the disk."""
+        await self._member.driver.settled(WriteRequest)
+
+    # --- Maintenance ------------------------------------------------------------------
+
+    def _schedule_maintenance(self) -> None:
+        member = self._member
+        stored = self.stored
+        warnings = member.warnings.local
+        if stored.recovery_notice:
+            warnings["recovery"] = stored.recovery_notice
+            log.error("{notice}", notice=stored.recovery_notice)
+        maintenance = StoreMaintenance(
+            reactor=self._reactor,
+            store=self.store,
+            feed=member.driver.feed,
+            warnings=warnings,
+        )
+        self.store.reader.on_corruption = maintenance.report_corruption
+        store_config = self._settings.config_for("store")
+        self.store.enforce(store_config, on_floor=self._floor_raised)
+        add_job = member.resources.add_job
+        add_job(maintenance.trim, store_config)
+        add_job(maintenance.count_uptime, stored.counters.get(UPTIME_COUNTER, 0))
+        add_job(maintenance.limit_log, self._settings.data / "node.log")
+        if stored.salvage_from is not None:
+            holds = self._peer.replication.holds
+            add_job(maintenance.salvage, stored.salvage_from, holds)
+
+    def _floor_raised(self, floor: FloorRaised) -> None:
+        """
+        Report that retention has deleted old entries. This runs on the writer thread.
+        """
+        self._member.driver.feed_from_thread(floor)
+        self._reactor.callFromThread(self.on_trimmed)
+
+    def _follow_roster(self, event: object) -> None:
+        if isinstance(event, RosterChanged):
+            self.store.set_owners(device_owners(event.roster))
+
+    def _store_crashed(self, exc: BaseException) -> None:
+        log.failure("the database stopped working", Failure(exc))
+        self._on_crash()
+
+    # --- Status -----------------------------------------------------------------------
+
+    async def _count_missing_entries(
+        self,
+    ) -> tuple[dict[AuthorKey, int], BackfillProgress | None]:
+        """
+        Return each author's count of missing log entries, and the backfill progress.
+        """
+        replication = self._peer.replication
+        missing: Counter[AuthorKey] = Counter()
+        remaining = 0
+        # Right after a join there can be thousands of feeds, so yield between chunks.
+        feeds = replication.offered_feeds()
+        for start in range(0, len(feeds), FEEDS_PER_TURN):
+            if start:
+                await deferLater(self._reactor, 0)
+            chunk = feeds[start : start + FEEDS_PER_TURN]
+            missing.update(replication.behind(chunk))
+            remaining += replication.backfill_remaining(chunk, self._reactor.seconds())
+        return dict(missing), replication.backfill_progress(remaining)
+
+    def _relay_warnings(self) -> list[str]:
+        member = self._member
+        if member.is_leaving or not self._peer.routing.is_relayed:
+            return []
+        relays = [
+            member.member_named(name) for name in self._peer.routing.relay_names()
+        ]
+        if relays and all(relay and KIND_TAG in relay.tags for relay in relays):
+            return [RELAY_WITHOUT_CHAT_WARNING]
+        return []
+
+    def _storage_warnings(self) -> list[str]:
+        replication = self._peer.replication
+        warnings = retention_warnings(
+            is_nearly_full=self.store.is_nearly_full,
+            excess_bytes=self.store.excess_bytes,
+        ) + limit_warnings(
+            feed_limit_used=replication.feed_limit_used,
+            own_allowance_used=replication.own_allowance_used,
+        )
+        if self.store.corruption and not self.store.failure:
+            warnings.append(self.store.corruption)
+        return warnings + removed_author_warnings(
+            self._refused_authors(is_admitted=False), self._name_author
+        )
+
+    def _refusals(self) -> Iterator[str]:
+        """Describe every reason for which the node is refusing messages."""
+        if self.store.failure:
+            yield (
+                f"{self.store.failure}; until this is fixed, the node cannot send or"
+                " store messages"
+            )
+        if self.store.refusal:
+            yield f"incoming messages are paused, because {self.store.refusal}"
+        yield from refusal_warnings(
+            self._refused_authors(is_admitted=True), self._name_author
+        )
+
+    def _refused_authors(self, *, is_admitted: bool) -> list[RefusedAuthor]:
+        return [
+            refusal
+            for refusal in self._peer.replication.refusals()
+            if self._peer.chat.people.is_admitted(refusal.author) == is_admitted
+        ]
+
+    def _name_author(self, author: AuthorKey) -> str:
+        """Return the nick of a device's owner, or else the best name for the device."""
+        people = self._peer.chat.people
+        person = people.person_on(author)
+        if person in people:
+            return people.get(person).nick
+        return self._peer.name_of(author) or f"node {author.hex()[:8]}"
+
+
+def _name_owner(
+    people: People, settings: NodeSettings, name: NodeName, key: AuthorKey
+) -> None:
+    if settings.nick is not None:
+        people.name_owner(validate_handle(settings.nick))
+        return
+    handle = default_handle(
+        login=personal_login(),
+        is_main_node=settings.is_main_node,
+        node_name=name,
+        is_name_chosen=settings.name is not None,
+        key=key,
+    )
+    people.name_owner(handle, is_default=True)

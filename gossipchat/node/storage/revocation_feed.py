@@ -1,0 +1,50 @@
+"""Record revocations in the device's own feed."""
+
+from collections.abc import Collection, Set
+
+from gossipchat.chat.core.events import RevokeRequest
+from gossipchat.chat.model.entries import MAX_IDS_PER_REVOCATION
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.people.revocations import RevocationFeed
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
+
+
+class StoredRevocationFeed(RevocationFeed):
+    """The revocations in the log of a member with chat."""
+
+    def __init__(self, member: RunningMember, storage: ChatStorage) -> None:
+        self.is_restored = storage.stored.is_restored
+        self.suspended = storage.stored.suspended
+        self._member = member
+        self._store = storage.store
+
+    def find_revoked(self, ids: Collection[str]) -> Set[str]:
+        """Return those of the IDs that the feed revokes. This blocks briefly."""
+        return self._store.find_revoked(ids)
+
+    @deferred
+    async def publish(self, ids: Collection[str]) -> None:
+        """Durably add IDs to the feed, in as many entries as they need."""
+        listed = tuple(ids)
+        for start in range(0, len(listed), MAX_IDS_PER_REVOCATION):
+            part = listed[start : start + MAX_IDS_PER_REVOCATION]
+            await self._member.driver.request(
+                RevokeRequest(request_id=object(), ids=part)
+            )
+
+    def record_suspended(self, ids: Collection[str]) -> None:
+        """Save which credentials are suspended after a restore."""
+        self._store.record_suspended(ids)
+
+    def could_be_returned(self) -> bool:
+        """Return whether another node is known that may have this device's feeds."""
+        member = self._member
+        if member.peer.team is not None:
+            return len(member.team.roster.devices) > 1
+        return len(member.names()) > 1 or bool(member.settings.seeds)
+
+    def is_caught_up(self) -> bool:
+        """Return whether no neighbor has more of this device's feeds."""
+        member = self._member
+        return member.peer.replication.has_own_feeds(member.reactor.seconds())

@@ -1,0 +1,16 @@
+"""Determine how devices get into a running member's cluster."""
+
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.team.admission_mode import AdmissionMode
+
+
+def admission_mode_of(member: RunningMember) -> AdmissionMode:
+    """Return whether a member is in a team, in a shared-key cluster or in neither."""
+    if member.peer.team is not None:
+        return AdmissionMode.TEAM
+    settings = member.settings
+    if member.keyring is not None or settings.open or settings.seeds:
+        return AdmissionMode.SHARED_KEY
+    if member.knows_other_members():
+        return AdmissionMode.SHARED_KEY
+    return AdmissionMode.ALONE
