@@ -158,9 +158,11 @@ bench-full: .venv/benched
 	$(REAL)/scale.py --real --members 16,64 $(SERF) --with kinship
 	$(REAL)/scale.py --real --members 128 --name 128 $(SERF) --with kinship
 	$(REAL)/scale.py --real --members 250 --gradual --name 250 $(SERF) --with kinship
+	$(REAL)/scale.py --real --members 16,64,128,250 --phases partition --unconnected 128 --name recovery --with gossipchat-no-chat $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --members 16 --durations 30 --shapes half,one --seeds 2 $(SERF) --with kinship
 	$(REAL)/partition_recovery.py --real --durations 30 --shapes half --seeds 1 --relayed 12
 	$(REAL)/crash_detection.py --real --members 16 --seeds 5 $(SERF) --with kinship
+	$(REAL)/crash_detection.py --real --members 6 --seeds 3 --faults saturated $(SERF) --with kinship
 	$(REAL)/crash_detection.py --real --members 16 --seeds 4 --faults killed,vanished --satellite one
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 60 --faults frozen,loss40 $(SERF) --with kinship
 	$(REAL)/false_positives.py --real --members 16 --seeds 1 --seconds 120 --faults frozen8 $(SERF)

@@ -8,6 +8,8 @@ The faults are:
     frozen     the process gets SIGSTOP, and its host still accepts connections
     rejected   a firewall blocks two members from each other, but not from the rest
     fenced     a firewall blocks one member from all others but one (--real only)
+    saturated  a host vanishes while other work leaves each member at most 0.7% of a
+               CPU (--real only; use with --members 6)
 
 The benchmark reports the time until the first suspicion, the first detection and the
 last detection, and counts false positives. In the two firewall scenarios, no member
@@ -189,8 +191,9 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
     options.add_systems(parser, allow_only=True)
     options.add_network(parser)
     args = options.parse(parser, argv)
-    is_fenced = "fenced" in args.faults
-    options.require_real(parser, args, "--faults fenced", is_given=is_fenced)
+    for fault in ("fenced", "saturated"):
+        is_given = fault in args.faults
+        options.require_real(parser, args, f"--faults {fault}", is_given=is_given)
     return args
 
 

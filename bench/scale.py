@@ -17,15 +17,18 @@ Simulated byte counts exclude IP, UDP, TCP and TLS overhead.
 With --real, each member is a process in its own network namespace. This requires root,
 ip and nft, and can include Serf and kinship in the same run. Each system's cluster is
 started once per size, and goes through all measurements in turn: joining, idle cost,
-message latency, a partition into halves, a killed process and a vanished host. Byte
-counts include all headers. Without namespaces, the members run on loopback, where
-traffic is not counted and the partition and the vanished host are skipped.
+message latency, a killed process, a vanished host and three partitions into halves.
+Byte counts include all headers. Without namespaces, the members run on loopback, where
+traffic is not counted and the partition and the vanished host are skipped. The run also
+draws a chart of the time to recover against the size of the cluster.
 
 Examples:
     python bench/scale.py --sizes 16,128
     python bench/scale.py --scenarios start --sizes 2000 --seeds 1
     sudo python bench/scale.py --real --members 16,64 --with serf --with kinship
     sudo python bench/scale.py --real --members 250 --gradual
+    sudo python bench/scale.py --real --phases partition --with gossipchat-no-chat
+    python bench/scale.py --combine bench/results/scale-real-{small,large}.json
 """
 
 import gc
@@ -34,11 +37,13 @@ from argparse import Namespace
 from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass
 from math import inf
+from pathlib import Path
 
 from bench.harness import options
 from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.sweep import sweep
+from bench.harness.systems import KINSHIP, SERF, WITHOUT_CHAT
 from bench.real import scale as real
 from gossipchat.membership.events import MemberChanged, Status
 from testbed.simulator.cluster import SimulatedCluster
@@ -88,7 +93,9 @@ class Job:
 def main(argv: Sequence[str] | None = None) -> None:
     """Run the benchmark, print a table and save the results."""
     args = _parse_args(argv)
-    if args.real:
+    if args.combine:
+        real.combine(args.combine, "scale-real" + options.name_suffix(args))
+    elif args.real:
         real.run(args)
     else:
         _run_simulated(args)
@@ -303,12 +310,41 @@ def _parse_args(argv: Sequence[str] | None) -> Namespace:
         action="store_true",
         help="start a few real members at a time, and let the gossip stop in between",
     )
-    options.add_systems(parser, allow_only=True)
+    parser.add_argument(
+        "--partitions",
+        type=options.integer(),
+        default=real.DEFAULT_PARTITIONS,
+        help="how often each real cluster is partitioned (default: %(default)s)",
+    )
+    parser.add_argument(
+        "--unconnected",
+        type=size_list,
+        default=[],
+        metavar="SIZES",
+        help="at these sizes, also time the start of nodes that do not join each other",
+    )
+    parser.add_argument(
+        "--checkout-limit",
+        type=options.integer(3),
+        default=inf,
+        metavar="SIZE",
+        help="skip other checkouts in clusters that are larger than this",
+    )
+    parser.add_argument(
+        "--combine",
+        type=Path,
+        nargs="+",
+        metavar="JSON",
+        help="measure nothing, but write the report and chart of these real runs",
+    )
+    options.add_systems(parser, (SERF, KINSHIP, WITHOUT_CHAT), allow_only=True)
     options.add_network(parser)
 
     args = options.parse(parser, argv)
     options.require_real(parser, args, "--members", is_given=args.members is not None)
     options.require_real(parser, args, "--gradual", is_given=args.gradual)
+    if not set(args.unconnected) <= set(args.members or real.DEFAULT_SIZES):
+        parser.error("--unconnected must list only sizes that --members lists")
     if args.gradual and options.selected_network(args).loopback:
         parser.error("--gradual needs network namespaces, in which it counts packets")
     if args.real and args.sizes:

@@ -53,8 +53,9 @@ def draw_lines(
     x_label: str,
     y_label: str,
     log_y: bool = False,
+    doubling_x: bool = False,
 ) -> None:
-    """Draw a line chart."""
+    """Draw a line chart. With ``doubling_x``, the x axis is logarithmic too."""
     figure = new_figure()
     if figure is None:
         return
@@ -64,8 +65,13 @@ def draw_lines(
         axes.plot(xs, ys, marker="o", label=label)
     if log_y:
         axes.set_yscale("log")
+        axes.yaxis.set_major_formatter("{x:g}")
     else:
         axes.set_ylim(bottom=0)
+    if doubling_x:
+        axes.set_xscale("log", base=2)
+        ticks = sorted({x for points in curves.values() for x, _ in points})
+        axes.set_xticks(ticks, [f"{x:g}" for x in ticks])
     label_axes(axes, title=title, x_label=x_label, y_label=y_label)
     save_figure(figure, name)
 

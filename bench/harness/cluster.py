@@ -72,6 +72,8 @@ class ProcessCluster:
         between_batches: Called with the running members before each further batch
             starts. The time that it takes counts toward ``startup_time``.
         report_progress: Called with the number of members that have been started.
+        is_connected: Whether the members join each other. If not, each batch waits only
+            until its members respond, which shows what starting the processes costs.
     """
 
     def __init__(
@@ -85,6 +87,7 @@ class ProcessCluster:
         batch_size: int | None = None,
         between_batches: Callable[[Sequence[Member]], None] | None = None,
         report_progress: ProgressCallback = ignore_progress,
+        is_connected: bool = True,
     ) -> None:
         self.system = system
         self.size = size
@@ -103,6 +106,7 @@ class ProcessCluster:
         self._report_progress = report_progress
         self._batch_size = batch_size or size
         self._between_batches = between_batches
+        self._is_connected = is_connected
         self._status_counts: dict[str, Counter[str]] = {}
         """For each observer, the number of other members with each status."""
         self._next_attempt: dict[str, float] = {}
@@ -246,7 +250,8 @@ class ProcessCluster:
                 self._between_batches(self.members[:first])
             running = self.members[: first + self._batch_size]
             for number, member in enumerate(running[first:], first + 1):
-                member.start(None if member is seed else seed.address)
+                has_seed = self._is_connected and member is not seed
+                member.start(seed.address if has_seed else None)
                 self._report_progress(number, self.size)
                 if member is seed and self._batch_size < self.size:
                     # Otherwise the first batch would be delayed until it retries.
@@ -265,13 +270,13 @@ class ProcessCluster:
 
         This first tries to connect to any member that the harness has not reached yet.
         """
-        is_connected = [
+        is_responding = [
             member.name in self._connections or self._try_to_connect(member)
             for member in members
         ]
-        return all(is_connected) and all(
-            self.count_with_status(member, "alive") == len(members) - 1
-            for member in members
+        expected = len(members) - 1 if self._is_connected else 0
+        return all(is_responding) and all(
+            self.count_with_status(member, "alive") == expected for member in members
         )
 
     def _connect(self, member: Member) -> None:

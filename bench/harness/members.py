@@ -106,6 +106,8 @@ class Member:
         command += ["--listen", f"{self.host.listen_address}:{GOSSIP_PORT}"]
         command += ["--profile", PROFILE]
         command += ["--irc", "none", "--web", "none"]
+        if not self.system.has_chat:
+            command.append("--no-chat")
         if not self._is_in_team:
             command.append("--open")
         if seed:

@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from bench.harness.loopback import should_use_loopback
 from bench.harness.network_config import NetworkConfig
-from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, System
+from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, WITHOUT_CHAT, System
 
 T = TypeVar("T")
 
@@ -280,7 +280,8 @@ def selected_systems(args: Namespace) -> list[System]:
     """Return the systems selected with ``--with`` or ``--only``."""
     only = getattr(args, "only", None)
     if only:
-        return [system for system in (GOSSIPCHAT, SERF, KINSHIP) if system.name == only]
+        systems = (GOSSIPCHAT, WITHOUT_CHAT, SERF, KINSHIP)
+        return [system for system in systems if system.name == only]
     return list(dict.fromkeys([GOSSIPCHAT, *args.compare_with]))
 
 

@@ -2,7 +2,7 @@
 
 import subprocess
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 
@@ -16,6 +16,8 @@ class System:
     """The directory of the ``gossipchat`` command, or None for other programs."""
     checkout: Path | None = None
     """The source tree, if this is a version of gossipchat."""
+    has_chat: bool = True
+    """False for gossipchat nodes that run with ``--no-chat``, and send no messages."""
 
     @classmethod
     def from_checkout(cls, checkout: Path) -> "System":
@@ -33,6 +35,11 @@ class System:
         return self.bin_dir is not None
 
     @property
+    def is_other_checkout(self) -> bool:
+        """Whether this is a version of gossipchat other than the one being tested."""
+        return self.checkout not in (None, REPOSITORY_ROOT)
+
+    @property
     def recovers_messages(self) -> bool:
         """Whether members fetch the messages that they missed during a partition."""
         return self != KINSHIP
@@ -48,6 +55,8 @@ REPOSITORY_ROOT = Path(__file__).parents[2]
 GOSSIPCHAT = System(
     name="gossipchat", bin_dir=Path(sys.executable).parent, checkout=REPOSITORY_ROOT
 )
+WITHOUT_CHAT = replace(GOSSIPCHAT, name="gossipchat-no-chat", has_chat=False)
+"""gossipchat with membership only, which does the same job as Serf and kinship."""
 SERF = System(name="serf")
 KINSHIP = System(name="kinship")
 

@@ -11,6 +11,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Callable, Sequence
+from contextlib import nullcontext
 from dataclasses import asdict, dataclass, replace
 from functools import partial
 from random import Random
@@ -29,10 +30,11 @@ from bench.harness.results import (
     markdown_table,
     save_results,
 )
+from bench.harness.saturation import saturated
 from bench.harness.stats import group_by
 from bench.harness.systems import System
 
-FAULTS = ("killed", "vanished", "frozen", "rejected", "fenced")
+FAULTS = ("killed", "vanished", "frozen", "rejected", "fenced", "saturated")
 DEFAULT_FAULTS = ("killed", "vanished", "frozen", "rejected")
 LOOPBACK_FAULTS = ("killed", "frozen")
 
@@ -217,8 +219,15 @@ def _measure_repeatedly(
 def _measure_with_recovery(
     cluster: ProcessCluster, fault: str, seed: int
 ) -> CrashResult:
-    cluster.watch(SETTLE_TIME)
-    result, undo = measure_fault(cluster, fault, seed)
+    with saturated(cluster.members) if fault == "saturated" else nullcontext():
+        started_at = time.monotonic()
+        cluster.watch(SETTLE_TIME)
+        earlier_deaths = cluster.count_death_reports(started_at, set(cluster.names))
+        result, undo = measure_fault(cluster, fault, seed)
+    if fault == "saturated":
+        # The load alone must not get anyone declared dead either.
+        false_positives = result.false_positives + earlier_deaths
+        result = replace(result, false_positives=false_positives)
     ended_at = time.monotonic()
     undo()
     if not cluster.watch(TIMEOUT, until=cluster.is_converged):
@@ -236,7 +245,7 @@ def _inject(cluster: ProcessCluster, fault: str, victim: Member, peer: Member) -
         case "killed":
             victim.host.kill()
             return partial(cluster.restart, victim)
-        case "vanished":
+        case "vanished" | "saturated":
             _namespace_host(victim).unplug()
             return _namespace_host(victim).plug_in
         case "frozen":

@@ -2,11 +2,11 @@
 Compare real clusters of several sizes: joining, idle cost, latency and failures.
 
 Starting hundreds of processes takes longer than any measurement, so each cluster starts
-once and then goes through all ``PHASES``. Each fault is therefore measured only once.
-For repeated measurements in smaller clusters, see ``crash_detection`` and
-``partition_recovery``.
+once and then goes through all ``PHASES``. Only the partition is repeated. For
+repeated measurements of other faults in smaller clusters, see ``crash_detection``.
 """
 
+import json
 import os
 import statistics
 import sys
@@ -15,12 +15,16 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field, replace
+from functools import partial
 from math import inf, isfinite
+from pathlib import Path
 from random import Random
+from typing import Any
 
 from bench.harness import options
+from bench.harness.charts import draw_lines
 from bench.harness.cluster import ProcessCluster, ip_addresses
-from bench.harness.hosts import Usage
+from bench.harness.hosts import Usage, cpu_seconds
 from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
@@ -32,6 +36,8 @@ from bench.real.crash_detection import measure_fault
 from testbed.simulator.experiments import choose_sides
 
 DEFAULT_SIZES = [16, 64]
+
+DEFAULT_PARTITIONS = 3
 
 LOOPBACK_PHASES = ("idle", "messages", "kill")
 
@@ -45,15 +51,12 @@ GRADUAL_BATCH_SIZE = 3
 PROGRESS_STEP = 50
 """Number of members that start between two progress reports."""
 
-QUIET_DATAGRAM_RATE = 4.0
-"""Datagrams per member and second below which gossip has stopped. Probes and their acks
-account for two, and gossip for up to fifteen more."""
+QUIET_PACKET_RATE = 6.0
+"""Datagrams and TCP segments per member and second below which gossip has stopped.
+An idle member sends two or three, and gossip adds up to fifteen more."""
 
-QUIET_WINDOW = 2.0
-"""Seconds over which the datagram rate is measured."""
-
-GRADUAL_QUIET_WINDOW = 1.0
-"""The window between two batches, which is shorter because there are many batches."""
+QUIET_WINDOW = 1.0
+"""Seconds over which the packet rate is measured."""
 
 TIMEOUT = 60.0
 """Seconds to wait for a cluster to converge again, or for its gossip to stop."""
@@ -71,6 +74,7 @@ MESSAGE_SECONDS = 8.0
 METRICS = {
     "startup": ("All members have started and list each other (s)", ".1f"),
     "startup_cpu": ("CPU time per member until then (s)", ".2f"),
+    "unconnected": ("As many members have started without joining (s)", ".1f"),
     "rejoin": ("A restarted member is listed by all (s)", ".2f"),
     "idle_cpu": ("Idle CPU time per member (s/min)", ".3f"),
     "idle_memory": ("Idle memory per member (MiB)", ".0f"),
@@ -82,7 +86,9 @@ METRICS = {
     "killed": ("All members detect a killed process (s)", ".2f"),
     "vanished": ("All members detect a vanished host (s)", ".2f"),
     "partition_detected": ("All members detect a partition into halves (s)", ".1f"),
-    "partition_healed": ("All members list each other after it ends (s)", ".1f"),
+    "detection_cpu": ("CPU time per member to detect it (ms)", ".0f"),
+    "partition_healed": ("All members list each other after it ends (s)", ".2f"),
+    "heal_cpu": ("CPU time per member to recover (ms)", ".0f"),
     "false_positives": ("False reports of a death, summed over all members", ".0f"),
 }
 """The label and number format of each metric. Lower is better for all of them."""
@@ -90,8 +96,9 @@ METRICS = {
 NOTES = f"""
 The best figure in each row is bold. All members share the host's CPUs. Times to start
 or restart include loading the program.
-Idle figures are means, and traffic includes all headers but no ARP. Each fault was
-injected once. The partition ends when all members have detected it, or after
+Idle figures are means, and traffic includes all headers but no ARP. Figures for
+partitions are medians, and the other faults were injected once. A partition ends when
+all members have detected it, or after
 {MAX_PARTITION_DURATION:g} s. The other measurements time out after {TIMEOUT:g} s.
 """
 
@@ -115,6 +122,14 @@ class ScaleResult:
     """A timeout is infinity. A metric is missing if it was not measured."""
     problems: list[str] = field(default_factory=list)
     """The reasons why metrics are missing or may be inaccurate."""
+    samples: dict[str, list[float]] = field(default_factory=dict)
+    """Every measurement of the metrics that are medians."""
+
+    def add_sample(self, metric: str, value: float) -> None:
+        """Record one more measurement of a metric, and update its median."""
+        samples = self.samples.setdefault(metric, [])
+        samples.append(value)
+        self.metrics[metric] = statistics.median_high(samples)
 
 
 def run(args: Namespace) -> None:
@@ -142,6 +157,8 @@ def run(args: Namespace) -> None:
             # gossipchat takes longest to start. It goes last, so that a run that has to
             # be interrupted still has the other systems' results.
             for system in reversed(options.selected_systems(args)):
+                if system.is_other_checkout and size > args.checkout_limit:
+                    continue
                 results.append(ScaleResult(system=system.name, size=size))
                 trial = Trial(
                     system,
@@ -150,9 +167,34 @@ def run(args: Namespace) -> None:
                     args.seconds,
                     args.first_seed,
                     gradual=args.gradual,
+                    partitions=args.partitions,
+                    has_listeners="messages" in phases,
                 )
-                trial.run(phases, save_progress)
+                is_ours = system.is_gossipchat and not system.is_other_checkout
+                with_baseline = is_ours and size in args.unconnected
+                trial.run(phases, save_progress, with_baseline=with_baseline)
+            draw_chart(name, results)
     print(current_report(), end="")
+
+
+def combine(paths: Sequence[Path], name: str) -> None:
+    """
+    Write one report and chart from the JSON files of earlier runs.
+
+    If several files have the same system and size, the last one counts.
+    """
+    by_column: dict[tuple[int, str], ScaleResult] = {}
+    sources = ""
+    for path in paths:
+        saved = json.loads(path.read_text(encoding="utf-8"))
+        sources += f"- {saved['date']}, at {saved['commit']}: `{saved['command']}`\n"
+        for result in map(_load_result, saved["runs"]):
+            by_column[result.size, result.system] = result
+    results = sorted(by_column.values(), key=lambda result: result.size)
+    report = f"{format_report(results)}\nThese runs were combined:\n\n{sources}"
+    save_results(name, {"runs": list(map(asdict, results))}, report)
+    draw_chart(name, results)
+    print(report, end="")
 
 
 class Trial:
@@ -167,6 +209,8 @@ class Trial:
         seed: The random seed that chooses senders, victims and sides.
         gradual: Whether to start small batches, and to let the gossip stop after each
             one. This takes longer, but keeps the joins from overloading a small host.
+        partitions: The number of times that the cluster is partitioned.
+        has_listeners: Whether the members report the messages that they deliver.
     """
 
     def __init__(
@@ -178,29 +222,46 @@ class Trial:
         seed: int,
         *,
         gradual: bool = False,
+        partitions: int = DEFAULT_PARTITIONS,
+        has_listeners: bool = True,
     ) -> None:
-        self._cluster = ProcessCluster(
+        self._new_cluster = partial(
+            ProcessCluster,
             system,
             result.size,
-            listeners=result.size,
+            listeners=result.size if has_listeners and system.has_chat else 0,
             network=network,
             batch_size=GRADUAL_BATCH_SIZE if gradual else BATCH_SIZE,
-            between_batches=self._wait_until_quiet if gradual else None,
             report_progress=_print_startup_progress,
         )
+        self._cluster = self._new_cluster(
+            between_batches=self._wait_until_quiet if gradual else None
+        )
+        self._partitions = partitions
+        self._result = result
         self._metrics = result.metrics
         self._problems = result.problems
         self._idle_time = idle_time
         self._rng = Random(seed)
 
-    def run(self, phases: Sequence[str], report: Callable[[str], None]) -> None:
+    def run(
+        self,
+        phases: Sequence[str],
+        report: Callable[[str], None],
+        *,
+        with_baseline: bool = False,
+    ) -> None:
         """
         Start the cluster and run the phases, calling ``report`` after each step.
 
         An error ends the trial and is recorded in the result instead of being raised.
+        With ``with_baseline``, as many unconnected members are started and timed first.
         """
         step = "start"
         try:
+            if with_baseline:
+                with self._new_cluster(is_connected=False) as unconnected:
+                    self._metrics["unconnected"] = unconnected.startup_time
             with self._cluster as cluster:
                 self._metrics["startup"] = cluster.startup_time
                 cpu_times = [usage.cpu_s for usage in _usage(cluster.members)]
@@ -242,6 +303,8 @@ class Trial:
 
     def measure_messages(self) -> None:
         """Measure the time from sending a message until each member delivers it."""
+        if not self._cluster.system.has_chat:
+            return
         started_at = time.monotonic()
         senders = self._rng.sample(self._cluster.members, SENDER_COUNT)
         # The first round lets gossipchat's broadcast trees form.
@@ -277,8 +340,18 @@ class Trial:
         reconnect = self._measure_detection("vanished")
         reconnect()
 
-    def measure_partition(self) -> None:
-        """Split the cluster into halves, and time the detection and the recovery."""
+    def measure_partitions(self) -> None:
+        """Split the cluster into halves repeatedly, choosing new sides each time."""
+        has_healed = self._measure_partition()
+        for _ in range(self._partitions - 1):
+            healed_at = time.monotonic()
+            self._settle("partition")
+            if has_healed:
+                self._count_all_deaths_since(healed_at)
+            has_healed = self._measure_partition()
+
+    def _measure_partition(self) -> bool:
+        """Time the detection of a partition and the recovery. Return if it healed."""
         cluster = self._cluster
         left, right = choose_sides(self._rng, cluster.members, "half")
 
@@ -293,19 +366,24 @@ class Trial:
                 right, left, "dead"
             )
 
+        cpu_at_start = _mean_cpu_ms(cluster.members)
         cluster.packet_filter.partition([ip_addresses(left), ip_addresses(right)])
         started_at = time.monotonic()
-        self._metrics["partition_detected"] = self._time_until(
-            is_detected, started_at, MAX_PARTITION_DURATION
-        )
+        detected = self._time_until(is_detected, started_at, MAX_PARTITION_DURATION)
+        cpu_when_detected = _mean_cpu_ms(cluster.members)
         cluster.packet_filter.clear()
-        self._metrics["partition_healed"] = self._time_until(
-            cluster.is_converged, time.monotonic(), TIMEOUT
-        )
+        healed = self._time_until(cluster.is_converged, time.monotonic(), TIMEOUT)
+        cpu_when_healed = _mean_cpu_ms(cluster.members)
+
+        self._result.add_sample("partition_detected", detected)
+        self._result.add_sample("detection_cpu", cpu_when_detected - cpu_at_start)
+        self._result.add_sample("partition_healed", healed)
+        self._result.add_sample("heal_cpu", cpu_when_healed - cpu_when_detected)
         # Late reports about the other side are not false, so count within each side.
         for side in (left, right):
             names = {member.name for member in side}
             self._add_false_positives(cluster.count_death_reports(started_at, names))
+        return isfinite(healed)
 
     def _measure_detection(self, fault: str) -> Callable[[], None]:
         crash, undo = measure_fault(self._cluster, fault, self._rng.getrandbits(32))
@@ -318,7 +396,7 @@ class Trial:
         cluster = self._cluster
         deadline = time.monotonic() + TIMEOUT
         while time.monotonic() < deadline:
-            if self._is_quiet(cluster.members, QUIET_WINDOW) and cluster.is_converged():
+            if self._is_quiet(cluster.members) and cluster.is_converged():
                 return
         if not cluster.is_converged():
             raise RuntimeError(f"the cluster had not converged after {TIMEOUT:g} s")
@@ -327,20 +405,20 @@ class Trial:
     def _wait_until_quiet(self, members: Sequence[Member]) -> None:
         """Wait until the members have stopped gossiping about the latest joins."""
         deadline = time.monotonic() + TIMEOUT
-        while not self._is_quiet(members, GRADUAL_QUIET_WINDOW):
+        while not self._is_quiet(members):
             if time.monotonic() > deadline:
                 raise RuntimeError(
                     f"the first {len(members)} members were still gossiping after"
                     f" {TIMEOUT:g} s"
                 )
 
-    def _is_quiet(self, members: Sequence[Member], seconds: float) -> bool:
+    def _is_quiet(self, members: Sequence[Member]) -> bool:
         """
         Watch the members for a while, and return whether their gossip has stopped.
         """
-        used = self._usage_during(members, seconds)
-        datagrams = statistics.mean(usage.udp_sent for usage in used)
-        return datagrams < QUIET_DATAGRAM_RATE * seconds
+        used = self._usage_during(members, QUIET_WINDOW)
+        packets = statistics.mean(usage.udp_sent + usage.tcp_sent for usage in used)
+        return packets < QUIET_PACKET_RATE * QUIET_WINDOW
 
     def _time_until(
         self, condition: Callable[[], bool], start: float, timeout: float
@@ -372,7 +450,7 @@ PHASES = {
     "messages": Trial.measure_messages,
     "kill": Trial.measure_kill,
     "vanish": Trial.measure_vanish,
-    "partition": Trial.measure_partition,
+    "partition": Trial.measure_partitions,
 }
 """The measurements after the start. Those that may break a cluster come last."""
 
@@ -390,6 +468,46 @@ def format_report(results: Sequence[ScaleResult], *, gradual: bool = False) -> s
     return "\n".join(tables) + notes + ("\n" if problems else "") + "".join(problems)
 
 
+def draw_chart(name: str, results: Sequence[ScaleResult]) -> None:
+    """Draw each system's median time to recover against the size of the cluster."""
+    measured = [result for result in results if "partition_healed" in result.metrics]
+    curves = {}
+    for system, runs in group_by(measured[::-1], lambda run: run.system).items():
+        times = {run.size: run.metrics["partition_healed"] for run in runs}
+        label = system
+        if inf in times.values():
+            label += f" ({TIMEOUT:g} s is a timeout)"
+        curves[label] = [(size, min(times[size], TIMEOUT)) for size in sorted(times)]
+    if curves:
+        draw_lines(
+            name,
+            title="Time until all members list each other after a partition",
+            curves=curves,
+            x_label="Members",
+            y_label="Seconds (median, lower is better)",
+            log_y=True,
+            doubling_x=True,
+        )
+
+
+def _load_result(saved: dict[str, Any]) -> ScaleResult:
+    """Read a result from JSON, in which a timeout is null."""
+
+    def restore(value: float | None) -> float:
+        return inf if value is None else value
+
+    return ScaleResult(
+        system=saved["system"],
+        size=saved["size"],
+        metrics={name: restore(value) for name, value in saved["metrics"].items()},
+        problems=saved["problems"],
+        samples={
+            name: list(map(restore, values))
+            for name, values in saved["samples"].items()
+        },
+    )
+
+
 def _format_table(results: Sequence[ScaleResult]) -> str:
     rows = []
     for metric, (label, number_format) in METRICS.items():
@@ -398,6 +516,10 @@ def _format_table(results: Sequence[ScaleResult]) -> str:
         if measured:
             cells = [_format_cell(value, measured, number_format) for value in values]
             rows.append([label, *cells])
+        samples = [result.samples.get(metric, []) for result in results]
+        if metric.startswith("partition_") and max(map(len, samples)) > 1:
+            cells = [_format_samples(each, number_format) for each in samples]
+            rows.append(["Each partition", *cells])
     header = [f"{results[0].size} members", *(result.system for result in results)]
     return markdown_table(header, rows)
 
@@ -410,6 +532,15 @@ def _format_cell(value: float | None, row: Sequence[float], number_format: str) 
     text = format(value, number_format)
     is_best = len(row) > 1 and text == format(min(row), number_format)
     return f"**{text}**" if is_best else text
+
+
+def _format_samples(samples: Sequence[float], number_format: str) -> str:
+    cells = [_format_cell(value, (), number_format) for value in samples]
+    return ", ".join(cells) or "-"
+
+
+def _mean_cpu_ms(members: Sequence[Member]) -> float:
+    return 1000 * statistics.mean(cpu_seconds(member.host.pid) for member in members)
 
 
 def _usage(members: Sequence[Member]) -> list[Usage]:

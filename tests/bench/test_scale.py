@@ -5,6 +5,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Sequence
+from dataclasses import asdict
 from math import inf
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from bench import scale
 from bench.harness.cluster import ProcessCluster
 from bench.harness.members import Member
 from bench.harness.network_config import NetworkConfig
+from bench.harness.results import save_results
 from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, System
 from bench.real.scale import ScaleResult, Trial, format_report
 
@@ -36,6 +38,30 @@ def test_scale_report_marks_the_best_system_and_shows_timeouts_and_failed_runs()
     assert "| All members detect a killed process (s) | - | 7.00 |" in lines
     assert "- With 64 members, gossipchat did not start" in lines
     assert not any("bytes/s" in line for line in lines)
+
+
+def test_combined_runs_show_medians_and_timeouts_and_the_latest_of_each_column(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("BENCH_RESULTS", str(tmp_path))
+
+    def save(name: str, system: str, times: Sequence[float]) -> str:
+        result = ScaleResult(system, 16)
+        for seconds in times:
+            result.add_sample("partition_healed", seconds)
+        save_results(name, {"runs": [asdict(result)]}, report="")
+        return str(tmp_path / f"{name}.json")
+
+    paths = [
+        save("first", "serf", [inf, 2.0, inf]),
+        save("second", "gossipchat", [9.0]),
+        save("third", "gossipchat", [0.5, 0.1, 0.2]),
+    ]
+    scale.main(["--combine", *paths])
+
+    report = (tmp_path / "scale-real.md").read_text("utf-8")
+    assert "after it ends (s) | **0.20** | timeout |" in report
+    assert "| Each partition | 0.50, 0.10, 0.20 | timeout, 2.00, timeout |" in report
 
 
 def test_scale_benchmark_simulates_startup_and_the_detection_of_a_vanished_host() -> (

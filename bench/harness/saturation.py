@@ -1,0 +1,51 @@
+"""Saturate the CPU on which members run with other work."""
+
+import os
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from bench.harness.members import Member
+
+LOWEST_PRIORITY = 19
+"""The niceness at which a process gets 1.4% of a CPU that one normal process wants."""
+
+BUSY_PROCESSES = 2
+
+BUSY_LOOP = """
+import os
+parent = os.getppid()
+while os.getppid() == parent:
+    sum(range(10_000))
+"""
+"""A program that uses all the CPU time that it can get, until its parent exits."""
+
+
+@contextmanager
+def saturated(members: Sequence[Member]) -> Iterator[None]:
+    """
+    Make members compete for a CPU with busy processes that have a higher priority.
+
+    Each member then gets at most 0.7% of the CPU, and waits for tenths of a second at a
+    time. All of them are moved to one CPU, so that the result does not depend on how
+    many the machine has. They stay there afterward, at their low priority.
+    """
+    cpus = {max(os.sched_getaffinity(0))}
+    for member in members:
+        for thread in Path(f"/proc/{member.host.pid}/task").iterdir():
+            with suppress(ProcessLookupError):  # The thread has exited.
+                os.sched_setaffinity(int(thread.name), cpus)
+                os.setpriority(os.PRIO_PROCESS, int(thread.name), LOWEST_PRIORITY)
+
+    processes = []
+    try:
+        for _ in range(BUSY_PROCESSES):
+            processes.append(subprocess.Popen([sys.executable, "-c", BUSY_LOOP]))
+            os.sched_setaffinity(processes[-1].pid, cpus)
+        yield
+    finally:
+        for process in processes:
+            process.kill()
+            process.wait()
