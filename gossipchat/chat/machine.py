@@ -62,6 +62,15 @@ from gossipchat.memory import MemoryUsage
 from gossipchat.types import AuthorKey, EntryId
 from gossipchat.wire.datagrams import DatagramMessage, TypingDatagram
 
+UNTRACKED_KINDS = (
+    EntryKind.INTRODUCTION,
+    EntryKind.PERSON,
+    EntryKind.HANDOVER,
+    EntryKind.FILE,
+)
+"""Entries whose delivery no user sees. Receipts for them would have every member send a
+datagram to each one that joins."""
+
 RECENT_MS = 30_000
 """Messages older than this are acknowledged only if their author asks for a receipt."""
 
@@ -757,12 +766,7 @@ def _deserves_receipt(batch: Batch, arrived_ms: int) -> bool:
     if is_permanent(batch) or entries[-1].wall_ms < arrived_ms - RECENT_MS:
         return False
     # In a private room, only members send receipts, and only on request.
-    unacknowledged = (
-        EntryKind.ROOM_MESSAGE,
-        EntryKind.ROOM_HISTORY,
-        EntryKind.HANDOVER,
-        EntryKind.FILE,
-    )
+    unacknowledged = (EntryKind.ROOM_MESSAGE, EntryKind.ROOM_HISTORY, *UNTRACKED_KINDS)
     return any(entry.kind not in unacknowledged for entry in entries)
 
 
@@ -784,8 +788,7 @@ def _last_entry_by_audience(stored: StoredBatch) -> dict[PrivateRoom | None, Ent
     public_seqs = [
         seq
         for seq, entry in enumerate(batch.entries(), batch.first)
-        if entry.kind not in PRIVATE_ROOM_KINDS
-        and entry.kind not in (EntryKind.HANDOVER, EntryKind.FILE)
+        if entry.kind not in PRIVATE_ROOM_KINDS and entry.kind not in UNTRACKED_KINDS
     ]
     if public_seqs:
         last_entries[None] = batch.feed.entry(public_seqs[-1])

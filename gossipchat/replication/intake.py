@@ -505,6 +505,10 @@ class _Intake:
         feed = forked.place(batch)
         self._add([batch.with_feed(feed.id)])
         feed = forked.join(feed)
+        if is_first_fork:
+            # The neighbors have seen one side at most, and took it for the whole feed.
+            for branch in inventory.feeds_of(signed):
+                self._state.advertise_to_all(branch.id)
         if self._sender is not None and feed.root.first == batch.first:
             pull.search_for_fork_point(
                 self._state, self._sender, self._offered.feed, feed, is_new=True

@@ -685,7 +685,7 @@ class Replication:
                     self._schedule(TimerKey.ANTI_ENTROPY) + self._overlay.send_digest()
                 )
             case TimerKey.DIAL:
-                self._compare_after_membership_change()
+                self._look_for_dropped_registers()
                 return self._overlay.dial_missing_links()
             case RedialDue(peer, serial):
                 return self._overlay.end_backoff(peer, serial)
@@ -714,12 +714,12 @@ class Replication:
             *self._overlay.close_excess_link(now),
         ]
 
-    def _compare_after_membership_change(self) -> None:
-        """Exchange digests early, because new members may have brought new entries."""
+    def _look_for_dropped_registers(self) -> None:
+        """Exchange digests if a register that we dropped may be a new member's."""
+        if not self._inventory.lacks_registers:
+            return
         for neighbor in self.state.neighbors:
-            if self._inventory.lacks_registers:
-                # A register that we dropped may belong to a member that is now alive.
-                neighbor.digests.force_next = True
+            neighbor.digests.force_next = True
             neighbor.digests.tick()
 
     def _schedule(self, key: TimerKey) -> list[Effect]:

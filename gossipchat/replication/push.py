@@ -52,6 +52,10 @@ def forward(
     A live batch is pushed to eager neighbors and announced to lazy ones. A backfilled
     batch is only advertised. Otherwise, a node that returns after an outage would
     receive the same history from all of its neighbors.
+
+    A joining member's first batch was written before the member had links, so it
+    crosses the whole cluster as backfill. It is advertised with the next announcements,
+    so that members that join together share their frames and disk writes.
     """
     state.last_batch_at = now
     feed = batch.feed
@@ -59,6 +63,13 @@ def forward(
     # A removed device's entries are advertised only after they are verified as valid.
     if inventory.is_restricted(feed.author):
         return []
+
+    is_new_feed = batch.span.lowest == 1 and inventory[feed].ranges == batch.span
+    if is_new_feed and not is_live:
+        state.new_feeds[feed] = None
+        return _schedule_announcements(state, now)
+    # Later entries must not overtake the ones that name their author.
+    _advertise_new_feed(state, feed)
 
     needs_announcement = False
     for neighbor in state.neighbors:
@@ -91,6 +102,8 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
     """
     is_sustained = now < state.last_announced_at + 2 * state.config.announce_interval
     state.last_announced_at = now
+    for feed in list(state.new_feeds):
+        _advertise_new_feed(state, feed)
     for neighbor in state.neighbors:
         due = list(neighbor.deferred.items())
         if is_sustained and not neighbor.dialed:
@@ -106,6 +119,17 @@ def announce(state: ReplicationState, now: float) -> list[Effect]:
     if any(neighbor.deferred for neighbor in state.neighbors):
         return _schedule_announcements(state, now)
     return []
+
+
+def _advertise_new_feed(state: ReplicationState, feed: FeedId) -> None:
+    """Advertise a feed that is waiting in ``new_feeds`` to whoever may lack it."""
+    if feed not in state.new_feeds:
+        return
+    del state.new_feeds[feed]
+    ranges = state.inventory[feed].ranges
+    for neighbor in state.neighbors:
+        if neighbor.peer != feed.author and ranges.minus(neighbor.known_ranges(feed)):
+            neighbor.advertise(feed)
 
 
 def _schedule_announcements(state: ReplicationState, now: float) -> list[Effect]:

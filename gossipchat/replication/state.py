@@ -132,6 +132,8 @@ class ReplicationState(Struct):
     last_batch_at: float = LONG_AGO
     """When the node last accepted a new batch."""
     last_announced_at: float = LONG_AGO
+    new_feeds: dict[FeedId, None] = {}
+    """Feeds that have just been fetched, to advertise in the next announcements."""
     mean_entry_bytes: float = 512.0
     """A moving average of the size of requested entries."""
     backfill_paused_until: float = 0.0

@@ -345,7 +345,7 @@ class LogOutput:
 
     def recent(self, level: str) -> list[LogLine]:
         """Return the recent log entries of the given level or above."""
-        return [line for line in self._recent if line.is_at_least(level)]
+        return [line for line in self._recent.copy() if line.is_at_least(level)]
 
     def watch(self, level: str, watcher: Callable[[LogLine], None]) -> Unsubscribe:
         """
@@ -366,7 +366,11 @@ class LogOutput:
         if is_debug and self.level != "debug" and not self._watchers:
             return
         line = _to_log_line(event)
-        self._reactor.callFromThread(self._publish, line)
+        if self._watchers:
+            self._reactor.callFromThread(self._publish, line)
+        else:
+            # Waking the reactor would cost as much as writing the line.
+            self._recent.append(line)
         if not line.is_at_least(self.level):
             return
 

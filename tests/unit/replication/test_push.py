@@ -7,14 +7,16 @@ from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import LinkEnded, LinkOpened
 from gossipchat.replication.push import GRAFT_HOPS, HOP_DELAY
 from gossipchat.replication.state import TimerKey
-from gossipchat.wire.frames import Frame, Graft, Prune, Want
+from gossipchat.wire.frames import Frame, Graft, Have, Prune, Want
 from tests.unit.replication.builders import (
     FEED,
     ReplicationHarness,
+    author,
     batches_frame,
     have,
     key,
     make_batches,
+    next_batch,
     want,
 )
 
@@ -161,6 +163,39 @@ def test_first_announcement_is_prompt_and_later_ones_wait_for_the_interval(
     node.receive_batches(1, BATCHES[3])
     assert fire_announce_timers(node) == intervals * CONFIG.announce_interval
     assert node.drain_all() == [(2, have(1, 4, fresh=True))]
+
+
+def fetch_first_batch(node: ReplicationHarness, number: int) -> None:
+    """Let the node backfill the first batch of a new author's feed over link 1."""
+    node.receive(1, have(1, 1, feed=author(number).feed))
+    node.drain_all()
+    node.receive_batches(1, next_batch(author(number)))
+
+
+def test_new_feeds_are_advertised_together_to_the_neighbors_that_lack_them() -> None:
+    node = ReplicationHarness(1, 2, 3)
+    for number in (7, 8):
+        fetch_first_batch(node, number)
+        node.receive(3, have(1, 1, feed=author(number).feed))
+    assert node.drain_all() == []
+
+    node.advance(CONFIG.announce_delay)
+
+    ((link, frame),) = node.drain_all()
+    assert link == 2
+    assert isinstance(frame, Have)
+    assert [item.feed for item in frame.feeds] == [author(7).feed, author(8).feed]
+
+
+def test_new_feed_is_advertised_at_once_when_its_next_batch_is_pushed() -> None:
+    node = ReplicationHarness(1, 2)
+    node.receive(1, have(1, 1))
+    node.receive_batches(1, BATCHES[0])
+    node.drain_all()
+
+    node.receive_batches(1, BATCHES[1])
+
+    assert node.drain_all() == [(2, have(1, 1)), (2, batches_frame(BATCHES[1]))]
 
 
 def test_batch_is_not_announced_to_a_neighbor_that_announced_it_first() -> None:
