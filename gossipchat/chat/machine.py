@@ -213,13 +213,16 @@ class Chat:
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's tables."""
-        rules = self.rules.memory.usage()
-        flooder = self.rules.memory.largest
-        if flooder is not None and not self.people.is_admitted(flooder):
+        rules = self.rules.flooded_room_usage()
+        flooder = rules.largest
+        if isinstance(flooder, bytes) and not self.people.is_admitted(
+            AuthorKey(flooder)
+        ):
             # The device has been removed, so nobody needs to act on its ignored rules.
             rules = rules._replace(overflows=0, largest=None)
         return [
             rules,
+            self.rules.cache_usage(),
             self.people.memory_usage(),
             *self.private_rooms.memory_usage(),
         ]

@@ -34,7 +34,6 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import Rename
 from gossipchat.errors import DecodeError
 from gossipchat.identity.roster.admins import Admins
@@ -203,13 +202,13 @@ class ActionTable:
                 break
         return results
 
-    def take_fresh_rules(self) -> Rules | None:
-        """Return all rules if one has been retracted, once no more actions are due."""
+    def take_stale_rules(self) -> bool:
+        """Return whether a rule has been retracted, once no more actions are due."""
         database = self._database
         if not get_mark(database, "stale_rules") or _has_due_rows(database):
-            return None
+            return False
         set_mark(database, "stale_rules", 0)
-        return read_rules(database)
+        return True
 
     def _next_due(self) -> list[tuple[int, ActionVerdict, ChatMessage]]:
         rows = self._database.execute(
@@ -220,7 +219,7 @@ class ActionTable:
         due = []
         size = 0
         for row_id, epoch, verdict, encoded in rows:
-            due.append((row_id, ActionVerdict(verdict), _decode(epoch, encoded)))
+            due.append((row_id, ActionVerdict(verdict), decode_action(epoch, encoded)))
             size += len(encoded)
             if size >= MAX_JUDGED_BYTES:
                 break
@@ -277,7 +276,7 @@ class ActionTable:
             " WHERE changes_operators AND verdict > 0 AND room = ?",
             (room.id,),
         )
-        return (_decode(epoch, encoded) for epoch, encoded in rows)
+        return (decode_action(epoch, encoded) for epoch, encoded in rows)
 
     def rule_changes(self, room: Conversation) -> Iterator[ChatMessage]:
         """Yield the changes that moderators have made to a room, and that count."""
@@ -286,7 +285,7 @@ class ActionTable:
             " WHERE is_rule AND verdict > 0 AND room = ? AND authority IS NOT ?",
             (room.id, AS_MEMBER),
         )
-        return (_decode(epoch, encoded) for epoch, encoded in rows)
+        return (decode_action(epoch, encoded) for epoch, encoded in rows)
 
     def signed_feed(self, feed: FeedId) -> FeedId:
         """Return the ID that a feed was signed with. A branch has a different ID."""
@@ -303,20 +302,6 @@ class ActionTable:
         return read_tip(self._database, feed, last)
 
 
-def read_rules(database: sqlite3.Connection) -> Rules:
-    """
-    Derive the rules of all rooms from the changes that count.
-
-    The changes are applied in order of arrival, so that a flood cannot take the space
-    of the rules that came before it.
-    """
-    rows = database.execute(
-        "SELECT epoch, message FROM actions INDEXED BY rules"
-        " WHERE is_rule AND verdict > 0 ORDER BY id"
-    )
-    return Rules(_decode(epoch, encoded) for epoch, encoded in rows)
-
-
 def has_due_actions(database: sqlite3.Connection) -> bool:
     """Return whether a ``JudgeActions`` has anything to do."""
     return _has_due_rows(database) or bool(get_mark(database, "stale_rules"))
@@ -326,7 +311,7 @@ def _has_due_rows(database: sqlite3.Connection) -> bool:
     return bool(fetch_value(database, "SELECT 1 FROM due_actions LIMIT 1"))
 
 
-def _decode(epoch: int, encoded: bytes) -> ChatMessage:
+def decode_action(epoch: int, encoded: bytes) -> ChatMessage:
     """Decode a row. Its epoch is the current one, which a fork may have changed."""
     action = try_decode(encoded, ChatMessage)
     if action is None:

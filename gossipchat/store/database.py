@@ -315,7 +315,7 @@ SCHEMA = f"""
         UNIQUE (author, epoch, seq)
     ) STRICT;
     CREATE INDEX actions_by_authority ON actions (authority) WHERE authority NOT NULL;
-    CREATE INDEX rules ON actions (id) WHERE is_rule AND verdict > 0;
+    CREATE INDEX rules ON actions (room) WHERE is_rule AND verdict > 0;
     CREATE INDEX appointments ON actions (room) WHERE changes_operators AND verdict > 0;
     CREATE INDEX unproven ON actions (author) WHERE {IS_UNPROVEN};
     CREATE TABLE due_actions (id INTEGER PRIMARY KEY) STRICT;
@@ -512,7 +512,7 @@ def get_mark(database: sqlite3.Connection, name: str) -> Any:
     - ``unerased``: set while deleted text may still be present in the files.
     - ``unscrubbed``: set while the whole file has to be scrubbed. See ``checkpoints``.
     - ``admins``: a hash of the admins and removals that the actions were judged with.
-    - ``stale_rules``: set when a rule change is retracted, until chat has new rules.
+    - ``stale_rules``: set when a rule change is retracted, until chat has been told.
     - ``probe``: random bytes that are written to force a sync, or to test a disk
       that has failed.
     """

@@ -24,8 +24,11 @@ from gossipchat.chat.core.events import (
 )
 from gossipchat.chat.core.room_roster import RoomChange, RoomStatement
 from gossipchat.chat.model.entries import EntryKind, try_decode
+from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.errors import StoreError
+from gossipchat.errors import DecodeError, StoreCorruptError, StoreError
+from gossipchat.identity.person import PersonId
+from gossipchat.store.actions import decode_action
 from gossipchat.store.database import (
     AFFECTS_MEMBERS,
     IS_ROOM_KEY,
@@ -34,7 +37,7 @@ from gossipchat.store.database import (
     to_signed,
     to_unsigned,
 )
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey, EntryId, RoomName
 
 PAGE_RECORDS = 32
 """Number of records that one query reads."""
@@ -55,6 +58,8 @@ _RECORD_COLUMNS = """rowid, author, epoch, seq, kind, body, (
     WHERE room = room_records.room AND key_hash = room_records.key_hash
 )"""
 
+_COUNTING_RULES = "actions INDEXED BY rules WHERE is_rule AND verdict > 0"
+
 
 class RoomRecords(RoomSource):
     """
@@ -74,6 +79,27 @@ class RoomRecords(RoomSource):
     ) -> None:
         self._database = database
         self._to_error = to_error
+
+    def rule_changes(self, room: RoomName) -> Iterator[ChatMessage]:
+        """Yield a room's rule changes that count, in order of arrival."""
+        query = (
+            f"SELECT id, epoch, message FROM {_COUNTING_RULES}"
+            f" AND room = ? AND id > ? ORDER BY id LIMIT {PAGE_RECORDS}"
+        )
+        position = 0
+        while rows := self._query(query, room, position):
+            try:
+                page = [decode_action(epoch, encoded) for _, epoch, encoded in rows]
+            except DecodeError as exc:
+                raise self._to_error(StoreCorruptError(str(exc))) from exc
+            yield from page
+            position = rows[-1][0]
+
+    def rooms_with_rules_about(self, person: PersonId) -> list[RoomName]:
+        """Return the rooms in which a rule change has a person's ID in it."""
+        # This reads every rule change, but only an explicit IRC command needs it.
+        query = f"SELECT DISTINCT room FROM {_COUNTING_RULES} AND instr(message, ?)"
+        return [row[0] for row in self._query(query, person.encode())]
 
     def next_change(self, after: int) -> ChangedRoom | None:
         """Return the room whose latest change is the first with a higher number."""

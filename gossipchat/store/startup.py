@@ -18,7 +18,7 @@ from gossipchat.membership.events import PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
 from gossipchat.store import tables
 from gossipchat.store.accounting import read_received
-from gossipchat.store.actions import has_due_actions, read_rules
+from gossipchat.store.actions import has_due_actions
 from gossipchat.store.database import (
     fetch_value,
     get_mark,
@@ -107,7 +107,6 @@ def read_state(
         restricted_devices=read_restricted_devices(database),
         has_due_messages=tables.has_due_withheld(database),
         has_held_replies=has_held_replies(database),
-        rules=read_rules(database),
         has_due_actions=has_due_actions(database),
         private_rooms=read_summaries(database),
         room_source=RoomRecords(database),

@@ -592,7 +592,7 @@ class LogTables:
             counted=tuple(counted),
             shown=self._show_late(to_show, request.wall_ms),
             retracted=tuple(retracted),
-            rules=self._actions.take_fresh_rules(),
+            has_stale_rules=self._actions.take_stale_rules(),
             has_more=has_due_actions(self.database),
         )
 

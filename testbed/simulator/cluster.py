@@ -28,7 +28,6 @@ from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.conversation import Conversation, PublicRoom
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import (
     Count,
     HandlingFailed,
@@ -82,7 +81,7 @@ from gossipchat.wire.memberlist import Message
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.streams import StreamReader, encode_stream
 from testbed.simulator.cpu import Cpu
-from testbed.simulator.disk import SimulatedDisk, WriteBackDisk
+from testbed.simulator.disk import SimulatedDisk, StoredRules, WriteBackDisk
 from testbed.simulator.encryption import encryption_key_for, seal_with
 from testbed.simulator.files import SimulatedFiles
 from testbed.simulator.host import Host, Process, Reply, Traffic
@@ -916,7 +915,7 @@ class SimulatedNode(Process):
             restricted_devices=tuple(disk.restricted_devices),
             has_due_messages=bool(disk.due_messages),
             has_held_replies=bool(disk.held_replies),
-            rules=Rules(disk.counting_actions()),
+            room_source=StoredRules(disk.counting_actions),
             has_due_actions=bool(disk.actions),
         )
         config = self.cluster.chat_config

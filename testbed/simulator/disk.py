@@ -7,7 +7,7 @@ crashes. ``WriteBackDisk`` also models the loss of unsynced writes in a power fa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from copy import copy, deepcopy
 from random import Random
 from typing import NamedTuple, Self
@@ -31,13 +31,13 @@ from gossipchat.chat.core.events import (
     RemovalApplied,
     Reveal,
     Revealed,
+    RoomSource,
     StoredBatch,
 )
 from gossipchat.chat.delivery.incoming import messages_of
 from gossipchat.chat.model.authority import Judge, changes_operators, is_action
 from gossipchat.chat.model.conversation import Conversation, ConversationId
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import Rename
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.statements import PersistPeople, PersonRecord
@@ -47,7 +47,14 @@ from gossipchat.log.entry import content_hash, lock_of
 from gossipchat.log.feed import Feed, FeedEnd, Segment, is_permanent
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.replication.events import CorruptionFound, FloorRaised
-from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName, SortPosition
+from gossipchat.types import (
+    AuthorKey,
+    EntryId,
+    FeedId,
+    NodeName,
+    RoomName,
+    SortPosition,
+)
 
 Fact = PersistMember | ForgetMember | PersistCounter | PersistPeople
 """A small piece of state that is persisted separately from the log."""
@@ -315,7 +322,7 @@ class SimulatedDisk:
             counted=tuple(counted),
             shown=tuple(shown),
             retracted=tuple(each.as_void() for each in actions if each.id in lost),
-            rules=Rules(self.counting_actions()) if lost else None,
+            has_stale_rules=bool(lost),
         )
 
     def _take_out(self, ids: set[EntryId]) -> None:
@@ -819,3 +826,18 @@ def _starts_with_other_entry(batch: Batch, request: Rename) -> bool:
     if request.first_hash is not None:
         return batch.tip != request.first_hash
     return batch.prev != request.part.prev
+
+
+class StoredRules(RoomSource):
+    """Serves chat's queries about rules from a list of the actions that count."""
+
+    def __init__(self, actions: Callable[[], Iterable[ChatMessage]]) -> None:
+        self._actions = actions
+
+    def rule_changes(self, room: RoomName) -> list[ChatMessage]:
+        """Return a room's actions."""
+        return [each for each in self._actions() if each.conversation.id == str(room)]
+
+    def rooms_with_rules_about(self, person: PersonId) -> set[RoomName]:
+        """Return every room that has an action."""
+        return {RoomName(each.conversation.id) for each in self._actions()}

@@ -23,7 +23,6 @@ from gossipchat.chat.model.entries import EntryKind
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import PeopleEdited, SessionsChanged
 from gossipchat.chat.model.room_view import PrivateRoomSummary
-from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import RosterChanged
 from gossipchat.identity.person import PersonId
 from gossipchat.identity.roster.admins import Admins
@@ -249,11 +248,19 @@ class CheckedRoom(Struct, frozen=True, kw_only=True):
 
 class RoomSource:
     """
-    Chat's read-only view of the stored records of private rooms.
+    Chat's read-only view of the stored rule changes and records of private rooms.
 
     This class stands for a node that has none. ``store.room_records`` has the real
     queries, which raise ``StoreError`` if the disk cannot be read.
     """
+
+    def rule_changes(self, room: RoomName) -> Iterable[ChatMessage]:
+        """Return a room's rule changes that count, in order of arrival."""
+        return ()
+
+    def rooms_with_rules_about(self, person: PersonId) -> Iterable[RoomName]:
+        """Return at least the rooms in which such a change names a person."""
+        return ()
 
     def next_change(self, after: int) -> ChangedRoom | None:
         """Return the room whose latest change is the first with a higher number."""
@@ -297,8 +304,6 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     """Whether any restored messages or released replies wait for a ``Reveal``."""
     has_held_replies: bool = False
     """Whether any stored reply is waiting for its parent."""
-    rules: Rules = field(default_factory=Rules)
-    """The current rules of all rooms. Chat takes this table over."""
     private_rooms: tuple[PrivateRoomSummary, ...] = ()
     room_source: RoomSource = field(default_factory=RoomSource)
     rooms_checked: RoomsChecked = RoomsChecked()
@@ -521,8 +526,8 @@ class ActionsJudged(Struct, frozen=True, kw_only=True):
     """The actions that have become visible, with new arrival numbers."""
     retracted: tuple[ChatMessage, ...] = ()
     """The actions that no longer count, each with a ``Void`` body."""
-    rules: Rules | None = None
-    """The rules of all rooms, if they have been derived again after a retraction."""
+    has_stale_rules: bool = False
+    """Whether the rules have to be derived again, because a change was retracted."""
     has_more: bool = False
     failed: bool = False
 

@@ -8,6 +8,7 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core.discarded import HiddenEntries
 from gossipchat.chat.core.events import Effect, StoredChat
 from gossipchat.chat.model.entries import AuthorIntroduction
+from gossipchat.chat.model.rules import Rules
 from gossipchat.effects import StartTimer
 from gossipchat.identity.encryption_keys import SignedEncryptionKey
 from gossipchat.identity.people import People
@@ -116,7 +117,7 @@ class ChatState:
         self.clock = OrderClock(stored.highest_order_key, step=author.clock_step)
         self.timers: set[ChatTimer] = set()
         self.hidden = HiddenEntries(roster, self.local_key)
-        self.rules = stored.rules
+        self.rules = Rules(stored.room_source)
         self.people = People(
             self.local_key,
             stored.people,

@@ -69,8 +69,8 @@ class Judging:
             self._state.rules.add(action)
         if judged.retracted:
             effects.append(Notify(MessagesHidden(judged.retracted)))
-        if judged.rules is not None:
-            self._state.rules = judged.rules
+        if judged.has_stale_rules:
+            self._state.rules.clear()
             effects.append(Notify(RulesReloaded()))
         return effects + self._next_step()
 

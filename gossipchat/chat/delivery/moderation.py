@@ -222,9 +222,9 @@ class Moderation:
             return  # A kick removes the person even if it leaves no rule behind.
         if not self._state.rules.has_room_for(self._state.local_key, room, body):
             raise RefusedError(
-                "this device cannot add any more modes, bans or invitations to rooms,"
-                " because there are too many already; change an existing rule, or use"
-                " another device"
+                f"this device cannot add any more modes, bans or invitations to"
+                f" {room.name}, because there are too many already; change an existing"
+                " rule, or use another device"
             )
 
     def _authorize_public(

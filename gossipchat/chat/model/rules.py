@@ -15,7 +15,8 @@ Ordinary messages are checked against the rules only by their sender (see
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple
+from contextlib import contextmanager, suppress
+from typing import NamedTuple, Protocol
 
 from gossipchat.chat.model.bodies import (
     AS_MEMBER,
@@ -29,8 +30,9 @@ from gossipchat.chat.model.bodies import (
 from gossipchat.chat.model.conversation import PrivateRoom, PublicRoom, Room
 from gossipchat.chat.model.masks import matches
 from gossipchat.chat.model.message import ChatMessage
+from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.person import PersonId
-from gossipchat.memory import KIB, MIB, MemoryCap, text_size
+from gossipchat.memory import KIB, MIB, LruCache, MemoryCap, MemoryUsage, text_size
 from gossipchat.types import AuthorKey, EntryId, RoomName
 
 FLAG_MODES = tuple("imnst")
@@ -56,15 +58,18 @@ MAX_MASKS = 100
 MAX_VALUE_CHARACTERS = 200
 """Maximum length of a mask or a room key."""
 
-MAX_RULE_BYTES = 32 * MIB
-"""Memory for the rules of all rooms. It is enough for about 45,000 rules, or a dozen
-new ones each day for ten years. Changing a rule takes no further memory."""
+MAX_CACHE_BYTES = 28 * MIB
+"""Memory for the rules of the rooms that were used most recently."""
+
+MAX_ROOM_BYTES = 4 * MIB
+"""Memory for the rules of one room. It is enough for about 6,000 rules, of which one
+device can write half. Changing a rule takes no further memory."""
 
 RULE_BYTES = 600
 """Approximate memory for one rule, without its text."""
 
-ROOM_BYTES = 400
-"""Approximate memory for each room that has rules, without its name."""
+ROOM_BYTES = 1000
+"""Approximate memory for each cached room, without its name and its rules."""
 
 SENDING_MARGIN_BYTES = 256 * KIB
 """Room that must be left for a device to add a rule. Other nodes may already have rules
@@ -373,48 +378,105 @@ class RoomRules:
                 appointments.discard(key.appointment)
 
 
-NO_RULES = RoomRules()
+class RuleSource(Protocol):
+    """The stored rule changes that count. The methods can raise ``StoreError``."""
+
+    def rule_changes(self, room: RoomName) -> Iterable[ChatMessage]:
+        """Return a room's rule changes, in order of arrival."""
+
+    def rooms_with_rules_about(self, person: PersonId) -> Iterable[RoomName]:
+        """Return at least the rooms in which a rule change names a person."""
 
 
 class Rules:
     """
-    The current rules of all rooms, derived from the changes that count.
+    The current rules of all rooms, derived on demand from the stored changes.
 
-    They all stay in memory, because every message and every join is checked against
-    them. A rule is never evicted, since that could lift a ban. If an author floods the
-    table, that author's new rules are ignored instead.
-
-    Attributes:
-        memory: Charges each rule to the author who last wrote it.
+    The methods that return rules raise ``RefusedError`` if the disk cannot be read,
+    because guessing could lift a ban.
     """
 
-    def __init__(self, known: Iterable[ChatMessage] = ()) -> None:
-        self._rooms: dict[RoomName, RoomRules] = {}
-        self.memory = MemoryCap[AuthorKey]("room_rules", MAX_RULE_BYTES)
-        for message in known:
-            self.add(message)
+    def __init__(self, source: RuleSource) -> None:
+        self._source = source
+        self.clear()
+
+    def clear(self) -> None:
+        """Empty the cache, because a change has stopped counting."""
+        self._cache = LruCache[RoomName, _LoadedRoom]("rule_cache", MAX_CACHE_BYTES)
+        self._last_flooded = _LoadedRoom().memory
 
     def for_room(self, room: RoomName) -> RoomRules:
         """Return the current rules of a room."""
-        return self._rooms.get(room, NO_RULES)
+        return self._load(room).rules
 
     def invitations(self, person: PersonId) -> list[PublicRoom]:
         """Return the public rooms that a person is invited to, sorted by name."""
-        names = [
-            name for name, rules in self._rooms.items() if rules.is_invited(person)
+        with _refusing_on_disk_error():
+            names = sorted(self._source.rooms_with_rules_about(person))
+        return [
+            PublicRoom(name) for name in names if self.for_room(name).is_invited(person)
         ]
-        return [PublicRoom(name) for name in sorted(names)]
 
     def has_room_for(self, author: AuthorKey, room: Room, body: RuleChange) -> bool:
         """Return whether other nodes will have room for a local change's new rules."""
-        known = self.for_room(room.name).registers
+        loaded = self._load(room.name)
+        known = loaded.rules.registers
         if all(RuleKey.of(change) in known for change in _writes_of(body, room)):
             return True
-        free = self.memory.limit - self.memory.used
-        return self.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
+        free = loaded.memory.limit - loaded.memory.used
+        return loaded.memory.size_of(author) + SENDING_MARGIN_BYTES <= free
 
     def add(self, message: ChatMessage) -> None:
         """Apply a persisted message. Messages that are not about rules are ignored."""
+        room = message.conversation
+        if not isinstance(message.body, RuleChange) or not isinstance(room, Room):
+            return
+        # The next load will find the change. Loading now spreads that work out, but
+        # with a full cache, a flood could make the node load a room for each message.
+        if room.name not in self._cache and self._cache.usage().overflows:
+            return
+        with suppress(RefusedError):
+            loaded = self._load(room.name)
+            loaded.add(message)
+            self._remember(room.name, loaded)
+
+    def cache_usage(self) -> MemoryUsage:
+        """Return the memory that all cached rooms use."""
+        return self._cache.usage()
+
+    def flooded_room_usage(self) -> MemoryUsage:
+        """Return the usage of the last room in which a rule has been ignored."""
+        return self._last_flooded.usage()
+
+    def _load(self, room: RoomName) -> _LoadedRoom:
+        loaded = self._cache.get(room)
+        if loaded is None:
+            loaded = _LoadedRoom()
+            with _refusing_on_disk_error():
+                for message in self._source.rule_changes(room):
+                    loaded.add(message)
+            self._remember(room, loaded)
+        return loaded
+
+    def _remember(self, room: RoomName, loaded: _LoadedRoom) -> None:
+        self._cache.put(room, loaded, ROOM_BYTES + text_size(room) + loaded.memory.used)
+        if loaded.memory.largest is not None:
+            self._last_flooded = loaded.memory
+
+
+class _LoadedRoom:
+    """
+    A room's rules, each of which is charged to the author who last wrote it.
+
+    If an author floods the room, that author's new rules are ignored. Changes are added
+    in order of arrival, so a flood cannot take the space of the rules before it.
+    """
+
+    def __init__(self) -> None:
+        self.rules = RoomRules()
+        self.memory = MemoryCap[AuthorKey]("room_rules", MAX_ROOM_BYTES)
+
+    def add(self, message: ChatMessage) -> None:
         room = message.conversation
         if not isinstance(message.body, RuleChange) or not isinstance(room, Room):
             return
@@ -427,24 +489,28 @@ class Rules:
                 sender=message.sender,
                 wall_ms=message.wall_ms,
             )
-            self._put(room.name, RuleKey.of(change), register)
+            self._put(RuleKey.of(change), register)
 
-    def _put(self, room: RoomName, key: RuleKey, register: Register) -> None:
+    def _put(self, key: RuleKey, register: Register) -> None:
         """Set a rule, unless it has a later change or there is no room for it."""
-        rules = self._rooms.get(room) or RoomRules()
-        previous = rules.registers.get(key)
+        previous = self.rules.registers.get(key)
         if previous is None or register.replaces(previous, key):
             size = _size_of(key, register)
-            if room not in self._rooms:
-                size += ROOM_BYTES + text_size(room)
             freed = 0 if previous is None else _size_of(key, previous)
             if not self.memory.admits_from(register.author, size - freed):
                 return
             if previous is not None:
                 self.memory.grow(previous.author, -freed)
             self.memory.grow(register.author, size)
-        rules.write(key, register)
-        self._rooms[room] = rules
+        self.rules.write(key, register)
+
+
+@contextmanager
+def _refusing_on_disk_error() -> Iterator[None]:
+    try:
+        yield
+    except StoreError as exc:
+        raise RefusedError(str(exc)) from exc
 
 
 def is_well_formed(change: ModeChange) -> bool:

@@ -1,5 +1,6 @@
 """Tests for parsing, merging and enforcing the rules of rooms."""
 
+from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from random import Random
 
@@ -30,18 +31,20 @@ from gossipchat.chat.model.modes import (
 from gossipchat.chat.model.presence_types import Kicked, SessionsChanged, SessionState
 from gossipchat.chat.model.rules import (
     LIST_MODES,
+    MAX_CACHE_BYTES,
     MAX_MASKS,
     MODES,
-    NO_RULES,
+    ROOM_BYTES,
     RoomRules,
     Rules,
     RuleSubject,
 )
 from gossipchat.effects import Notify
-from gossipchat.errors import RefusedError, UsageError
+from gossipchat.errors import RefusedError, StoreError, UsageError
 from gossipchat.identity.people import People
 from gossipchat.identity.person import AccountId, PersonKind
 from gossipchat.types import AuthorKey, EntryId, RoomName
+from testbed.simulator.disk import StoredRules
 from tests.unit.store.room_nodes import Node, play, sync
 
 LOBBY = PublicRoom(RoomName("#lobby"))
@@ -54,7 +57,7 @@ ANN_ON_LAPTOP = RuleSubject(id=ANN, mask="ann!a@laptop.01010101")
 
 
 def modes(command: str) -> ModeChanges:
-    return parse_mode_changes(command, PEOPLE, NO_RULES)
+    return parse_mode_changes(command, PEOPLE, RoomRules())
 
 
 def message(
@@ -71,9 +74,13 @@ def message(
     )
 
 
+def table_of(stored: Iterable[ChatMessage]) -> Rules:
+    return Rules(StoredRules(lambda: stored))
+
+
 def rules_after(*bodies: RuleChange) -> RoomRules:
     messages = [message(order_key, body) for order_key, body in enumerate(bodies, 1)]
-    return Rules(messages).for_room(LOBBY.name)
+    return table_of(messages).for_room(LOBBY.name)
 
 
 def visible_state(rules: RoomRules) -> dict[str, object]:
@@ -122,7 +129,7 @@ def test_room_rules_are_the_same_for_any_arrival_order(
     messages = [message(order_key, body) for order_key, body in enumerate(bodies, 1)]
     rng.shuffle(messages)
 
-    shuffled = Rules(messages).for_room(LOBBY.name)
+    shuffled = table_of(messages).for_room(LOBBY.name)
 
     assert visible_state(shuffled) == visible_state(rules_after(*bodies))
 
@@ -157,7 +164,7 @@ def test_joining_requires_the_room_key_and_a_free_slot() -> None:
 
 
 def test_flood_of_rules_is_bounded_and_leaves_other_peoples_rules_alone() -> None:
-    table = Rules([message(1, modes("+om ann"))])
+    table = table_of([message(1, modes("+om ann"))])
     flooder = AuthorKey(b"f" * 32)
 
     for number in range(2, 2000):
@@ -166,22 +173,47 @@ def test_flood_of_rules_is_bounded_and_leaves_other_peoples_rules_alone() -> Non
     table.add(message(2000, modes("+t")))
 
     rules = table.for_room(LOBBY.name)
-    assert len(rules.registers) < 20_000
+    assert len(rules.registers) < 3000
     assert (rules.operators, rules.flags) == ([ANN], "mt")
-    assert table.memory.usage().largest == flooder
+    assert table.flooded_room_usage().largest == flooder
     assert not table.has_room_for(flooder, LOBBY, modes("+b another"))
     assert table.has_room_for(flooder, LOBBY, modes("-m"))
 
 
+def test_rules_are_the_same_after_their_room_is_evicted_from_the_cache() -> None:
+    stored = [message(1, modes("+om ann"))]
+    table = table_of(stored)
+    cached = table.for_room(LOBBY.name)
+    for number in range(MAX_CACHE_BYTES // ROOM_BYTES):
+        table.for_room(RoomName(f"#room{number}"))
+
+    stored.append(message(2, modes("+t")))
+    table.add(stored[-1])
+
+    rules = table.for_room(LOBBY.name)
+    assert rules is not cached
+    assert (rules.operators, rules.flags) == ([ANN], "mt")
+    assert table.cache_usage().used <= MAX_CACHE_BYTES
+
+
+def test_unreadable_rules_are_not_mistaken_for_a_room_without_bans() -> None:
+    def fail() -> list[ChatMessage]:
+        raise StoreError("the disk is failing")
+
+    with pytest.raises(RefusedError, match="the disk is failing"):
+        Rules(StoredRules(fail)).for_room(LOBBY.name)
+
+
 def test_changing_a_rule_again_and_again_takes_no_more_memory() -> None:
-    table = Rules([message(1, modes("+m"))])
-    used = table.memory.used
+    table = table_of([message(1, modes("+m"))])
+    table.for_room(LOBBY.name)
+    used = table.cache_usage().used
 
     for number in range(2, 100):
         author = AuthorKey(number.to_bytes(32))
         table.add(message(number, modes("-m" if number % 2 else "+m"), author=author))
 
-    assert table.memory.used == used
+    assert table.cache_usage().used == used
 
 
 def test_one_mode_message_can_change_only_a_limited_number_of_room_rules() -> None:

@@ -536,13 +536,15 @@ def test_discarded_flood_of_rules_leaves_nothing_in_memory_or_on_disk() -> None:
     node.trim()
     query = "SELECT permanent FROM usage WHERE author = ?"
     (before,) = node.database.execute(query, (office.team.device("ann"),)).fetchone()
-    assert node.chat.rules.memory.used > 100_000
+    assert len(rules_of(node).registers) >= count
+    assert node.chat.rules.cache_usage().used > 100_000
 
     office.team.remove("ann", tips={})
     node.follow(office.team)
 
     (after,) = node.database.execute(query, (office.team.device("ann"),)).fetchone()
-    assert node.chat.rules.memory.used == 0
+    assert not rules_of(node).registers
+    assert node.chat.rules.cache_usage().used < 2000
     assert after < before / 10
 
 
@@ -620,7 +622,7 @@ def test_invitation_by_an_ordinary_member_does_not_lift_a_ban() -> None:
 
     cat.receive([Forger(office.team, "bob").sign(invitation)])
 
-    assert rules_of(cat).is_invited(cat.owner)
+    assert cat.chat.rules.invitations(cat.owner) == [LOBBY]
     with pytest.raises(RefusedError, match="banned"):
         cat.chat.moderation.check_join(cat.owner, LOBBY, key=None)
 

@@ -28,6 +28,7 @@ from gossipchat.chat.model.bodies import MessageKind, ModeChange, Say
 from gossipchat.chat.model.conversation import PrivateRoom
 from gossipchat.chat.model.entries import EntryDraft, EntryKind, MessagePayload
 from gossipchat.chat.model.room_view import RoomState
+from gossipchat.chat.model.rules import Rules
 from gossipchat.chat.model.search_query import Term
 from gossipchat.chat.private_rooms.known_room import MAX_STATEMENT_BYTES, RoomSnapshot
 from gossipchat.chat.private_rooms.room_keys import MAX_BACKFILLED_KEYS
@@ -39,8 +40,8 @@ from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ
 from gossipchat.log.feed import Author
 from gossipchat.store import startup
-from gossipchat.store.actions import read_rules
 from gossipchat.store.repair import move_aside
+from gossipchat.store.room_records import RoomRecords
 from gossipchat.store.search import search, update_index
 from gossipchat.store.tables import LogTables
 from gossipchat.types import AuthorKey, RoomName, batched
@@ -1241,4 +1242,4 @@ def test_invitations_and_kicks_are_not_stored_as_room_rules() -> None:
     ann, *_ = family("ann kick bob")
 
     assert not ann.chat.rules.for_room(ROOM.name).registers
-    assert not read_rules(ann.database).for_room(ROOM.name).registers
+    assert not Rules(RoomRecords(ann.database)).for_room(ROOM.name).registers

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
+from gossipchat.chat.model.rules import Rules
 from gossipchat.errors import StoreError
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
@@ -115,7 +116,7 @@ def test_room_rules_and_the_local_feed_survive_deletion_of_all_messages(
     store.write(make_entry("+t", kind="mode"), is_local=True)
 
     assert list(map(mode_text, store.messages())) == ["+t"]
-    assert store.restart().rules.for_room(RoomName("#lobby")).flags == "mt"
+    assert Rules(store.restart().room_source).for_room(RoomName("#lobby")).flags == "mt"
 
 
 @given(st.lists(st.integers(0, 10**6), min_size=1), st.integers(1, 10**7))

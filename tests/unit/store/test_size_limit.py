@@ -17,6 +17,7 @@ from gossipchat.chat.core.encryption import Envelope, RoomKey
 from gossipchat.chat.core.events import Persist, RememberRoom, records_in
 from gossipchat.chat.core.room_roster import RoomTerms
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
+from gossipchat.chat.model.rules import Rules
 from gossipchat.errors import ConfigError, StoreError
 from gossipchat.identity.person import OWNER, person_id
 from gossipchat.identity.roster.statements import TeamRank
@@ -25,10 +26,9 @@ from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
 from gossipchat.membership.events import PersistMember
 from gossipchat.replication.events import AuthorsPaused
-from gossipchat.store.actions import read_rules
 from gossipchat.store.config import MIN_MAX_BYTES, StoreConfig
 from gossipchat.store.database import get_mark
-from gossipchat.store.room_records import read_room_records
+from gossipchat.store.room_records import RoomRecords, read_room_records
 from gossipchat.types import Address, AuthorKey, NodeName, RoomName
 from tests.room_statements import entry_of, sign_statement
 from tests.unit.store.builders import (
@@ -481,7 +481,9 @@ def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
         store.write(raw_entry("x-pad", bytes(31_000)))
 
     bodies = store.read(lambda r: [row.body for row in read_room_records(r.database)])
-    lobby = store.read(lambda r: read_rules(r.database)).for_room(RoomName("#lobby"))
+    lobby = store.read(
+        lambda r: Rules(RoomRecords(r.database)).for_room(RoomName("#lobby"))
+    )
     kept = [f"+b:{register.value}" for register in lobby.registers.values()]
     assert store.fetch_value(f"SELECT n FROM entries WHERE sender = '{ANN_ID}'") is None
     assert bodies == [removal.body, key.body]
@@ -497,7 +499,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
     state = store.restart("REPLACE INTO marks VALUES ('damaged', 1)")
 
     assert state.recovery_notice
-    assert state.rules.for_room(RoomName("#lobby")).flags == "m"
+    assert Rules(state.room_source).for_room(RoomName("#lobby")).flags == "m"
 
 
 # --- Erasure --------------------------------------------------------------------------
