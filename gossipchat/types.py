@@ -15,6 +15,8 @@ from hashlib import sha256
 from itertools import islice
 from typing import NamedTuple, NewType, TypeVar
 
+from msgspec import Struct
+
 from gossipchat.errors import UsageError
 
 Key = TypeVar("Key", bound=Hashable)
@@ -70,6 +72,14 @@ _BLANK_CHARACTERS = frozenset(
     for first, last in _BLANK_RANGES
     for code_point in range(first, last + 1)
 )
+
+
+class Result(Struct, frozen=True, kw_only=True):
+    """
+    The result of an API request, or one item of a stream.
+
+    Clients receive it as JSON, so the names of its fields are part of the API.
+    """
 
 
 # --- Addresses ------------------------------------------------------------------------

@@ -15,11 +15,11 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import OnlineSession
 
@@ -258,7 +258,7 @@ class _Login:
         self._unsubscribe()
         self.session.end(reason)
 
-    def _handle_state(self, state: ConversationState) -> None:
+    def _handle_state(self, state: ConversationInfo) -> None:
         room = state.conversation
         if not isinstance(room, PublicRoom):
             return

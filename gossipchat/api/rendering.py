@@ -8,7 +8,6 @@ from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
-from gossipchat.api.times import iso_time
 from gossipchat.chat.model.bodies import RuleChange, Topic, Void
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.markup import parse_markup
@@ -18,9 +17,9 @@ from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.attachments.file_links import FileLink
-from gossipchat.node.attachments.file_service import FileStatus
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import PeopleService
+from gossipchat.node.times import iso_time
 from gossipchat.types import EntryId
 
 MAX_TARGET_DEPTH = 2
@@ -37,22 +36,6 @@ def sent(entry_id: EntryId) -> schema.Sent:
         author=entry_id.author.hex(),
         epoch=str(entry_id.epoch),
         seq=entry_id.seq,
-    )
-
-
-def file_status_info(
-    message: EntryId, conversation: Conversation, status: FileStatus
-) -> schema.FileStatusInfo:
-    """Convert a file's download and replication status to its API form."""
-    return schema.FileStatusInfo(
-        id=str(message),
-        conversation=conversation.id,
-        state=schema.Availability[status.state.name],
-        received_bytes=status.received_bytes,
-        reason=status.reason,
-        copies=status.copies,
-        is_safe=status.is_safe,
-        is_replicated=status.is_replicated,
     )
 
 
@@ -213,7 +196,7 @@ class MessageRenderer:
             name=attachment.name,
             size=attachment.size,
             media_type=attachment.media_type,
-            status=file_status_info(message.id, message.conversation, status),
+            status=status,
             width=attachment.width,
             height=attachment.height,
             url=url,

@@ -18,6 +18,10 @@ from gossipchat.api.requests.people import *
 from gossipchat.api.requests.team import *
 from gossipchat.chat.model.bodies import MessageKind as MessageKind
 from gossipchat.chat.model.conversation import ConversationId as ConversationId
+from gossipchat.chat.model.conversation_info import ConversationInfo as ConversationInfo
+from gossipchat.chat.model.conversation_info import ConversationKind as ConversationKind
+from gossipchat.chat.model.file_status import Availability as Availability
+from gossipchat.chat.model.file_status import FileStatusInfo as FileStatusInfo
 from gossipchat.identity.person import PersonId as PersonId
 from gossipchat.identity.person import PersonKind as PersonKind
 from gossipchat.team.admission_mode import AdmissionMode as AdmissionMode

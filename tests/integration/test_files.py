@@ -7,10 +7,10 @@ from random import Random
 from unittest import SkipTest
 
 from gossipchat.chat.model.bodies import Invitation
+from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.errors import RefusedError, StoreError
 from gossipchat.files.reference import CHUNK_BYTES
 from gossipchat.identity.person import PersonKind
-from gossipchat.node.attachments.file_service import FileState, FileStatus
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId
@@ -38,7 +38,7 @@ def count_from(uploader: ChatNode, node: ChatNode) -> int:
 
 async def wait_for_status(
     view: PersonView, message_id: EntryId, **expected: object
-) -> FileStatus:
+) -> FileStatusInfo:
     """Wait until a message is readable, and its file has the expected status."""
     arrived = []
     unsubscribe = view.watch_messages(lambda message: arrived.append(message.id))
@@ -128,7 +128,7 @@ class FileTests(NodeTestCase):
         await wait_until_all_alive(anna, bert, cara)
         sent = await send_file(owner_of(anna), LOBBY, CONTENT)
         await wait_for_status(owner_of(anna), sent, is_safe=True)
-        await wait_for_status(owner_of(bert), sent, state=FileState.STORED)
+        await wait_for_status(owner_of(bert), sent, state=Availability.STORED)
         (copy,) = files_on(bert)
         with copy.open("r+b") as stored:
             stored.write(b"bit rot")

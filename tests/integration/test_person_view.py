@@ -20,11 +20,11 @@ from gossipchat.chat.model.conversation import (
     PrivateRoom,
     PublicRoom,
 )
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.integration.nodes import NodeTestCase
@@ -48,7 +48,7 @@ async def say(view: PersonView, conversation: Conversation, text: str) -> EntryI
     return await view.send(conversation, Say(text=text))
 
 
-async def state_of(view: PersonView, conversation: Conversation) -> ConversationState:
+async def state_of(view: PersonView, conversation: Conversation) -> ConversationInfo:
     states = await view.conversations()
     return next(state for state in states if state.conversation == conversation)
 
@@ -57,7 +57,7 @@ class Sidebar:
     """A client's list of conversations, updated only by the node's notifications."""
 
     def __init__(self, view: PersonView) -> None:
-        self.states: dict[Conversation, ConversationState] = {}
+        self.states: dict[Conversation, ConversationInfo] = {}
         view.watch_conversations(self._update)
 
     async def shows(self, conversation: Conversation, **expected: object) -> None:
@@ -72,7 +72,7 @@ class Sidebar:
         except AssertionError:
             raise AssertionError(f"expected {expected}, got {actual()}") from None
 
-    def _update(self, state: ConversationState) -> None:
+    def _update(self, state: ConversationInfo) -> None:
         self.states[state.conversation] = state
 
 
@@ -207,12 +207,12 @@ class CountTests(ViewTestCase):
         config = self.make_directory() / "config.toml"
         config.write_text("[store]\nmax_age = 2\ntrim_interval = 0.1\n")
         node = await self.start_node("anna", f"--config={config}")
-        updates: list[ConversationState] = []
+        updates: list[ConversationInfo] = []
         owner_of(node).watch_conversations(updates.append)
 
         await say(add_person(node, "bert"), LOBBY, "anna: soon gone")
 
-        await wait_until(lambda: updates and updates[-1].is_gone)
+        await wait_until(lambda: updates and not updates[-1].is_listed)
         self.assertEqual([state.mentions for state in updates], [1, 0])
 
 
@@ -492,7 +492,7 @@ class AccessTests(ViewTestCase):
 
         await anna.send(room, Kick(person=bert.id))
 
-        await sidebar.shows(room, is_gone=True)
+        await sidebar.shows(room, is_listed=False)
         eavesdropper = Eavesdropper(bert)
         sent = await say(anna, room, "secret")
         self.assertEqual(await eavesdropper.findings(sent), [])

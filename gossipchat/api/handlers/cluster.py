@@ -15,13 +15,13 @@ from gossipchat.api.protocol import API_VERSION
 from gossipchat.api.requests import cluster as schema
 from gossipchat.api.requests.base import Access, Done
 from gossipchat.api.streams import ItemStream, Listing, no_items
-from gossipchat.api.times import iso_time
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, QueryReply, Status
 from gossipchat.node.monitoring.log_events import LogLine
 from gossipchat.node.monitoring.status import NodeStatus
 from gossipchat.node.runtime.changes import UserEvent
 from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.times import iso_time
 from gossipchat.types import NodeName, log_level
 
 HANDLERS = Handlers()

@@ -3,6 +3,7 @@
 from collections.abc import Iterable
 from functools import partial
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
@@ -10,7 +11,6 @@ from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_room
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.rendering import parse_topic, sent
 from gossipchat.api.streams import ItemStream, Listing
-from gossipchat.api.times import iso_time
 from gossipchat.chat.model.bodies import (
     Archive,
     Invitation,
@@ -32,18 +32,11 @@ from gossipchat.chat.model.modes import mode_argument
 from gossipchat.chat.model.room_view import RoomMember, RoomState
 from gossipchat.errors import RefusedError, UsageError, as_refusal
 from gossipchat.identity.person import PersonId
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.node.people.preferences import MuteTarget
+from gossipchat.node.times import iso_time
 from gossipchat.types import new_private_room_name
 
 HANDLERS = Handlers()
-
-_KINDS = {
-    PublicRoom: schema.ConversationKind.PUBLIC,
-    PrivateRoom: schema.ConversationKind.PRIVATE,
-    DirectConversation: schema.ConversationKind.DIRECT,
-}
-
 
 # --- The list of conversations --------------------------------------------------------
 
@@ -53,9 +46,9 @@ def _conversations(caller: Caller, request: schema.ConversationsRequest) -> Item
     view = caller.view
     return Listing(
         view.conversations,
-        partial(_conversation_info, view.id),
+        _with_topic_spans,
         watch=view.watch_conversations if request.follow else None,
-        key=lambda state: state.conversation,
+        key=lambda state: state.id,
         fetch_supersedes_changes=True,
     )
 
@@ -63,7 +56,7 @@ def _conversations(caller: Caller, request: schema.ConversationsRequest) -> Item
 async def listed_conversations(caller: Caller) -> list[schema.ConversationInfo]:
     """Return the caller's conversations in the order in which clients list them."""
     view = caller.view
-    return [_conversation_info(view.id, state) for state in await view.conversations()]
+    return [_with_topic_spans(state) for state in await view.conversations()]
 
 
 @HANDLERS.register
@@ -82,7 +75,7 @@ async def join(caller: Caller, request: schema.JoinRequest) -> schema.Conversati
     await view.open(conversation)
     for state in await view.conversation_list.refresh([conversation]):
         if state.conversation == conversation:
-            return _conversation_info(view.id, state)
+            return _with_topic_spans(state)
     raise RefusedError(f"you no longer have access to {view.name_of(conversation)}")
 
 
@@ -151,34 +144,9 @@ def _mute_list(caller: Caller) -> schema.MuteList:
     return schema.MuteList(muted=tuple(sorted(names)))
 
 
-def _conversation_info(
-    reader: PersonId, state: ConversationState
-) -> schema.ConversationInfo:
-    conversation = state.conversation
-    other = None
-    if isinstance(conversation, DirectConversation):
-        other = conversation.other(reader)
-    return schema.ConversationInfo(
-        id=conversation.id,
-        name=state.name,
-        kind=_KINDS[type(conversation)],
-        person=other,
-        topic=state.topic,
-        topic_spans=parse_topic(state.topic),
-        is_listed=not state.is_gone,
-        is_joined=state.is_joined,
-        is_muted=state.is_muted,
-        notify=state.notify,
-        is_archived=state.is_archived,
-        is_moderator=state.is_moderator,
-        unread=state.unread,
-        mentions=state.mentions,
-        read=state.read_marker,
-        newest=state.newest,
-        last=None if state.last_ms is None else iso_time(state.last_ms),
-        revision=state.revision,
-        sort_key=state.sort_key,
-    )
+def _with_topic_spans(info: schema.ConversationInfo) -> schema.ConversationInfo:
+    # The node leaves this to be done item by item, because a list can have thousands.
+    return replace(info, topic_spans=parse_topic(info.topic))
 
 
 # --- Listing and creating rooms -------------------------------------------------------
@@ -190,7 +158,7 @@ async def list_rooms(caller: Caller, *, archived: bool) -> list[schema.RoomInfo]
     return [
         schema.RoomInfo(
             room=view.name_of(summary.room),
-            kind=_KINDS[type(summary.room)],
+            kind=schema.ConversationKind.of(summary.room),
             users=summary.people,
             topic=summary.topic,
             last=None if summary.last_ms is None else iso_time(summary.last_ms),

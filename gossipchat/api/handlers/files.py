@@ -12,7 +12,7 @@ from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.message_streams import MessagePage
-from gossipchat.api.rendering import file_status_info, renderer_for
+from gossipchat.api.rendering import renderer_for
 from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.api.uploads import IncomingFile
 from gossipchat.chat.model.message import ChatMessage
@@ -108,8 +108,7 @@ async def _fetch_file(
     caller: Caller, request: schema.FetchFileRequest
 ) -> schema.FileStatusInfo:
     message = await _find_message(caller, request.target)
-    status = await caller.view.files.fetch(message.id)
-    return file_status_info(message.id, message.conversation, status)
+    return await caller.view.files.fetch(message.id)
 
 
 @HANDLERS.register
@@ -117,19 +116,16 @@ async def _cancel_fetch(
     caller: Caller, request: schema.CancelFetchRequest
 ) -> schema.FileStatusInfo:
     message = await _find_message(caller, request.target)
-    status = await caller.view.files.cancel(message.id)
-    return file_status_info(message.id, message.conversation, status)
+    return await caller.view.files.cancel(message.id)
 
 
 @HANDLERS.register
 def _watch_files(caller: Caller, request: schema.WatchFilesRequest) -> ItemStream:
     return Listing(
         no_items,
-        lambda update: file_status_info(
-            update.message, update.conversation, update.status
-        ),
+        lambda status: status,
         watch=caller.view.files.watch,
-        key=lambda update: update.message,
+        key=lambda status: status.id,
         max_queued=MAX_QUEUED_STATUSES,
     )
 

@@ -12,10 +12,10 @@ from gossipchat.api.qr import qr_rows
 from gossipchat.api.requests import team as schema
 from gossipchat.api.requests.base import Done, Result
 from gossipchat.api.streams import ItemStream, Listing
-from gossipchat.api.times import iso_time
 from gossipchat.errors import RefusedError
 from gossipchat.node.datadir.recovery_key import recovery_key_path
 from gossipchat.node.team.enrollment import Enrollment, InviteEffect
+from gossipchat.node.times import iso_time
 from gossipchat.team.inviter import IssuedInvite
 
 HANDLERS = Handlers()

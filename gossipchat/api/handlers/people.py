@@ -10,12 +10,12 @@ from gossipchat.api.dispatch import Handlers
 from gossipchat.api.irc_settings import describe_irc_settings
 from gossipchat.api.qr import qr_rows
 from gossipchat.api.streams import ItemStream, Listing, call_all
-from gossipchat.api.times import iso_time
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.chat.model.presence_types import Presence
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, PersonChanged, PersonId
 from gossipchat.node.async_utils import Unsubscribe
+from gossipchat.node.times import iso_time
 
 HANDLERS = Handlers()
 

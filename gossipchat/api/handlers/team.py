@@ -4,13 +4,13 @@ from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.streams import ItemStream, Listing
-from gossipchat.api.times import iso_time, parse_iso_time
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import Person, Role
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.identity.roster.statements import TeamRank
 from gossipchat.node.team.admission import admission_mode_of
 from gossipchat.node.team.team_admin import DescribedChange, PendingReview, TeamAdmin
+from gossipchat.node.times import iso_time, parse_iso_time
 
 HANDLERS = Handlers()
 

@@ -5,6 +5,8 @@ from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
 from msgspec import Meta, Struct
 
+from gossipchat.types import Result as Result
+
 MAX_NUMBER = 2**53
 """Largest integer in a request. JavaScript cannot represent larger ones exactly."""
 
@@ -32,10 +34,6 @@ class Access(IntEnum):
     """The node's own person, in a browser or on the local socket."""
     LOCAL = 3
     """The local socket."""
-
-
-class Result(Struct, frozen=True, kw_only=True):
-    """The result of a request, or one item of a stream."""
 
 
 class Done(Result, frozen=True, kw_only=True):

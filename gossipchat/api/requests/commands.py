@@ -10,8 +10,8 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.api.requests.conversations import ConversationInfo
 from gossipchat.api.requests.messages import Sent
+from gossipchat.chat.model.conversation_info import ConversationInfo
 
 
 class ClientAction(StrEnum):

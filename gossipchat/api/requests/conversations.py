@@ -14,57 +14,9 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.api.requests.messages import WriteRequest
-from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
-from gossipchat.chat.model.spans import Spans
+from gossipchat.chat.model.conversation import NotifyLevel
+from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.identity.person import PersonId
-
-
-class ConversationKind(StrEnum):
-    """The type of a conversation."""
-
-    PUBLIC = "public"
-    PRIVATE = "private"
-    DIRECT = "direct"
-
-
-class ConversationInfo(Result, frozen=True, kw_only=True):
-    """
-    An item in a person's list of conversations, which is the same on all their clients.
-    """
-
-    id: ConversationId
-    name: str
-    """The name to show, such as ``#lobby``, ``&family`` or ``@bert``."""
-    kind: ConversationKind
-    person: PersonId | None = None
-    """The other person in a direct conversation."""
-    topic: str = ""
-    topic_spans: Spans = ()
-    """The parsed topic, which is what a client displays."""
-    is_listed: bool = True
-    """False if the conversation has left the list, so that clients remove it."""
-    is_joined: bool = True
-    """Whether the conversation is one of the person's own. The list also has the other
-    rooms that the person can read, which a client can offer separately."""
-    is_muted: bool = False
-    notify: NotifyLevel = NotifyLevel.MENTIONS
-    """The messages to show notifications for, unless the conversation is muted."""
-    is_archived: bool = False
-    is_moderator: bool = False
-    """Whether the person may hide messages here, and change the room's rules."""
-    unread: int = 0
-    mentions: int = 0
-    read: int = 0
-    """The read marker: the arrival number of the last message that was read."""
-    newest: int = 0
-    """The arrival number of the newest message."""
-    last: IsoTime | None = None
-    """The time of the newest message."""
-    revision: int = 0
-    """Changes whenever the removal of a device hides messages, edits or reactions. A
-    client then discards the conversation's messages and loads them again."""
-    sort_key: str = ""
-    """Comparing these strings gives the order of the list."""
 
 
 class RoomInfo(Result, frozen=True, kw_only=True):

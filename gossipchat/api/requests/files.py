@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from enum import StrEnum
-
 from gossipchat.api.requests.base import (
     Access,
     ConversationRef,
@@ -14,45 +12,10 @@ from gossipchat.api.requests.base import (
     SingleRequest,
     StreamRequest,
 )
-from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.chat.model.file_status import FileStatusInfo
 
 UploadId = str
 """The secret that identifies an upload, and allows sending its content."""
-
-
-class Availability(StrEnum):
-    """Whether this node has a file."""
-
-    REMOTE = "remote"
-    """The node has not tried to fetch the file, or has evicted it."""
-    SEARCHING = "searching"
-    """The node is looking for a member that has the file."""
-    DOWNLOADING = "downloading"
-    UNAVAILABLE = "unavailable"
-    """No reachable member has the file. Its holders are offline, or it has expired."""
-    FAILED = "failed"
-    """The node could not store the file, for example because its disk is full."""
-    STORED = "stored"
-
-
-class FileStatusInfo(Result, frozen=True, kw_only=True):
-    """
-    An attachment's download progress on this node, and its copies on other members.
-    """
-
-    id: MessageId
-    conversation: ConversationId
-    state: Availability
-    received_bytes: int
-    reason: str
-    """Why the file is ``unavailable`` or has ``failed``. For a file that this node
-    uploaded, it can also say why too few other members can store a copy."""
-    copies: int | None
-    """For a file that this node uploaded, the number of other members that have it."""
-    is_safe: bool
-    """Whether enough other members have the file for it to outlive this device."""
-    is_replicated: bool
-    """False if the file is too large to be copied to members that do not request it."""
 
 
 class AttachmentInfo(Result, omit_defaults=True, frozen=True, kw_only=True):

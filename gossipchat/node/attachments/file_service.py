@@ -13,11 +13,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from msgspec import Struct
+from msgspec.structs import replace
 from twisted.internet.defer import (
     CancelledError,
     Deferred,
@@ -30,6 +29,7 @@ from twisted.python.failure import Failure
 
 from gossipchat.chat.core.events import MessagesHidden
 from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import RosterChanged
 from gossipchat.errors import GossipChatError, RefusedError, StoreError
@@ -105,42 +105,12 @@ _ACTIVE_STAGES = (
 )
 
 
-class FileState(StrEnum):
-    """Whether an attachment is stored on this node, or how its download is going."""
-
-    REMOTE = "remote"
-    """The file is not on this node, and is not being downloaded."""
-    SEARCHING = "searching"
-    DOWNLOADING = "downloading"
-    UNAVAILABLE = "unavailable"
-    """No reachable member has the file. The node keeps trying."""
-    FAILED = "failed"
-    STORED = "stored"
-
-
 _STATE_OF_STAGE = {
-    DownloadStage.SEARCHING: FileState.SEARCHING,
-    DownloadStage.RECEIVING: FileState.DOWNLOADING,
-    DownloadStage.UNAVAILABLE: FileState.UNAVAILABLE,
-    DownloadStage.FAILED: FileState.FAILED,
+    DownloadStage.SEARCHING: Availability.SEARCHING,
+    DownloadStage.RECEIVING: Availability.DOWNLOADING,
+    DownloadStage.UNAVAILABLE: Availability.UNAVAILABLE,
+    DownloadStage.FAILED: Availability.FAILED,
 }
-
-
-class FileStatus(Struct, frozen=True, kw_only=True):
-    """An attachment's download progress, and how many other members have a copy."""
-
-    state: FileState
-    received_bytes: int = 0
-    reason: str = ""
-    """Why the file is unavailable, has failed to download, or cannot get enough
-    copies."""
-    copies: int | None = None
-    """The number of other members that have written the file to disk. This is None
-    unless this node uploaded the file and still has it."""
-    is_safe: bool = False
-    """Whether ``copies`` is enough to survive the loss of this node and one other."""
-    is_replicated: bool = True
-    """Whether the file is small enough to be copied to other members automatically."""
 
 
 class FileService:
@@ -171,7 +141,7 @@ class FileService:
     ) -> None:
         self.reactor = reactor
         self.in_thread: Callable[..., Deferred[Any]] = member.transport.in_thread
-        self.changes: Watchers[tuple[ChatMessage, FileStatus]] = Watchers()
+        self.changes: Watchers[tuple[ChatMessage, FileStatusInfo]] = Watchers()
         self.decoders = DeferredSemaphore(1)
         self._member = member
         self._driver = member.driver
@@ -338,31 +308,36 @@ class FileService:
             )
             self._followed.put(file, summary)
 
-    def status(self, file: FileRef) -> FileStatus:
+    def status(self, message: ChatMessage, file: FileRef) -> FileStatusInfo:
         """
-        Return an attachment's download progress and replication status on this node.
+        Return the download progress and replication status of a message's file.
         """
-        is_replicated = file.size <= MAX_REPLICATED_BYTES
+        remote = FileStatusInfo(
+            id=str(message.id),
+            conversation=message.conversation.id,
+            state=Availability.REMOTE,
+            is_replicated=file.size <= MAX_REPLICATED_BYTES,
+        )
         if file in self._stored:
             is_own = file.uploader == self._member.key
             copies = len(self._stored[file])
-            return FileStatus(
-                state=FileState.STORED,
+            return replace(
+                remote,
+                state=Availability.STORED,
                 received_bytes=file.size,
                 reason=STALLED if file in self._stalled else "",
                 copies=copies if is_own else None,
                 is_safe=is_own and copies >= events.REPLICA_COUNT,
-                is_replicated=is_replicated,
             )
         progress = self._progress.get(file)
         if progress is None:
-            return FileStatus(state=FileState.REMOTE, is_replicated=is_replicated)
+            return remote
         is_unavailable = progress.stage is DownloadStage.UNAVAILABLE
-        return FileStatus(
+        return replace(
+            remote,
             state=_STATE_OF_STAGE[progress.stage],
             received_bytes=progress.received_bytes,
             reason=UNAVAILABLE if is_unavailable else progress.reason,
-            is_replicated=is_replicated,
         )
 
     async def fetch(self, file: FileRef) -> Signal[None]:
@@ -498,7 +473,7 @@ class FileService:
     def _report(self, file: FileRef) -> None:
         message = self._followed.get(file)
         if message is not None:
-            self.changes.notify((message, self.status(file)))
+            self.changes.notify((message, self.status(message, file)))
 
     # --- Effects of the transfer state machine ----------------------------------------
 

@@ -22,10 +22,10 @@ from twisted.logger import Logger
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
-    NotifyLevel,
     PrivateRoom,
     PublicRoom,
 )
+from gossipchat.chat.model.conversation_info import ConversationInfo, ConversationKind
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
@@ -35,6 +35,7 @@ from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.people.choices import NOTIFY, OPEN, OpenState, Target
 from gossipchat.node.people.preferences import Bookmark, Preferences
+from gossipchat.node.times import iso_time
 from gossipchat.store.read_positions import (
     ReadPosition,
     arrival_of,
@@ -73,50 +74,6 @@ REST_FACTOR = 9
 about a tenth of the time when there are many people or many unread messages."""
 
 
-class ConversationState(Struct, frozen=True, kw_only=True):
-    """A conversation as it appears in one person's list."""
-
-    conversation: Conversation
-    name: str
-    """The name that the person sees, such as ``#lobby`` or ``@bert``."""
-    topic: str = ""
-    is_joined: bool = False
-    """Whether clients show the conversation among the person's own. That is so if the
-    person has opened it, has been added to it, or has an unread mention in it. Closing
-    it hides it until the next mention or direct message. An archived room is hidden."""
-    is_open: bool = False
-    """Whether the person has opened the conversation, and has not closed it since."""
-    is_muted: bool = False
-    notify: NotifyLevel = NotifyLevel.MENTIONS
-    is_archived: bool = False
-    is_moderator: bool = False
-    """Whether the person may hide messages here, and change the room's rules."""
-    is_gone: bool = False
-    """True only in the update that removes the conversation from the list."""
-    unread: int = 0
-    """The number of unread messages, up to ``store.unread.MAX_COUNT``. Like
-    ``mentions``, it is 0 in a conversation that is muted or archived."""
-    mentions: int = 0
-    """How many unread messages mention or answer the person, or are direct."""
-    read_marker: int = 0
-    """The arrival number of the last message that the person has read."""
-    read_until_ms: int | None = None
-    """The read marker as a time, or None if the person has read nothing."""
-    newest: int = 0
-    """The arrival number of the last message, or 0 if there is none."""
-    last_ms: int | None = None
-    """The time of the last message, or None if there is none."""
-    revision: int = 0
-    """A number that changes whenever some of the conversation's messages are hidden
-    because their device was removed from the team."""
-
-    @property
-    def sort_key(self) -> str:
-        """A string that sorts rooms before direct conversations, and both by name."""
-        group = 1 if isinstance(self.conversation, DirectConversation) else 0
-        return f"{group} {self.name[1:].casefold()} {self.conversation.id}"
-
-
 class _Counted(Struct, frozen=True, kw_only=True):
     """A conversation's summary and unread counts, as read from the database."""
 
@@ -141,7 +98,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
 
 class ConversationList:
     """
-    Compute one person's ``ConversationState`` values, and report changes to watchers.
+    Compute one person's ``ConversationInfo`` values, and report changes to watchers.
 
     Args:
         access: The person's access rights.
@@ -161,8 +118,8 @@ class ConversationList:
         self._preferences = preferences
         self._rooms = rooms
         self._messages = messages
-        self._watchers: Watchers[ConversationState] = Watchers(on_empty=self._forget)
-        self._states: dict[Conversation, ConversationState] = {}
+        self._watchers: Watchers[ConversationInfo] = Watchers(on_empty=self._forget)
+        self._states: dict[Conversation, ConversationInfo] = {}
         self._counts: dict[Conversation, Unread] = {}
         self._max_states = MAX_UNOPENED
         """The size at which the list is recomputed, to drop quiet conversations."""
@@ -174,7 +131,7 @@ class ConversationList:
         """Whether any client is watching the list."""
         return len(self._watchers) > 0
 
-    def watch(self, watcher: Callable[[ConversationState], None]) -> Unsubscribe:
+    def watch(self, watcher: Callable[[ConversationInfo], None]) -> Unsubscribe:
         """
         Call a watcher with a conversation's new state whenever that state changes.
         """
@@ -191,7 +148,7 @@ class ConversationList:
     @deferred
     async def refresh(
         self, changed: Collection[Conversation] | None = None
-    ) -> list[ConversationState]:
+    ) -> list[ConversationInfo]:
         """
         Recompute some conversations, or all of them, and notify the watchers.
 
@@ -217,7 +174,7 @@ class ConversationList:
 
     async def _compute(
         self, changed: Collection[Conversation] | None
-    ) -> dict[Conversation, ConversationState]:
+    ) -> dict[Conversation, ConversationInfo]:
         if changed is not None and not changed:
             return {}
         inputs = _Inputs(
@@ -266,7 +223,7 @@ class ConversationList:
             skipped = replace(bookmark, skipped_to=marker)
             self._preferences.set_bookmark(conversation, skipped)
 
-    def _state_of(self, counted: _Counted, topic: str) -> ConversationState:
+    def _state_of(self, counted: _Counted, topic: str) -> ConversationInfo:
         conversation = counted.summary.conversation
         choices = self._preferences.choices
         is_open = choices.get(OPEN, conversation).is_open
@@ -279,9 +236,16 @@ class ConversationList:
         unread = counted.unread
         if is_muted or is_archived:
             unread = replace(unread, messages=(), mentions=())
-        return ConversationState(
-            conversation=conversation,
-            name=self._access.name_of(conversation),
+        name = self._access.name_of(conversation)
+        other = None
+        if isinstance(conversation, DirectConversation):
+            other = conversation.other(self._access.person)
+        last_ms = counted.summary.last_ms
+        return ConversationInfo(
+            id=conversation.id,
+            name=name,
+            kind=ConversationKind.of(conversation),
+            person=other,
             topic=topic,
             is_joined=not is_archived
             and self._is_joined(unread, counted.closed_at, is_open=is_open),
@@ -292,10 +256,11 @@ class ConversationList:
             is_moderator=is_moderator,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
-            read_marker=unread.query.read_marker,
+            read=unread.query.read_marker,
             read_until_ms=self._preferences.read_until_ms(conversation),
             newest=counted.summary.newest,
-            last_ms=counted.summary.last_ms,
+            last=None if last_ms is None else iso_time(last_ms),
+            sort_key=_sort_key(conversation, name),
             revision=self._messages.revision_of(conversation),
         )
 
@@ -316,7 +281,7 @@ class ConversationList:
 
     def _publish(
         self,
-        states: Mapping[Conversation, ConversationState],
+        states: Mapping[Conversation, ConversationInfo],
         examined: Collection[Conversation],
     ) -> None:
         updates = [
@@ -332,10 +297,14 @@ class ConversationList:
             last = self._states.pop(conversation, None)
             if last is not None:
                 updates.append(
-                    ConversationState(
-                        conversation=conversation,
+                    ConversationInfo(
+                        id=last.id,
                         name=last.name,
-                        is_gone=True,
+                        kind=last.kind,
+                        person=last.person,
+                        is_listed=False,
+                        is_joined=False,
+                        sort_key=last.sort_key,
                         revision=self._messages.revision_of(conversation),
                     )
                 )
@@ -420,6 +389,12 @@ async def _refresh_or_log(
     except GossipChatError as exc:
         # The person was removed, or the disk is failing, which the status reports.
         log.debug("cannot refresh a list of conversations: {error}", error=str(exc))
+
+
+def _sort_key(conversation: Conversation, name: str) -> str:
+    """Return a string that sorts rooms before direct conversations, then by name."""
+    group = 1 if isinstance(conversation, DirectConversation) else 0
+    return f"{group} {name[1:].casefold()} {conversation.id}"
 
 
 def _count(

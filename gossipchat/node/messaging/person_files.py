@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from msgspec import Struct
-
 from gossipchat.chat.model.attachments import Attachment, Thumbnail, clean_file_name
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.file_status import FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.errors import DecodeError, RefusedError, UsageError
 from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
 from gossipchat.node.async_utils import Unsubscribe, deferred
-from gossipchat.node.attachments.file_service import FileService, FileStatus
+from gossipchat.node.attachments.file_service import FileService
 from gossipchat.node.attachments.uploads import Upload
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.messages import MessageService
@@ -25,14 +24,6 @@ MAX_LISTED_FILES = 1000
 SendSay = Callable[[Conversation, Say, EntryId | None, str | None], Awaitable[EntryId]]
 """A function that sends a message, given its conversation, its body, the message that
 it replies to and its idempotency token."""
-
-
-class FileUpdate(Struct, frozen=True, kw_only=True):
-    """The new status of a message's attachment."""
-
-    message: EntryId
-    conversation: Conversation
-    status: FileStatus
 
 
 class FileReader:
@@ -183,20 +174,20 @@ class PersonFiles:
         return FileReader(self._service, self._access, message, attachment, part)
 
     @deferred
-    async def fetch(self, target: EntryId) -> FileStatus:
+    async def fetch(self, target: EntryId) -> FileStatusInfo:
         """Start or retry a download without waiting for it."""
-        file = await self._find_file(target)
+        message, file = await self._find_file(target)
         await self._service.fetch(file)
-        return self._service.status(file)
+        return self._service.status(message, file)
 
     @deferred
-    async def cancel(self, target: EntryId) -> FileStatus:
+    async def cancel(self, target: EntryId) -> FileStatusInfo:
         """Stop a download. A later download of the file resumes from that point."""
-        file = await self._find_file(target)
+        message, file = await self._find_file(target)
         self._service.cancel(file)
-        return self._service.status(file)
+        return self._service.status(message, file)
 
-    def status(self, message: ChatMessage) -> FileStatus:
+    def status(self, message: ChatMessage) -> FileStatusInfo:
         """
         Return an attachment's status, and report its future changes to watchers.
 
@@ -205,20 +196,17 @@ class PersonFiles:
         if message.attachment is None:
             raise _no_attachment(message)
         self._service.follow(message)
-        return self._service.status(message.attachment.ref(message.id.author))
+        return self._service.status(message, message.attachment.ref(message.id.author))
 
-    def watch(self, watcher: Callable[[FileUpdate], None]) -> Unsubscribe:
+    def watch(self, watcher: Callable[[FileStatusInfo], None]) -> Unsubscribe:
         """
         Call a watcher when the status of a recently received or displayed file changes.
         """
 
-        def notify_if_readable(change: tuple[ChatMessage, FileStatus]) -> None:
+        def notify_if_readable(change: tuple[ChatMessage, FileStatusInfo]) -> None:
             message, status = change
             if self._access.can_see(message):
-                update = FileUpdate(
-                    message=message.id, conversation=message.conversation, status=status
-                )
-                watcher(update)
+                watcher(status)
 
         self._access.require_active()
         return self._service.changes.add(notify_if_readable)
@@ -250,9 +238,9 @@ class PersonFiles:
         self._service.follow(message)
         return message, message.attachment
 
-    async def _find_file(self, target: EntryId) -> FileRef:
+    async def _find_file(self, target: EntryId) -> tuple[ChatMessage, FileRef]:
         message, attachment = await self._find(target)
-        return attachment.ref(message.id.author)
+        return message, attachment.ref(message.id.author)
 
 
 def _no_attachment(message: ChatMessage) -> RefusedError:

@@ -42,6 +42,7 @@ from gossipchat.chat.model.conversation import (
     Room,
     parse_conversation,
 )
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.room_view import PrivateRoomView
 from gossipchat.chat.model.rules import RoomRules
@@ -51,7 +52,7 @@ from gossipchat.identity.person import Person, PersonId
 from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.attachments.file_service import FileService
 from gossipchat.node.messaging.access import Access
-from gossipchat.node.messaging.conversations import ConversationList, ConversationState
+from gossipchat.node.messaging.conversations import ConversationList
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.person_files import PersonFiles
 from gossipchat.node.messaging.rooms import RoomService
@@ -811,7 +812,7 @@ class PersonView:
 
     # --- The list of conversations ----------------------------------------------------
 
-    def conversations(self) -> Deferred[list[ConversationState]]:
+    def conversations(self) -> Deferred[list[ConversationInfo]]:
         """
         Return the conversations that the person may read, sorted by ``sort_key``.
 
@@ -820,7 +821,7 @@ class PersonView:
         return self.conversation_list.refresh()
 
     def watch_conversations(
-        self, watcher: Callable[[ConversationState], None]
+        self, watcher: Callable[[ConversationInfo], None]
     ) -> Unsubscribe:
         """
         Call a watcher with the new state of each conversation that changes.

@@ -5,8 +5,8 @@ from datetime import UTC, datetime, timedelta
 import click
 import pytest
 
-from gossipchat.api.times import parse_iso_time
 from gossipchat.cli.parameters import past_time
+from gossipchat.node.times import parse_iso_time
 
 
 def parse(text: str) -> datetime:

@@ -7,7 +7,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from gossipchat.api import schema
-from gossipchat.api.times import iso_time
 from gossipchat.chat.model.markup import parse_markup
 from gossipchat.chat.model.spans import Spans
 from gossipchat.cli.output import UNSAFE_JSON_CHARACTERS
@@ -21,6 +20,7 @@ from gossipchat.client.formatting import (
     format_time,
     wrap_text,
 )
+from gossipchat.node.times import iso_time
 from tests.unit.client.builders import api_message
 
 TODAY = datetime(2023, 11, 14, 23, 0, tzinfo=UTC)

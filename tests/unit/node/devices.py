@@ -21,13 +21,13 @@ from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
 from gossipchat.chat.model.conversation import Conversation, DirectConversation
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
 from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
 from testbed.simulator.encryption import encryption_key_for
@@ -177,7 +177,7 @@ class Device(FakeNode):
         )
         return [message.text for message in page]
 
-    def state(self, conversation: Conversation) -> ConversationState:
+    def state(self, conversation: Conversation) -> ConversationInfo:
         states = result_of(self.owner.conversations())
         return next(state for state in states if state.conversation == conversation)
 

@@ -15,6 +15,7 @@ from twisted.internet.defer import Deferred
 from gossipchat.chat.model.bodies import Say
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.chat.model.entries import EntryKind
+from gossipchat.chat.model.file_status import Availability
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import Text
 from gossipchat.effects import ValidEntriesChanged
@@ -25,7 +26,6 @@ from gossipchat.identity.person import PersonKind
 from gossipchat.node.attachments.file_service import (
     MAX_UPLOADS_PER_PERSON,
     ORPHAN_GRACE,
-    FileState,
 )
 from gossipchat.node.attachments.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.store.config import StoreConfig
@@ -251,15 +251,16 @@ def test_file_invalidated_by_a_device_removal_is_not_served_and_is_later_deleted
     phone = devices.link("phone")
     sent = result_of(send_file(phone.owner, LOBBY, CONTENT))
     bert.pull(phone)
+    message = message_on(bert, sent)
     file = file_of(bert, sent)
     copy_file(phone, bert, file)
-    assert bert.file_service.status(file).state is FileState.STORED
+    assert bert.file_service.status(message, file).state is Availability.STORED
 
     devices.unlink(phone)
     bert.driver.feed(ValidEntriesChanged(phone.key, valid={}))
     bert.settle()
 
-    assert bert.file_service.status(file).state is FileState.REMOTE
+    assert bert.file_service.status(message, file).state is Availability.REMOTE
     assert count_files(bert) == 1
     bert.clock.advance(ORPHAN_GRACE)
     assert count_files(bert) == 0
@@ -284,18 +285,19 @@ def test_files_survive_database_loss_and_are_served_once_messages_are_backfilled
 ) -> None:
     bert = devices.bert
     sent = share(devices)
+    message = message_on(bert, sent)
     file = file_of(bert, sent)
     bert.stop()
     for path in bert.member.settings.data.glob("messages.db*"):
         path.unlink()
 
     bert.restart()
-    assert bert.file_service.status(file).state is FileState.REMOTE
+    assert bert.file_service.status(message, file).state is Availability.REMOTE
     for batch in devices.laptop.batches():
         bert.receive_batch(batch)
     bert.settle(31)
 
-    assert bert.file_service.status(file).state is FileState.STORED
+    assert bert.file_service.status(message, file).state is Availability.STORED
     assert result_of(read_file(bert.owner, sent)) == CONTENT
 
 

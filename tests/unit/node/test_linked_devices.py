@@ -480,7 +480,7 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     result_of(phone.owner.mark_read(LOBBY))
     laptop.pull(phone)
     state = laptop.state(LOBBY)
-    assert (state.unread, state.read_marker) == (0, state.newest)
+    assert (state.unread, state.read) == (0, state.newest)
     assert state.read_until_ms == phone.state(LOBBY).read_until_ms
 
 

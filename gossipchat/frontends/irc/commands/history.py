@@ -29,6 +29,7 @@ from gossipchat.frontends.irc.rendering import (
 )
 from gossipchat.frontends.irc.replay import send_stored_messages
 from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.times import parse_iso_time
 from gossipchat.types import EntryId, SortPosition
 
 MAX_PAGE_SIZE = 100
@@ -266,9 +267,9 @@ async def _latest_activity(call: Call) -> list[tuple[int, str]]:
             activity.append((message.wall_ms, room.name))
     for state in await call.view.conversations():
         conversation = state.conversation
-        if isinstance(conversation, DirectConversation) and state.last_ms is not None:
+        if isinstance(conversation, DirectConversation) and state.last is not None:
             nick = call.directory.nick_of(conversation.other(call.user.id))
-            activity.append((state.last_ms, nick))
+            activity.append((parse_iso_time(state.last), nick))
     return activity
 
 

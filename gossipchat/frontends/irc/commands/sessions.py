@@ -18,6 +18,7 @@ from gossipchat.chat.model.conversation import (
     PublicRoom,
     Room,
 )
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.room_view import RoomState
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.frontends.irc.call import Call
@@ -40,7 +41,6 @@ from gossipchat.frontends.irc.rendering import (
 from gossipchat.frontends.irc.replay import replay_direct_messages, replay_room
 from gossipchat.frontends.irc.users import describe_user
 from gossipchat.identity.person import PersonId, PersonKind
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.node.people.accounts import Login
 
 
@@ -231,7 +231,7 @@ class _ConversationFollower:
             self._has_loaded = True
             await self._apply_pending(call)
 
-    def _handle_state(self, state: ConversationState) -> None:
+    def _handle_state(self, state: ConversationInfo) -> None:
         self._follow_marker(state)
         room = state.conversation
         if isinstance(room, DirectConversation):
@@ -240,7 +240,7 @@ class _ConversationFollower:
         if is_joined == (room in self._joined):
             return
         self._joined ^= {room}
-        if state.is_gone and isinstance(room, PrivateRoom):
+        if not state.is_listed and isinstance(room, PrivateRoom):
             # ``PrivateRoomRelay`` reports the removal, with its reason.
             return
         if state.is_archived and room in self._user.rooms:
@@ -261,7 +261,7 @@ class _ConversationFollower:
         view = self._user.private_room(room)
         return view is not None and view.state is RoomState.JOINED
 
-    def _follow_marker(self, state: ConversationState) -> None:
+    def _follow_marker(self, state: ConversationInfo) -> None:
         user = self._user
         conversation = state.conversation
         previous_ms = self._markers.pop(conversation, None)

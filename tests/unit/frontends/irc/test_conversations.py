@@ -1,13 +1,13 @@
 """Tests that IRC clients share rooms, read markers and mutes with other frontends."""
 
 from gossipchat.chat.model.bodies import Archive, Kick, Topic
+from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.frontends.irc.rendering import format_time
-from gossipchat.node.messaging.conversations import ConversationState
 from gossipchat.node.messaging.person_view import PersonView
 from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts
 
 
-def lobby_state(view: PersonView) -> ConversationState:
+def lobby_state(view: PersonView) -> ConversationInfo:
     states = result_of(view.conversations())
     return next(state for state in states if state.conversation == LOBBY)
 

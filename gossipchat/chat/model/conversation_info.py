@@ -1,0 +1,87 @@
+"""A conversation as it appears in one person's list."""
+
+from enum import StrEnum
+
+from gossipchat.chat.model.conversation import (
+    Conversation,
+    ConversationId,
+    DirectConversation,
+    NotifyLevel,
+    PrivateRoom,
+    PublicRoom,
+)
+from gossipchat.chat.model.spans import Spans
+from gossipchat.identity.person import PersonId
+from gossipchat.types import Result, RoomName
+
+
+class ConversationKind(StrEnum):
+    """The type of a conversation."""
+
+    PUBLIC = "public"
+    PRIVATE = "private"
+    DIRECT = "direct"
+
+    @classmethod
+    def of(cls, conversation: Conversation) -> "ConversationKind":
+        """Return a conversation's kind."""
+        if isinstance(conversation, DirectConversation):
+            return cls.DIRECT
+        return cls.PRIVATE if isinstance(conversation, PrivateRoom) else cls.PUBLIC
+
+
+class ConversationInfo(Result, frozen=True, kw_only=True):
+    """
+    An item in a person's list of conversations, which is the same on all their clients.
+    """
+
+    id: ConversationId
+    name: str
+    """The name to show, such as ``#lobby``, ``&family`` or ``@bert``."""
+    kind: ConversationKind
+    person: PersonId | None = None
+    """The other person in a direct conversation."""
+    topic: str = ""
+    topic_spans: Spans = ()
+    """The parsed topic, which is what a client displays."""
+    is_listed: bool = True
+    """False if the conversation has left the list, so that clients remove it."""
+    is_joined: bool = True
+    """Whether the conversation is one of the person's own, because they have opened
+    it, have been added to it, or have an unread mention in it. The list also has the
+    other rooms that they can read, which a client can offer separately."""
+    is_open: bool = False
+    """Whether the person has opened the conversation, and has not closed it since."""
+    is_muted: bool = False
+    notify: NotifyLevel = NotifyLevel.MENTIONS
+    """The messages to show notifications for, unless the conversation is muted."""
+    is_archived: bool = False
+    is_moderator: bool = False
+    """Whether the person may hide messages here, and change the room's rules."""
+    unread: int = 0
+    """Like ``mentions``, this is 0 in a conversation that is muted or archived."""
+    mentions: int = 0
+    """How many unread messages mention or answer the person, or are direct."""
+    read: int = 0
+    """The read marker: the arrival number of the last message that was read."""
+    read_until_ms: int | None = None
+    """The read marker as a Unix time, or None if the person has read nothing."""
+    newest: int = 0
+    """The arrival number of the newest message."""
+    last: str | None = None
+    """The time of the newest message."""
+    revision: int = 0
+    """Changes whenever the removal of a device hides messages, edits or reactions. A
+    client then discards the conversation's messages and loads them again."""
+    sort_key: str = ""
+    """Comparing these strings gives the order of the list."""
+
+    @property
+    def conversation(self) -> Conversation:
+        """The conversation that ``id`` names."""
+        if self.kind is ConversationKind.PUBLIC:
+            return PublicRoom(name=RoomName(self.id))
+        if self.kind is ConversationKind.PRIVATE:
+            return PrivateRoom(name=RoomName(self.id))
+        first, second = self.id.removeprefix("@").split(":")
+        return DirectConversation.between(PersonId(first), PersonId(second))
