@@ -58,7 +58,6 @@ from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.monitoring.log_events import LogOutput
-from gossipchat.node.monitoring.status import NodeStatus, StatusWarning
 from gossipchat.node.runtime.changes import UserEvent
 from gossipchat.node.runtime.driver import Driver
 from gossipchat.node.runtime.member import RunningMember
@@ -67,6 +66,7 @@ from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.peer import Peer
 from gossipchat.routing.events import Route, RouteKind
+from gossipchat.status import MemoryStatus, NodeStatus, StatusWarning, StoreStatus
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.startup import StoredState
 from gossipchat.store.store import Store
@@ -305,22 +305,24 @@ class FakeMember(InlineMember):
 
     def status(self) -> Deferred[NodeStatus]:
         alive = self._names_with(Status.ALIVE)
+        memory = [source() for source in self.memory_sources]
         status = NodeStatus(
-            members={status: len(self._names_with(status)) for status in Status},
+            name=self.name,
+            id=self.key.hex(),
+            frontends=dict(self.frontends),
+            members={status.value: len(self._names_with(status)) for status in Status},
             unreachable=self._names_with(Status.DEAD),
             linked=tuple(name for name in alive if name != self.name),
             entries=self._node.stored_messages[-1].n
             if self._node.stored_messages
             else 0,
-            behind={},
-            store_ok=True,
-            store_bytes=4096,
-            memory=tuple(source() for source in self.memory_sources),
+            store=StoreStatus(bytes=4096),
+            memory={usage.name: MemoryStatus.of(usage) for usage in memory},
             warnings=self._node.warnings,
             uptime_s=1.5,
             is_leaving=self.is_leaving,
         )
-        return succeed(status)
+        return succeed(status.assessed())
 
     def watch_status(self, watcher: Callable[[NodeStatus], None]) -> Unsubscribe:
         """Report the status now and whenever a member changes."""

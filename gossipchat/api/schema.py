@@ -24,6 +24,7 @@ from gossipchat.chat.model.file_status import Availability as Availability
 from gossipchat.chat.model.file_status import FileStatusInfo as FileStatusInfo
 from gossipchat.identity.person import PersonId as PersonId
 from gossipchat.identity.person import PersonKind as PersonKind
+from gossipchat.status import *
 from gossipchat.team.admission_mode import AdmissionMode as AdmissionMode
 
 

@@ -548,7 +548,7 @@ def keys_table(result: schema.KeysInfo) -> list[str]:
     return format_table(("KEY", "MEMBERS", ""), rows)
 
 
-def format_status(status: schema.StatusInfo) -> list[str]:
+def format_status(status: schema.NodeStatus) -> list[str]:
     """Format the node's status as a heading and one line per property."""
     member_counts = [
         f"{count} {_status_label(state)}"
@@ -593,19 +593,19 @@ def format_status(status: schema.StatusInfo) -> list[str]:
     return [heading, *(f"{label:<12} {escape_controls(text)}" for label, text in rows)]
 
 
-def _format_backfill(backfill: schema.BackfillInfo) -> str:
+def _format_backfill(backfill: schema.BackfillProgress) -> str:
     total = backfill.received + backfill.remaining
     return f"{backfill.percent}% ({backfill.received} of about {total} entries)"
 
 
-def _format_team(team: schema.TeamSyncInfo) -> str:
+def _format_team(team: schema.TeamStatus) -> str:
     if team.removed:
         return "this device has been removed"
     devices = f"{team.devices} {'device' if team.devices == 1 else 'devices'}"
     return f"{devices}, roster {team.roster}, key {team.key}"
 
 
-def _format_reachability(status: schema.StatusInfo) -> str:
+def _format_reachability(status: schema.NodeStatus) -> str:
     if status.relayed:
         relays = " and ".join(map(escape_invisible, status.relays))
         return (
@@ -623,7 +623,7 @@ def _format_memory(tables: dict[str, schema.MemoryStatus]) -> str:
     return f"{format_size(used)} of at most {format_size(limit)} in memory"
 
 
-def format_health_problems(status: schema.StatusInfo) -> str:
+def format_health_problems(status: schema.NodeStatus) -> str:
     """Explain in one line why a node is not healthy."""
     problems = []
     if status.team is not None and status.team.removed:

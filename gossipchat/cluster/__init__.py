@@ -13,8 +13,8 @@ from gossipchat.cluster.queries import IncomingQuery
 from gossipchat.cluster.threaded_cluster import Cluster
 from gossipchat.cluster.twisted_cluster import ClusterService, TwistedCluster
 from gossipchat.membership.events import Member, Status
-from gossipchat.node.monitoring.status import NodeStatus
 from gossipchat.node.runtime.changes import Change, ChangeKind, UserEvent
+from gossipchat.status import NodeStatus
 
 __all__ = [
     "BroadcastMessage",

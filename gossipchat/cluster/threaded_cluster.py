@@ -26,8 +26,8 @@ from gossipchat.cluster.twisted_cluster import JOIN_TIMEOUT, TwistedCluster
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import KeysResult, Member, QueryReply, Reachability
 from gossipchat.node.async_utils import Unsubscribe, public_api
-from gossipchat.node.monitoring.status import NodeStatus
 from gossipchat.node.runtime.changes import Change, UserEvent
+from gossipchat.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName
 
 T = TypeVar("T")

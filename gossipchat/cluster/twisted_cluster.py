@@ -45,10 +45,10 @@ from gossipchat.node.async_utils import (
     public_api,
 )
 from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.monitoring.status import NodeStatus
 from gossipchat.node.runtime.changes import LIVE_STATUSES, Change, ChangeKind, UserEvent
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.runtime.storage import MemberFileStorage
+from gossipchat.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
 from gossipchat.wire.keyring import KeyRing, parse_key
 

@@ -39,10 +39,11 @@ from gossipchat.replication.events import Effect, Event, Link, Load, SendFrames
 from gossipchat.replication.intake import FROM_DISK
 from gossipchat.replication.inventory import EncodedBatch, Inventory
 from gossipchat.replication.overlay import Overlay, RedialDue
-from gossipchat.replication.progress import STALL_TIMEOUT, BackfillProgress
+from gossipchat.replication.progress import STALL_TIMEOUT
 from gossipchat.replication.removals import FOR_TRACING, Removals
 from gossipchat.replication.restricted import RestrictedLogs
 from gossipchat.replication.state import Neighbor, ReplicationState, TimerKey
+from gossipchat.status import BackfillProgress
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire import frames
 from gossipchat.wire.datagrams import DatagramMessage, DialBack, DigestDatagram

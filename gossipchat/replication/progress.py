@@ -9,23 +9,12 @@ report, so new offers slow it down but never set it back.
 No protocol decision depends on the progress.
 """
 
-from typing import NamedTuple
-
 from gossipchat.replication.config import LONG_AGO
+from gossipchat.status import BackfillProgress
 
 STALL_TIMEOUT = 10.0
 """Seconds without a backfilled entry after which a neighbor's offers are left out of
 the progress. This allows for one request that times out and is repeated."""
-
-
-class BackfillProgress(NamedTuple):
-    """The progress of a backfill, in log entries."""
-
-    received: int
-    remaining: int
-    """An estimate, which grows if the neighbors advertise more."""
-    percent: int
-    """A number from 0 to 99 that never decreases during a backfill."""
 
 
 class Backfill:
@@ -63,4 +52,6 @@ class Backfill:
         self._reported = self._received
         self._fraction += (1 - self._fraction) * arrived / (arrived + remaining)
         percent = min(99, round(100 * self._fraction))
-        return BackfillProgress(self._received, remaining, percent)
+        return BackfillProgress(
+            received=self._received, remaining=remaining, percent=percent
+        )

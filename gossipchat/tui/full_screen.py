@@ -415,7 +415,7 @@ class FullScreenSession(ChatSession):
                 if previous is not None:
                     timeline.reload_quotes(previous.nick)
 
-    def _handle_status(self, status: schema.StatusInfo) -> None:
+    def _handle_status(self, status: schema.NodeStatus) -> None:
         super()._handle_status(status)
         # A warning that has been cleared is shown again if it returns.
         self._dismissed_warnings.intersection_update(self.warnings)

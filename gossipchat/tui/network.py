@@ -139,7 +139,7 @@ def list_names(names: list[str]) -> str:
     return f"{listed} and {rest} more" if rest > 0 else listed
 
 
-def describe_warning(warning: schema.WarningInfo) -> str:
+def describe_warning(warning: schema.StatusWarning) -> str:
     """Format a warning from the node's status, naming the member that it concerns."""
     member = warning.member
     label = f"Warning ({escape_invisible(member)})" if member else "Warning"

@@ -357,7 +357,7 @@ def _row_width(row: Row) -> int:
 
 def member_table(
     members: Iterable[schema.MemberInfo],
-    status: schema.StatusInfo | None,
+    status: schema.NodeStatus | None,
     sent_at: str,
     delivered_to: Sequence[str] | None,
     columns: int,
@@ -403,7 +403,7 @@ def member_table(
 
 
 def member_table_title(
-    members: Iterable[schema.MemberInfo], status: schema.StatusInfo | None
+    members: Iterable[schema.MemberInfo], status: schema.NodeStatus | None
 ) -> str:
     """Summarize the cluster, as in ``9 members, 2 offline · 3 links · Up to date``."""
     statuses = [member.status for member in members]
@@ -425,7 +425,7 @@ def member_table_title(
     return f"{member_count}, {availability} · {links} · {sync_state}"
 
 
-def count_missing_entries(status: schema.StatusInfo | None) -> int:
+def count_missing_entries(status: schema.NodeStatus | None) -> int:
     """Return the number of log entries that the node knows of but has not received."""
     return sum(status.behind.values()) if status else 0
 
@@ -442,7 +442,7 @@ def _fit_table(table: list[list[str]], columns: int) -> list[str]:
     return lines
 
 
-def _member_status(member: schema.MemberInfo, status: schema.StatusInfo | None) -> str:
+def _member_status(member: schema.MemberInfo, status: schema.NodeStatus | None) -> str:
     if member.status == ALIVE:
         if status is not None and member.name == status.name:
             return "This node"

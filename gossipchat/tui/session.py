@@ -105,7 +105,7 @@ class ChatSession(ABC):
             self._requests, self._handle_result, self._handle_refusal
         )
         self._members: dict[str, schema.MemberInfo] = {}
-        self._node_status: schema.StatusInfo | None = None
+        self._node_status: schema.NodeStatus | None = None
         self._team: schema.TeamInfo | None = None
         self._network: NetworkSummary | None = None
         """The cached value of ``network``."""
@@ -316,7 +316,7 @@ class ChatSession(ABC):
         self._members[member.name] = member
         self._network = None
 
-    def _handle_status(self, status: schema.StatusInfo) -> None:
+    def _handle_status(self, status: schema.NodeStatus) -> None:
         self._node_status = status
 
     def _handle_team(self, team: schema.TeamInfo) -> None:

@@ -29,7 +29,7 @@ command starts a node, or controls a running one through its [API socket](api.md
   macOS and Windows use [their own locations][locations] instead of the last two.
 - `--json` prints one JSON object per line, as soon as it is available. Unless a command
   says otherwise, these are the results of its [API request](requests.md), such as
-  [Sent], [Message], [PersonInfo], [MemberInfo] and [StatusInfo]. Ignore any fields that
+  [Sent], [Message], [PersonInfo], [MemberInfo] and [NodeStatus]. Ignore any fields that
   you don't recognize. Without `--json`, only the first 20 lines of a message are shown.
 - With `--follow`, a command waits up to five minutes for a stopped node to restart, and
   then continues.
@@ -50,7 +50,7 @@ command starts a node, or controls a running one through its [API socket](api.md
 [Message]: requests.md#message
 [PersonInfo]: requests.md#personinfo
 [MemberInfo]: requests.md#memberinfo
-[StatusInfo]: requests.md#statusinfo
+[NodeStatus]: requests.md#nodestatus
 """
 
 GUIDES = {

@@ -16,6 +16,7 @@ ROOT = Path(__file__).parents[2]
 
 LAYERS = (
     ("types", "errors", "memory", "token_bucket"),
+    ("status",),
     ("wire", "log"),
     ("identity",),
     ("effects",),
@@ -41,6 +42,7 @@ SHARED = (
     "gossipchat.types",
     "gossipchat.errors",
     "gossipchat.memory",
+    "gossipchat.status",
     "gossipchat.__version__",
 )
 """Modules that every component may import."""
@@ -59,6 +61,8 @@ SCHEMA = "gossipchat.api.requests"
 SCHEMA_VALUES = (
     "gossipchat.chat.model.bodies",
     "gossipchat.chat.model.conversation",
+    "gossipchat.chat.model.conversation_info",
+    "gossipchat.chat.model.file_status",
     "gossipchat.chat.model.replies",
     "gossipchat.chat.model.spans",
     "gossipchat.identity.person",

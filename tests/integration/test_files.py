@@ -135,7 +135,7 @@ class FileTests(NodeTestCase):
 
         self.assertEqual(await read_file(owner_of(bert), sent), CONTENT)
         status = await bert.member.status()
-        self.assertEqual(status.files.used_bytes, copy.stat().st_size)
+        self.assertEqual(status.files.bytes, copy.stat().st_size)
         self.assertIn("gossipchat_files 1.0", await bert.member.health.metrics())
 
         await cara_service.stopService()
@@ -215,7 +215,7 @@ class FileTests(NodeTestCase):
         await say(anna, "still working")
         self.assertEqual(len(files_on(anna)), 1)
         self.assertEqual(await read_file(view, earlier), CONTENT)
-        self.assertTrue((await anna.member.status()).store_ok)
+        self.assertTrue((await anna.member.status()).store.ok)
 
     async def test_memory_does_not_grow_with_the_size_of_a_file(self) -> None:
         view = owner_of(await self.start_node("anna"))

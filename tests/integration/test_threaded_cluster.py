@@ -14,7 +14,7 @@ from unittest import skipUnless
 
 from twisted.logger import LogEvent, globalLogPublisher
 
-from gossipchat import Change, ChangeKind, Cluster, IncomingQuery, Status
+from gossipchat import Change, ChangeKind, Cluster, IncomingQuery
 from gossipchat.errors import JoinTimeoutError, RefusedError, UsageError
 from tests.integration.support import WAIT_TIMEOUT, IntegrationTestCase
 
@@ -273,7 +273,7 @@ class BlockingTests(ThreadedTestCase):
             release.wait()
 
         def count_members(query: IncomingQuery) -> None:
-            queries.put(alice.status().result().members[Status.ALIVE])
+            queries.put(alice.status().result().members["alive"])
 
         alice.subscribe(block)
         alice.answer("count", count_members)

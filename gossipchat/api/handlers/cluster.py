@@ -18,10 +18,10 @@ from gossipchat.api.streams import ItemStream, Listing, no_items
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import Member, QueryReply, Status
 from gossipchat.node.monitoring.log_events import LogLine
-from gossipchat.node.monitoring.status import NodeStatus
 from gossipchat.node.runtime.changes import UserEvent
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.times import iso_time
+from gossipchat.status import NodeStatus
 from gossipchat.types import NodeName, log_level
 
 HANDLERS = Handlers()
@@ -47,10 +47,8 @@ def _stop(caller: ClusterCaller, request: schema.StopRequest) -> schema.StreamSt
 
 
 @HANDLERS.register
-async def _status(
-    caller: ClusterCaller, request: schema.StatusRequest
-) -> schema.StatusInfo:
-    return _status_info(caller, await caller.member.status())
+async def _status(caller: ClusterCaller, request: schema.StatusRequest) -> NodeStatus:
+    return _visible_status(caller, await caller.member.status())
 
 
 @HANDLERS.register
@@ -60,7 +58,7 @@ def _watch_status(
     # All updates share one key, so a slow reader receives only the latest status.
     return Listing(
         no_items,
-        partial(_status_info, caller),
+        partial(_visible_status, caller),
         watch=caller.member.watch_status,
         key=lambda _: None,
     )
@@ -247,72 +245,8 @@ def _member_info(node: RunningMember, member: Member) -> schema.MemberInfo:
     )
 
 
-def _status_info(caller: ClusterCaller, status: NodeStatus) -> schema.StatusInfo:
-    node = caller.member
-    memory = {
-        usage.name: schema.MemoryStatus(
-            bytes=usage.used,
-            limit=usage.limit,
-            overflows=usage.overflows,
-            largest=None if usage.largest is None else str(usage.largest),
-        )
-        for usage in status.memory
-    }
-    warnings = tuple(
-        schema.WarningInfo(
-            member=warning.member,
-            text=warning.text,
-            is_about_clock=warning.is_about_clock,
-        )
-        for warning in status.warnings_for(is_owner=caller.access >= Access.OWNER)
-    )
-    team = None
-    if status.team is not None:
-        team = schema.TeamSyncInfo(
-            removed=status.team.is_removed,
-            key=status.team.key_fingerprint,
-            roster=status.team.roster_digest,
-            devices=status.team.device_count,
-        )
-    backfill = None
-    if status.backfill is not None:
-        backfill = schema.BackfillInfo(
-            received=status.backfill.received,
-            remaining=status.backfill.remaining,
-            percent=status.backfill.percent,
-        )
-    return schema.StatusInfo(
-        name=node.name,
-        refused_name=status.refused_name,
-        id=node.key.hex(),
-        members={state.value: status.members.get(state, 0) for state in Status},
-        healthy=status.healthy,
-        unreachable=status.unreachable,
-        reachable=status.is_reachable,
-        relayed=status.is_relayed,
-        relays=status.relays,
-        relay_clients=status.relay_clients,
-        proxy=status.proxy,
-        silent_seeds=status.silent_seeds,
-        links=len(status.linked),
-        linked=status.linked,
-        entries=status.entries,
-        behind={key.hex(): missing for key, missing in status.behind.items()},
-        backfill=backfill,
-        store=schema.StoreStatus(ok=status.store_ok, bytes=status.store_bytes),
-        files=schema.FilesUsage(
-            count=status.files.files,
-            bytes=status.files.used_bytes,
-            limit=status.files.max_bytes,
-        ),
-        memory=memory,
-        warnings=warnings,
-        refusals=status.refusals,
-        frontends=dict(node.frontends),
-        uptime_s=round(status.uptime_s, 3),
-        counts=status.counts,
-        team=team,
-    )
+def _visible_status(caller: ClusterCaller, status: NodeStatus) -> NodeStatus:
+    return status.as_seen_by(is_owner=caller.access >= Access.OWNER)
 
 
 def _log_record(line: LogLine) -> schema.LogRecord:

@@ -15,6 +15,7 @@ from gossipchat.api.requests.base import (
     StreamRequest,
 )
 from gossipchat.identity.person import PersonId
+from gossipchat.status import NodeStatus
 
 MAX_SECONDS = 3600
 """Longest timeout that a request can specify."""
@@ -82,116 +83,6 @@ class MemberInfo(Result, frozen=True, kw_only=True):
     and otherwise ``unresponsive``."""
     time: IsoTime | None = None
     """When the change was seen, or None in the initial list."""
-
-
-class StoreStatus(Result, frozen=True, kw_only=True):
-    """The health and size of the node's database."""
-
-    ok: bool
-    """Whether writes succeed."""
-    bytes: int
-
-
-class FilesUsage(Result, frozen=True, kw_only=True):
-    """The disk usage of attachments, including thumbnails and partial downloads."""
-
-    count: int
-    bytes: int
-    limit: int
-
-
-class MemoryStatus(Result, frozen=True, kw_only=True):
-    """How much memory one part of the node uses, compared with its limit."""
-
-    bytes: int
-    limit: int
-    overflows: int
-    """The number of items that were evicted or refused."""
-    largest: str | None
-    """The member or IP address that was last refused for using too much."""
-
-
-class WarningInfo(Result, frozen=True, kw_only=True, omit_defaults=True):
-    """A problem that the node's operator should know about."""
-
-    member: str | None
-    text: str
-    is_about_clock: bool = False
-    """Whether the problem is that clocks disagree."""
-
-
-class TeamSyncInfo(Result, frozen=True, kw_only=True):
-    """The state of the node's roster and cluster key."""
-
-    removed: bool
-    """Whether this device has been removed from the team."""
-    key: str
-    """A fingerprint of the cluster key in use. It does not reveal the key."""
-    roster: str
-    """A fingerprint of the roster's statements."""
-    devices: int
-
-
-class BackfillInfo(Result, frozen=True, kw_only=True):
-    """The node's progress in fetching older history, measured in log entries."""
-
-    received: int
-    remaining: int
-    """An estimate, which can grow as the node learns the length of more logs."""
-    percent: int
-    """The progress from 0 to 99, which never decreases during a backfill."""
-
-
-class StatusInfo(Result, frozen=True, kw_only=True):
-    """The node's health and its view of the cluster."""
-
-    name: str
-    refused_name: str | None
-    """The name that the node asked for, if another member already has it."""
-    id: str
-    members: dict[str, int]
-    """The number of members with each status."""
-    healthy: bool
-    """True if the store works, the node is ``reachable`` and has a relay if it needs
-    one, the device is not removed, and ``unreachable``, ``behind``, ``refusals`` and
-    ``silent_seeds`` are empty."""
-    unreachable: tuple[str, ...]
-    """The members that this node considers dead."""
-    reachable: bool
-    """False if other members are alive but their packets do not reach this node, so
-    that they are likely to consider it dead."""
-    relayed: bool
-    """Whether this node cannot accept connections, and therefore uses relays."""
-    relays: tuple[str, ...]
-    """The relays to which this node has a link."""
-    relay_clients: int
-    """The number of relayed members that have a link to this node."""
-    proxy: str | None
-    """The proxy's HOST:PORT, if the latest connection to a public address used it."""
-    silent_seeds: tuple[str, ...]
-    """The node's seeds, until it has made contact with another member."""
-    links: int
-    linked: tuple[str, ...]
-    """The members with which this node replicates directly. ``links`` counts them."""
-    entries: int
-    """The number of log entries that this node has."""
-    behind: dict[str, int]
-    """The number of entries that have not arrived yet, by the ID of their node."""
-    backfill: BackfillInfo | None = None
-    """The progress of backfill, or None if no other node is delivering history."""
-    store: StoreStatus
-    files: FilesUsage = FilesUsage(count=0, bytes=0, limit=0)
-    memory: dict[str, MemoryStatus]
-    warnings: tuple[WarningInfo, ...]
-    refusals: tuple[str, ...] = ()
-    """The texts of the warnings that say why the node is refusing messages."""
-    frontends: dict[str, str]
-    """The addresses of ``socket``, ``irc``, ``web`` and ``metrics``, where enabled."""
-    uptime_s: float
-    counts: dict[str, int]
-    """Counters since the node started, such as ``batches.accepted``."""
-    team: TeamSyncInfo | None = None
-    """None outside a team. Nodes that are in contact have the same fingerprints."""
 
 
 class NodeInfo(Result, frozen=True, kw_only=True):
@@ -299,14 +190,14 @@ class StopRequest(SingleRequest[StreamStopped], frozen=True, kw_only=True, tag="
     stream: Number
 
 
-class StatusRequest(SingleRequest[StatusInfo], frozen=True, kw_only=True, tag="status"):
+class StatusRequest(SingleRequest[NodeStatus], frozen=True, kw_only=True, tag="status"):
     """Return the node's status."""
 
     access = Access.SIGNED_IN
 
 
 class WatchStatusRequest(
-    StreamRequest[StatusInfo], frozen=True, kw_only=True, tag="watch_status"
+    StreamRequest[NodeStatus], frozen=True, kw_only=True, tag="watch_status"
 ):
     """
     Stream the node's status, now and whenever it changes.

@@ -18,8 +18,7 @@ from prometheus_client.core import (
 )
 
 from gossipchat import __version__
-from gossipchat.membership.events import Status
-from gossipchat.node.monitoring.status import NodeStatus, TeamStatus
+from gossipchat.status import NodeStatus, TeamStatus
 from gossipchat.types import DURATION_BOUNDS, DurationHistogram
 
 PREFIX = "gossipchat_"
@@ -82,7 +81,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "cluster_members",
             "Number of known members, including this node.",
             "status",
-            {status.value: count for status, count in members.items()},
+            members,
         )
         yield _single(
             "cluster_health_score",
@@ -92,16 +91,13 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _single(
             "alone",
             "1 if no other member is alive or suspect, otherwise 0.",
-            members[Status.ALIVE] + members[Status.SUSPECT] <= 1,
+            members["alive"] + members["suspect"] <= 1,
         )
         yield _labeled(
             "member_status_changes_total",
             "Number of times that a member changed to each status.",
             "status",
-            {
-                status.value: self._count(f"members.{status.value}")
-                for status in members
-            },
+            {status: self._count(f"members.{status}") for status in members},
         )
         yield _single("probes_total", "Probes started.", self._count("probes"))
         yield _single(
@@ -140,7 +136,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _single(
             "relayed",
             "1 if this node cannot accept connections and uses relays, otherwise 0.",
-            self.status.is_relayed,
+            self.status.relayed,
         )
         yield _single(
             "relays",
@@ -164,11 +160,11 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
 
     def _team_metrics(self, team: TeamStatus) -> Iterator[Metric]:
-        yield _single("team_devices", "Devices on the roster.", team.device_count)
+        yield _single("team_devices", "Devices on the roster.", team.devices)
         yield _single(
             "team_removed",
             "1 if this device has been removed from the team, otherwise 0.",
-            team.is_removed,
+            team.removed,
         )
         yield _single(
             "team_roster_changes_total",
@@ -187,19 +183,19 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             "memory_used_bytes",
             "Estimated size of each table that remote input can grow.",
             "table",
-            {usage.name: usage.used for usage in tables},
+            {name: usage.bytes for name, usage in tables.items()},
         )
         yield _labeled(
             "memory_limit_bytes",
             "Limit on the size of each of those tables.",
             "table",
-            {usage.name: usage.limit for usage in tables},
+            {name: usage.limit for name, usage in tables.items()},
         )
         yield _labeled(
             "memory_overflows_total",
             "Items that were evicted or refused because of the limit.",
             "table",
-            {usage.name: usage.overflows for usage in tables},
+            {name: usage.overflows for name, usage in tables.items()},
         )
 
     def _storage_metrics(self, commits: DurationHistogram) -> Iterator[Metric]:
@@ -222,7 +218,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         yield _single(
             "store_up",
             "1 if the database is accepting writes, otherwise 0.",
-            status.store_ok,
+            status.store.ok,
         )
         yield _single(
             "refusing_messages",
@@ -230,7 +226,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             bool(status.refusals),
         )
         yield _single(
-            "store_size_bytes", "Size of the database on disk.", status.store_bytes
+            "store_size_bytes", "Size of the database on disk.", status.store.bytes
         )
         yield _labeled(
             "store_deleted_entries_total",
@@ -247,11 +243,11 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
             self._count("store.refused.writes"),
         )
         files = status.files
-        yield _single("files", "Attachments and thumbnails on disk.", files.files)
+        yield _single("files", "Attachments and thumbnails on disk.", files.count)
         yield _single(
-            "files_size_bytes", "Part of the files' quota in use.", files.used_bytes
+            "files_size_bytes", "Part of the files' quota in use.", files.bytes
         )
-        yield _single("files_quota_bytes", "Quota for files.", files.max_bytes)
+        yield _single("files_quota_bytes", "Quota for files.", files.limit)
         yield _single(
             "files_evicted_total", "Files deleted to make room.", files.evictions
         )

@@ -1,4 +1,4 @@
-"""A node's status, the warnings that it contains, and subscriptions to it."""
+"""The warnings in a node's status, and subscriptions to the status."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ from gossipchat.replication.events import (
     FramesReceived,
     LinkOpened,
 )
-from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
+from gossipchat.status import NodeStatus, StatusWarning
 from gossipchat.types import AuthorKey, FileUsage, NodeName, escape_invisible
 from gossipchat.wire.frames import Routed
 from gossipchat.wire.memberlist import Ping
@@ -133,114 +133,6 @@ WRONG_KEY_REASON = (
     "they are encrypted with a key that is not in this node's keyring, so one of the"
     " two hosts has an outdated or wrong keyring.json"
 )
-
-
-class StatusWarning(Struct, frozen=True):
-    """A problem that the node's operator should know about."""
-
-    member: NodeName | None
-    """The member concerned, or None if the warning is not about a specific member."""
-    text: str
-    is_for_owner: bool = False
-    """Whether the node's accounts and guests must not see the warning."""
-    is_refusal: bool = False
-    """Whether the problem makes the node refuse messages, so that it is not healthy."""
-    is_about_clock: bool = False
-
-
-class TeamStatus(Struct, frozen=True, kw_only=True):
-    """The state of a node's roster and cluster key."""
-
-    is_removed: bool
-    """Whether this device is off the roster."""
-    key_fingerprint: str
-    roster_digest: str
-    """A prefix of the hash of the roster's statements. Nodes with the same statements
-    have the same digest."""
-    device_count: int
-
-    @classmethod
-    def of(cls, team: TeamMachine) -> TeamStatus:
-        """Build the status summary from the current state of a ``TeamMachine``."""
-        return cls(
-            is_removed=team.is_removed,
-            key_fingerprint=team.key_fingerprint,
-            roster_digest=team.digest.hex()[:16],
-            device_count=len(team.roster.devices),
-        )
-
-
-class NodeStatus(Struct, frozen=True):
-    """A snapshot of a node's health and its view of the cluster."""
-
-    members: dict[Status, int]
-    """The number of members with each status, including this node."""
-    unreachable: tuple[NodeName, ...]
-    """The members that this node considers dead."""
-    linked: tuple[NodeName, ...]
-    """The members to which this node has a link."""
-    warnings: tuple[StatusWarning, ...]
-    uptime_s: float
-    counts: dict[str, int] = field(default_factory=dict)
-    """Event counters since startup, by name."""
-    entries: int = 0
-    """The number of log entries that this node has."""
-    behind: dict[AuthorKey, int] = field(default_factory=dict)
-    """The number of entries that are known to exist but have not arrived, by author."""
-    backfill: BackfillProgress | None = None
-    """The progress of backfill, or None if no neighbor is delivering history."""
-    store_ok: bool = True
-    store_bytes: int = 0
-    files: FileUsage = FileUsage()
-    """The attachments on this node."""
-    memory: tuple[MemoryUsage, ...] = ()
-    """The usage of each memory limit, with the name of the node that uses the most."""
-    refused_name: NodeName | None = None
-    """The configured name, if it is taken and the node is using a fallback name."""
-    is_leaving: bool = False
-    silent_seeds: tuple[str, ...] = ()
-    """The seeds that have not responded, until the node finds any other member."""
-    is_reachable: bool = True
-    """False if there are live members, but they do not seem able to reach this node.
-    They are then likely to consider it dead."""
-    is_relayed: bool = False
-    """Whether this node cannot accept connections, and therefore uses relays."""
-    relays: tuple[NodeName, ...] = ()
-    """The relays to which this node has a link."""
-    proxy: str | None = None
-    """The proxy's HOST:PORT, if the latest connection to a public address used it."""
-    relay_clients: int = 0
-    """The number of relayed members that have a link to this reachable node."""
-    team: TeamStatus | None = None
-
-    def warnings_for(self, *, is_owner: bool) -> list[StatusWarning]:
-        """
-        Return the status warnings, omitting the owner-only ones unless ``is_owner``.
-        """
-        return [item for item in self.warnings if is_owner or not item.is_for_owner]
-
-    @property
-    def refusals(self) -> tuple[str, ...]:
-        """The texts of the warnings that say why the node is refusing messages."""
-        return tuple(
-            f"{warning.member} {warning.text}" if warning.member else warning.text
-            for warning in self.warnings
-            if warning.is_refusal
-        )
-
-    @property
-    def healthy(self) -> bool:
-        """
-        Whether the node reaches all members, and neither lacks nor refuses log entries.
-        """
-        if self.refusals:
-            return False
-        has_problem = self.unreachable or self.behind or self.silent_seeds
-        if self.team is not None and self.team.is_removed:
-            return False
-        if self.is_relayed and not self.relays:
-            return False
-        return self.store_ok and self.is_reachable and not has_problem
 
 
 def team_warnings(team: TeamMachine | None) -> list[str]:
@@ -687,11 +579,11 @@ def _significant_fields(status: NodeStatus) -> tuple[object, ...]:
         status.warnings,
         status.behind,
         status.backfill,
-        status.store_ok,
+        status.store.ok,
         status.refused_name,
         status.is_leaving,
         status.silent_seeds,
-        status.is_reachable,
-        status.is_relayed,
+        status.reachable,
+        status.relayed,
         status.relays,
     )

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from twisted.internet.task import deferLater
 
@@ -23,9 +23,6 @@ from gossipchat.node.monitoring.status import (
     ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
-    NodeStatus,
-    StatusWarning,
-    TeamStatus,
     local_network_warnings,
     memory_warnings,
     name_contributor,
@@ -36,8 +33,12 @@ from gossipchat.node.runtime.joining import Joining
 from gossipchat.node.runtime.storage import MemberStorage, StorageReport
 from gossipchat.peer import Peer
 from gossipchat.replication.events import LinkOpened
+from gossipchat.status import MemoryStatus, NodeStatus, StatusWarning, TeamStatus
 from gossipchat.system.platforms import shell_command
-from gossipchat.types import Address
+from gossipchat.types import Address, AuthorKey
+
+if TYPE_CHECKING:
+    from gossipchat.team.machine import TeamMachine
 
 FIRST_CONTACT_POLL_INTERVAL = 0.02
 """Seconds between checks for the first incoming packet after a join."""
@@ -64,7 +65,12 @@ class ObservedMember(Protocol):
     warnings: ActiveWarnings
     memory_sources: list[Callable[[], MemoryUsage]]
     warning_sources: list[Callable[[], list[str]]]
+    frontends: dict[str, str]
     is_leaving: bool
+
+    @property
+    def key(self) -> AuthorKey:
+        """The member's identity."""
 
     @property
     def address(self) -> Address:
@@ -144,30 +150,34 @@ class Health:
         team = self._peer.team
         linked = [self._peer.name_of(key) for key in replication.links()]
         memory = self._memory_usage()
-        return NodeStatus(
-            members=membership.count_by_status(),
-            unreachable=tuple(membership.dead_names()),
-            linked=tuple(sorted(name for name in linked if name)),
-            warnings=self._list_warnings(stored, memory),
-            uptime_s=self._reactor.seconds() - self._opened_at,
-            counts=dict(sorted({**member.driver.counts, **stored.counts}.items())),
-            entries=replication.entries,
-            behind=stored.behind,
-            backfill=stored.backfill,
-            store_ok=stored.store_ok,
-            store_bytes=stored.store_bytes,
-            files=stored.files,
-            memory=memory,
+        counts_by_status = membership.count_by_status()
+        status = NodeStatus(
+            name=membership.name,
             refused_name=membership.state.names.preferred_name,
+            id=member.key.hex(),
+            members={each.value: count for each, count in counts_by_status.items()},
             is_leaving=member.is_leaving,
-            silent_seeds=tuple(sorted(self._joining.seeds.unreached)),
-            is_reachable=self._inbound.is_reachable,
-            is_relayed=routing.is_relayed,
+            unreachable=tuple(membership.dead_names()),
+            reachable=self._inbound.is_reachable,
+            relayed=routing.is_relayed,
             relays=routing.relay_names(),
-            proxy=self._proxy_in_use(),
             relay_clients=routing.client_count(),
-            team=TeamStatus.of(team) if team else None,
+            proxy=self._proxy_in_use(),
+            silent_seeds=tuple(sorted(self._joining.seeds.unreached)),
+            linked=tuple(sorted(name for name in linked if name)),
+            entries=replication.entries,
+            behind={key.hex(): missing for key, missing in stored.behind.items()},
+            backfill=stored.backfill,
+            store=stored.store,
+            files=stored.files,
+            memory={usage.name: MemoryStatus.of(usage) for usage in memory},
+            warnings=self._list_warnings(stored, memory),
+            frontends=dict(member.frontends),
+            uptime_s=round(self._reactor.seconds() - self._opened_at, 3),
+            counts=dict(sorted({**member.driver.counts, **stored.counts}.items())),
+            team=None if team is None else _team_status(team),
         )
+        return status.assessed()
 
     async def metrics(self) -> str:
         """Return the member's metrics in Prometheus's text format."""
@@ -273,3 +283,12 @@ class Health:
             self._member.handle_event(
                 WarningCleared(member=name, kind=OLDER_VERSION_KIND)
             )
+
+
+def _team_status(team: TeamMachine) -> TeamStatus:
+    return TeamStatus(
+        removed=team.is_removed,
+        key=team.key_fingerprint,
+        roster=team.digest.hex()[:16],
+        devices=len(team.roster.devices),
+    )

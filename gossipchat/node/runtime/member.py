@@ -52,11 +52,7 @@ from gossipchat.node.config.settings import (
 )
 from gossipchat.node.datadir import data_dir
 from gossipchat.node.monitoring.log_events import LogOutput
-from gossipchat.node.monitoring.status import (
-    ActiveWarnings,
-    NodeStatus,
-    StatusWatch,
-)
+from gossipchat.node.monitoring.status import ActiveWarnings, StatusWatch
 from gossipchat.node.runtime.bootstrap import make_peer
 from gossipchat.node.runtime.changes import LIVE_STATUSES, ChangeTracker, UserEvent
 from gossipchat.node.runtime.driver import Driver
@@ -67,6 +63,7 @@ from gossipchat.node.runtime.resources import Resources
 from gossipchat.node.runtime.storage import MemberStorage, Remembered
 from gossipchat.peer import Event
 from gossipchat.routing.events import Route
+from gossipchat.status import NodeStatus
 from gossipchat.system.platforms import cpu_architecture
 from gossipchat.types import (
     Address,

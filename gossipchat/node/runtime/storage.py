@@ -19,9 +19,9 @@ from gossipchat.net.transport import Transport
 from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.datadir.data_dir import MemberFile
 from gossipchat.replication.machine import Replication
-from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.machine import Routing
-from gossipchat.types import AuthorKey, DurationHistogram, FileUsage, NodeName
+from gossipchat.status import BackfillProgress, FilesUsage, StoreStatus
+from gossipchat.types import AuthorKey, DurationHistogram, NodeName
 
 if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
@@ -52,9 +52,8 @@ class StorageReport(Struct, frozen=True, kw_only=True):
     counts: Mapping[str, int] = field(default_factory=dict)
     behind: dict[AuthorKey, int] = field(default_factory=dict)
     backfill: BackfillProgress | None = None
-    store_ok: bool = True
-    store_bytes: int = 0
-    files: FileUsage = FileUsage()
+    store: StoreStatus = StoreStatus()
+    files: FilesUsage = FilesUsage()
     warnings: tuple[str, ...] = ()
     refusals: tuple[str, ...] = ()
 

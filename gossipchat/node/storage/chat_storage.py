@@ -58,9 +58,9 @@ from gossipchat.replication.allowance import (
 )
 from gossipchat.replication.events import FloorRaised
 from gossipchat.replication.machine import Replication
-from gossipchat.replication.progress import BackfillProgress
 from gossipchat.routing.machine import Routing
 from gossipchat.routing.transfers import TransferRoutes
+from gossipchat.status import BackfillProgress, FilesUsage, StoreStatus
 from gossipchat.store.reader import Reader
 from gossipchat.store.store import Store
 from gossipchat.team.machine import TeamMachine
@@ -181,9 +181,13 @@ class ChatStorage:
             counts=counts,
             behind=behind,
             backfill=backfill,
-            store_ok=store_ok,
-            store_bytes=store_bytes,
-            files=files,
+            store=StoreStatus(ok=store_ok, bytes=store_bytes),
+            files=FilesUsage(
+                count=files.files,
+                bytes=files.used_bytes,
+                limit=files.max_bytes,
+                evictions=files.evictions,
+            ),
             warnings=(
                 *self._relay_warnings(),
                 *self._storage_warnings(),

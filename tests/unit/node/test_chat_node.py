@@ -25,16 +25,13 @@ from gossipchat.node.messaging.messages import (
     BACKFILL_TIMEOUT,
     POLL_INTERVAL,
 )
-from gossipchat.node.monitoring.status import (
-    STATUS_POLL_INTERVAL,
-    STATUS_REFRESH_DELAY,
-    NodeStatus,
-)
+from gossipchat.node.monitoring.status import STATUS_POLL_INTERVAL, STATUS_REFRESH_DELAY
 from gossipchat.node.runtime.changes import Change
 from gossipchat.node.runtime.health import Health
 from gossipchat.node.runtime.member import RunningMember
 from gossipchat.node.storage.chat_storage import FEEDS_PER_TURN, ChatStorage
 from gossipchat.replication.allowance import RefusalReason, RefusedAuthor
+from gossipchat.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, FeedId, NodeName, RoomName
 from tests.unit.node.builders import Reactor, logging_failures, outcome
 from tests.unit.store.builders import make_author, make_entry, stored_batch
@@ -232,7 +229,7 @@ def test_status_counts_missing_entries_over_several_reactor_turns(
     assert results == []
 
     node.clock.pump([0, 0])
-    assert results[0].behind == {FEED.author: len(feeds)}
+    assert results[0].behind == {FEED.author.hex(): len(feeds)}
     assert results[0].backfill == (7, len(feeds))
 
 
@@ -245,7 +242,7 @@ def test_status_reports_dead_members(
 
     (status,) = outcome(node.member.status())
 
-    assert status.members == counts
+    assert status.members == {"alive": 0, "suspect": 0, "dead": 2, "left": 0}
     assert status.unreachable == ("amy", "zoe")
 
 

@@ -6,7 +6,7 @@ import pytest
 from twisted.internet.task import Clock
 
 from gossipchat.effects import LinkLost, WarningCleared, WarningRaised
-from gossipchat.membership.events import PacketReceived, Status, StreamReceived
+from gossipchat.membership.events import PacketReceived, StreamReceived
 from gossipchat.memory import MIB, LruCache, MemoryCap
 from gossipchat.net.connections import ClockOffsetMeasured
 from gossipchat.node.monitoring.status import (
@@ -17,11 +17,11 @@ from gossipchat.node.monitoring.status import (
     ActiveWarnings,
     ClockWarnings,
     InboundMonitor,
-    NodeStatus,
     memory_warnings,
     name_contributor,
 )
 from gossipchat.replication.events import LinkOpened
+from gossipchat.status import NodeStatus
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.memberlist import NO_NAME, Ack, Message, Ping, PushPull
 
@@ -47,15 +47,14 @@ def monitor_of_joined_node(clock: Clock) -> InboundMonitor:
 
 def test_unreachable_node_is_not_healthy() -> None:
     status = NodeStatus(
-        members={Status.ALIVE: 2},
-        unreachable=(),
-        linked=(),
-        warnings=(),
+        name="anna",
+        id="00",
+        members={"alive": 2},
         uptime_s=1.0,
-        is_reachable=False,
+        reachable=False,
     )
 
-    assert not status.healthy
+    assert not status.assessed().healthy
 
 
 @pytest.mark.parametrize("relays", [(), (NodeName("server"),)])
@@ -63,16 +62,15 @@ def test_relayed_node_is_healthy_only_while_a_relay_is_connected(
     relays: tuple[NodeName, ...],
 ) -> None:
     status = NodeStatus(
-        members={Status.ALIVE: 2},
-        unreachable=(),
-        linked=(),
-        warnings=(),
+        name="anna",
+        id="00",
+        members={"alive": 2},
         uptime_s=1.0,
-        is_relayed=True,
+        relayed=True,
         relays=relays,
     )
 
-    assert status.healthy == bool(relays)
+    assert status.assessed().healthy == bool(relays)
 
 
 def test_node_without_live_peers_counts_as_reachable() -> None:

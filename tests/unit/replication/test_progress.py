@@ -1,7 +1,9 @@
 """Tests for the progress of backfill."""
 
+from msgspec.structs import astuple
+
 from gossipchat.replication.events import LinkEnded
-from gossipchat.replication.progress import STALL_TIMEOUT, BackfillProgress
+from gossipchat.replication.progress import STALL_TIMEOUT
 from tests.unit.replication.builders import ReplicationHarness, have, make_batches
 
 BATCHES = make_batches(1, 100, entries=10)
@@ -11,9 +13,10 @@ HONEST = 1
 LIAR = 2
 
 
-def progress_of(node: ReplicationHarness) -> BackfillProgress | None:
+def progress_of(node: ReplicationHarness) -> tuple[int, ...] | None:
     remaining = node.core.backfill_remaining(node.core.offered_feeds(), node.now)
-    return node.core.backfill_progress(remaining)
+    progress = node.core.backfill_progress(remaining)
+    return None if progress is None else astuple(progress)
 
 
 def deliver(node: ReplicationHarness, link: int, start: int, stop: int) -> None:

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from gossipchat.membership.events import Status
-from gossipchat.node.monitoring.status import StatusWarning
+from gossipchat.status import StatusWarning
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
 from tests.inline_team import InlineTeam

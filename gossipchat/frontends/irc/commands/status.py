@@ -91,14 +91,14 @@ def _describe_some(items: Collection[T], describe: Callable[[T], str]) -> list[s
 
 async def _describe_node(node: ChatNode, *, is_owner: bool) -> list[str]:
     status = await node.member.status()
-    alive = status.members.get(Status.ALIVE, 0)
+    alive = status.members["alive"]
     name = node.member.name
     lines = [f"{name}: {alive} members alive, {status.entries} log entries stored"]
     if status.unreachable:
         lines.append(f"Unreachable: {', '.join(status.unreachable)}")
     if status.behind:
         lines.append(f"Syncing: {sum(status.behind.values())} log entries to go")
-    for warning in status.warnings_for(is_owner=is_owner):
+    for warning in status.as_seen_by(is_owner=is_owner).warnings:
         lines.append(f"{warning.member or 'This node'}: {warning.text}")
     lines.append("Status: healthy" if status.healthy else "Status: degraded")
     return lines

@@ -8,7 +8,7 @@ import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";
 
-/** @import { DeviceInfo, MemberInfo, PersonInfo, StatusInfo } from "../api/schema.js" */
+/** @import { DeviceInfo, MemberInfo, PersonInfo, NodeStatus } from "../api/schema.js" */
 /** @import { Presence } from "../state/people.js" */
 
 /** @type {LiveMap<MemberInfo>} */
@@ -17,7 +17,7 @@ const members = new LiveMap();
 /** Whether the node has started to list its members. `devices` means nothing before that. */
 export const hasMembers = computed(() => members.size > 0);
 
-export const nodeStatus = signal(/** @type {StatusInfo | null} */ (null));
+export const nodeStatus = signal(/** @type {NodeStatus | null} */ (null));
 
 export const devices = computed(() =>
   listDevices({
