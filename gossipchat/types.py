@@ -22,6 +22,8 @@ from gossipchat.errors import UsageError
 Key = TypeVar("Key", bound=Hashable)
 Value = TypeVar("Value")
 
+_FILE_EXTENSION = re.compile(r"(?:\.tar)?\.[^.\s]{1,15}\Z")
+
 NodeName = NewType("NodeName", str)
 """A member's name, which is unique in the cluster. Names from the network can contain
 arbitrary bytes, so they are decoded with ``surrogateescape``."""
@@ -318,6 +320,19 @@ def escape_invisible(name: str) -> str:
     if name.isascii() and name.isprintable():
         return name
     return "".join(map(_escape_if_invisible, name))
+
+
+def shorten_file_name(name: str, max_bytes: int, suffix: str = "") -> str:
+    """
+    Fit a file name into a number of bytes, keeping its start and its extension.
+
+    ``suffix`` is inserted before the extension, as in ``logs (1).tar.gz``.
+    """
+    extension = _FILE_EXTENSION.search(name, 1)
+    split = extension.start() if extension else len(name)
+    ending = suffix + name[split:]
+    stem = name[:split].encode()[: max_bytes - len(ending.encode())]
+    return stem.decode(errors="ignore") + ending
 
 
 def format_size(size: int) -> str:

@@ -28,13 +28,12 @@ from gossipchat.api import schema
 from gossipchat.client.connection import Client
 from gossipchat.errors import NodeStoppedError, RateLimitError, RefusedError
 from gossipchat.system.platforms import is_broken_pipe, move_file
-from gossipchat.types import is_invisible
+from gossipchat.types import is_invisible, shorten_file_name
 
 READ_BYTES = 1024 * 1024
 
-MAX_NAME_BYTES = 200
-"""Maximum length of a saved file's name. This leaves room for a numeric suffix within
-the usual limit of 255 bytes."""
+MAX_NAME_BYTES = 255
+"""The limit that most file systems put on the length of a name."""
 
 _UNSAFE_IN_NAME = re.compile(r'[/\\:*?"<>|]')
 """On Windows, a colon would select a drive or an alternate data stream."""
@@ -241,10 +240,11 @@ def safe_file_name(name: str) -> str:
         "_" if character != " " and _is_unprintable(character) else character
         for character in _UNSAFE_IN_NAME.sub("_", name)
     )
-    # The end is kept because it has the extension.
-    shortened = visible.encode()[-MAX_NAME_BYTES:].decode(errors="ignore")
-    trimmed = shortened.lstrip(" .-~").rstrip(" .") or "file"
-    return f"_{trimmed}" if _DEVICE_NAME.match(trimmed) else trimmed
+    safe = visible.strip(" ").rstrip(" .") or "file"
+    # A prefix keeps the meaning of names such as ".env" and "-5 degrees.csv".
+    if safe.startswith((".", "-", "~")) or _DEVICE_NAME.match(safe):
+        safe = f"_{safe}"
+    return shorten_file_name(safe, MAX_NAME_BYTES)
 
 
 def _is_unprintable(character: str) -> bool:
@@ -267,7 +267,8 @@ def _reserve_path(wanted: Path) -> Path:
             # For a directory, Windows reports a lack of permission.
             if not os.path.lexists(path):
                 raise
-            path = wanted.with_stem(f"{wanted.stem} ({next(numbers)})")
+            name = shorten_file_name(wanted.name, MAX_NAME_BYTES, f" ({next(numbers)})")
+            path = wanted.with_name(name)
 
 
 @contextmanager

@@ -16,7 +16,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from gossipchat.files.reference import MAX_FILE_BYTES, FileRef
-from gossipchat.types import AuthorKey, is_blank
+from gossipchat.types import AuthorKey, is_blank, shorten_file_name
 
 MAX_FILE_NAME_BYTES = 255
 
@@ -25,7 +25,8 @@ MAX_THUMBNAIL_BYTES = 512 * 1024
 automatically."""
 
 MAX_IMAGE_PIXELS = 64_000_000
-"""Number of pixels above which an image counts as a decompression bomb."""
+"""Number of pixels above which an image gets no preview, because it could be a
+decompression bomb."""
 
 UNKNOWN_MEDIA_TYPE = "application/octet-stream"
 
@@ -35,7 +36,6 @@ IMAGE_TYPES = ("image/jpeg", "image/png", "image/gif", "image/webp")
 MAGIC_BYTES = 12
 """Number of bytes at the start of a file that ``image_type_of`` needs."""
 
-_MAX_EXTENSION_BYTES = 16
 _MEDIA_TYPE = re.compile(r"[a-z0-9][a-z0-9.+-]*/[a-z0-9][a-z0-9.+_-]*")
 
 _UNSAFE_CATEGORIES = ("Cc", "Cf", "Cs", "Zl", "Zp")
@@ -123,17 +123,14 @@ def clean_file_name(name: str) -> str:
     """
     Sanitize a file name, falling back to "file" if nothing is left of it.
 
-    Directories, control characters and leading dots are removed.
+    Directories and invisible characters are removed, and unusual spaces, such as those
+    in the names of macOS screenshots, become ordinary ones.
     """
     base = name.replace("\\", "/").rpartition("/")[2]
-    if not base.isprintable():
-        base = "".join(
-            character
-            for character in base
-            if unicodedata.category(character) not in _UNSAFE_CATEGORIES
-        )
-    base = _truncate(base.lstrip(". ").rstrip())
-    return "file" if is_blank(base) else base
+    if not (base.isascii() and base.isprintable()):
+        base = "".join(map(_clean_character, base))
+    base = shorten_file_name(base.strip(), MAX_FILE_NAME_BYTES)
+    return "file" if is_blank(base.replace(".", "")) else base
 
 
 def image_type_of(start: bytes) -> str | None:
@@ -149,12 +146,9 @@ def image_type_of(start: bytes) -> str | None:
     return None
 
 
-def _truncate(name: str) -> str:
-    """Shorten a name to ``MAX_FILE_NAME_BYTES``, keeping its extension."""
-    encoded = name.encode()
-    if len(encoded) <= MAX_FILE_NAME_BYTES:
-        return name
-    dot = encoded.rfind(b".", -_MAX_EXTENSION_BYTES)
-    extension = encoded[dot:] if dot >= 0 else b""
-    stem = encoded[: MAX_FILE_NAME_BYTES - len(extension)]
-    return (stem + extension).decode(errors="ignore")
+def _clean_character(character: str) -> str:
+    category = unicodedata.category(character)
+    is_variation_selector = "\ufe00" <= character <= "\ufe0f"
+    if category in _UNSAFE_CATEGORIES or is_variation_selector:
+        return ""
+    return " " if category == "Zs" else character

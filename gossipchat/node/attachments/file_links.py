@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from gossipchat.identity.person import PersonId
-from gossipchat.types import AuthorKey, EntryId
+from gossipchat.types import AuthorKey, EntryId, shorten_file_name
 
 _KEY_PURPOSE = b"gossipchat file links 1"
 
@@ -68,7 +68,8 @@ class FileLinks:
         fields = (bytes.fromhex(link.person), *link.message, link.session)
         payload = msgspec.msgpack.encode(fields)
         token = urlsafe_b64encode(self._mac(payload) + payload).rstrip(b"=").decode()
-        safe_name = _UNSAFE_IN_NAME.sub("_", name)[-MAX_NAME_CHARACTERS:].strip(".")
+        ascii_name = _UNSAFE_IN_NAME.sub("_", name)
+        safe_name = shorten_file_name(ascii_name, MAX_NAME_CHARACTERS).strip(".")
         return f"files/{token}/{safe_name or 'file'}"
 
     def check(self, token: bytes) -> FileLink | None:

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Annotated, Literal, cast
+from typing import IO, Annotated, cast
 
 import msgspec
 from msgspec import Meta, Struct
@@ -18,39 +18,33 @@ from msgspec import Meta, Struct
 from gossipchat.chat.model.attachments import MAX_IMAGE_PIXELS, MAX_THUMBNAIL_BYTES
 from gossipchat.errors import RefusedError
 from gossipchat.files.reference import CHUNK_BYTES, MAX_FILE_BYTES
-from gossipchat.system.platforms import TIMEOUT_STATUS
 
-MAX_IMAGE_BYTES = 128 << 20
-"""Size of the largest image that is decoded."""
+MAX_IMAGE_BYTES = 512 << 20
+"""Size of the largest image that fits in the child process's memory."""
 
-SEND_ORIGINAL_HINT = "to send it unchanged, with any metadata, send it as the original"
+_ENDED_EARLY = "the process that reads it has crashed or timed out"
 
 _MAX_REPORT_BYTES = 1024
 _Dimension = Annotated[int, Meta(ge=0, le=MAX_IMAGE_PIXELS)]
 
 
 class ImageReport(Struct, frozen=True, kw_only=True):
-    """
-    The result of decoding an image in the child process: its sizes, or an error.
+    """The line of JSON that precedes each file in the child process's output."""
 
-    The child writes it as JSON on the first line of its output.
-    """
-
-    error: Literal["bomb", "corrupt", None] = None
+    size: Annotated[int, Meta(ge=0, le=MAX_FILE_BYTES)]
+    """The size of the file, or 0 if no thumbnail could be made."""
     width: _Dimension = 0
     height: _Dimension = 0
-    thumbnail_bytes: Annotated[int, Meta(ge=0, le=MAX_THUMBNAIL_BYTES)] = 0
-    image_bytes: Annotated[int, Meta(ge=0, le=MAX_FILE_BYTES)] = 0
-    """The size of the image without its metadata, or 0 if that was not requested."""
+    is_damaged: bool = False
 
 
-class UnreadableImageError(RefusedError):
-    """An image could not be decoded, but could still be sent as an ordinary file."""
+class ImageProcessError(RefusedError):
+    """The child process could not be started, or has ended early."""
 
 
 class ImageProcess:
     """
-    A child process that makes an image's thumbnail and strips its metadata.
+    A child process that strips an image's metadata, and then makes its thumbnail.
 
     Always call ``close`` afterward.
 
@@ -72,14 +66,10 @@ class ImageProcess:
         ]
         self._child: subprocess.Popen[bytes] | None = None
 
-    def decode(self, pieces: Iterable[bytes]) -> ImageReport:
-        """
-        Start the child, pass it the image, and wait for its report.
-
-        Raises:
-            RefusedError: The image is a decompression bomb.
-            UnreadableImageError: The image is corrupt, or the child has failed.
-        """
+    def start(self, pieces: Iterable[bytes], size: int) -> None:
+        """Start the child and pass it the image, or raise ``ImageProcessError``."""
+        if size > MAX_IMAGE_BYTES:
+            raise ImageProcessError(f"it is larger than {MAX_IMAGE_BYTES >> 20} MiB")
         try:
             child = subprocess.Popen(  # noqa: S603
                 self._command,
@@ -88,32 +78,26 @@ class ImageProcess:
                 stderr=subprocess.DEVNULL,
             )
         except OSError as exc:
-            raise _unreadable(f"cannot start the decoder ({exc.strerror})") from exc
+            raise ImageProcessError(f"cannot start a process ({exc.strerror})") from exc
         self._child = child
         # The child may have exited, for which the error depends on the system.
         with suppress(OSError), cast(IO[bytes], child.stdin) as pipe:
             pipe.writelines(pieces)
+
+    def read_report(self) -> ImageReport:
+        """Wait for the child's next file, or raise ``ImageProcessError``."""
         line = self._output.readline(_MAX_REPORT_BYTES)
         try:
-            report = msgspec.json.decode(line, type=ImageReport)
+            return msgspec.json.decode(line, type=ImageReport)
         except msgspec.DecodeError:
-            raise self._failure() from None
-        if report.error == "bomb":
-            raise RefusedError(
-                "the image is too large to display safely (the limit is"
-                f" {MAX_IMAGE_PIXELS // 10**6} megapixels, and less for each frame of"
-                " a long animation); scale it down, or put it in a zip archive"
-            )
-        if report.error is not None:
-            raise _unreadable("it is corrupt or incomplete")
-        return report
+            raise ImageProcessError(_ENDED_EARLY) from None
 
     def copy(self, size: int, write: Callable[[bytes], None]) -> None:
         """Pass the next ``size`` bytes of the child's output to a function."""
         while size:
             piece = self._output.read(min(size, CHUNK_BYTES))
             if not piece:
-                raise self._failure()
+                raise ImageProcessError(_ENDED_EARLY)
             write(piece)
             size -= len(piece)
 
@@ -132,15 +116,3 @@ class ImageProcess:
     @property
     def _output(self) -> IO[bytes]:
         return cast(IO[bytes], cast(subprocess.Popen[bytes], self._child).stdout)
-
-    def _failure(self) -> UnreadableImageError:
-        self.close()
-        if self._child is not None and self._child.returncode == TIMEOUT_STATUS:
-            return _unreadable("decoding it takes too long")
-        return _unreadable("the decoder has crashed, or Pillow is not installed")
-
-
-def _unreadable(reason: str) -> UnreadableImageError:
-    return UnreadableImageError(
-        f"cannot read the image: {reason}; {SEND_ORIGINAL_HINT}"
-    )

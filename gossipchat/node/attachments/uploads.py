@@ -5,12 +5,14 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
+from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred, DeferredLock, DeferredSemaphore
 
 from gossipchat.chat.model.attachments import (
     IMAGE_TYPES,
     MAGIC_BYTES,
+    MAX_THUMBNAIL_BYTES,
     UNKNOWN_MEDIA_TYPE,
     Attachment,
     Thumbnail,
@@ -38,6 +40,10 @@ METADATA_WARNING = (
     " they were taken"
 )
 
+DAMAGED_WARNING = (
+    "the image is damaged, so it has no preview and may keep some metadata"
+)
+
 _TIFF_MAGIC = (b"II*\0", b"MM\0*")
 
 SendAttachment = Callable[[Attachment], Awaitable[EntryId]]
@@ -61,13 +67,21 @@ class UploadHost(Protocol):
         """
 
 
+class _Preview(Struct, frozen=True, kw_only=True):
+    """An image's upright size in pixels, and its thumbnail."""
+
+    width: int
+    height: int
+    thumbnail: Thumbnail
+
+
 class Upload:
     """
     A file that a client is uploading. Get one from ``PersonFiles.start_upload``.
 
     Attributes:
         warning: Something that the sender should know, or an empty string. This is set
-            once the first bytes have been written.
+            by the time the file has been sent.
     """
 
     def __init__(
@@ -186,59 +200,74 @@ class Upload:
         service = self._service
         draft = self._drafts[0]
         file = await service.in_thread(draft.finish)
+        image_type = image_type_of(self._start)
+        preview = None
+        if image_type is not None:
+            draft, file, preview = await service.decoders.run(
+                self._process_image, image_type, file
+            )
+        await self._commit(draft, file)
         attachment = Attachment(
             size=file.size, digest=file.digest, key=draft.key, name=self.name
         )
-        image_type = image_type_of(self._start)
-        if image_type is not None:
-            # Most nodes never need this module, or the subprocess module.
-            from gossipchat.node.attachments.images import UnreadableImageError
-
-            image = replace(attachment, media_type=image_type)
-            try:
-                return await service.decoders.run(self._prepare_image, image, file)
-            except UnreadableImageError:
-                if not self._is_original:
-                    raise
-        await self._commit(draft, file)
-        media_type = await service.in_thread(_guess_media_type, self.name)
-        return replace(attachment, media_type=media_type)
+        if image_type is None or preview is None:
+            media_type = await service.in_thread(_guess_media_type, self.name)
+            return replace(attachment, media_type=media_type)
+        return replace(
+            attachment,
+            media_type=image_type,
+            width=preview.width,
+            height=preview.height,
+            thumbnail=preview.thumbnail,
+        )
 
     @deferred
-    async def _prepare_image(self, image: Attachment, file: FileRef) -> Attachment:
-        from gossipchat.node.attachments import images
+    async def _process_image(
+        self, image_type: str, file: FileRef
+    ) -> tuple[FileDraft, FileRef, _Preview | None]:
+        """Return the file to send for an image, and its preview if one can be made."""
+        # Most nodes never need this module, or the subprocess module.
+        from gossipchat.node.attachments.images import ImageProcess, ImageProcessError
 
         self._require_active()
-        if file.size > images.MAX_IMAGE_BYTES:
-            raise images.UnreadableImageError(
-                f"images over {images.MAX_IMAGE_BYTES >> 20} MiB cannot be processed;"
-                f" {images.SEND_ORIGINAL_HINT}"
-            )
         in_thread = self._service.in_thread
         draft = self._drafts[0]
-        process = images.ImageProcess(image.media_type, is_original=self._is_original)
+        process = ImageProcess(image_type, is_original=self._is_original)
         self._process = process
+        can_be_sent = self._is_original
+        preview = None
         try:
-            report = await in_thread(process.decode, draft.read(file))
-            small_draft, small = await self._receive(process, report.thumbnail_bytes)
+            await in_thread(process.start, draft.read(file), file.size)
             if not self._is_original:
-                draft, file = await self._receive(process, report.image_bytes)
+                report = await in_thread(process.read_report)
+                draft, file = await self._receive(process, report.size)
+                can_be_sent = True
+            preview = await self._receive_preview(process)
+        except GossipChatError as exc:
+            self._require_active()
+            if not can_be_sent and isinstance(exc, ImageProcessError):
+                # Sending it anyway could reveal where the photo was taken.
+                raise RefusedError(
+                    f"cannot remove the image's metadata: {exc}; to send it unchanged,"
+                    " with any metadata, send it as the original"
+                ) from exc
+            if not can_be_sent:
+                raise
         finally:
             self._process = None
             await in_thread(process.close)
+        return draft, file, preview
+
+    async def _receive_preview(self, process: ImageProcess) -> _Preview | None:
+        report = await self._service.in_thread(process.read_report)
+        if report.is_damaged and not self._is_original:
+            self.warning = DAMAGED_WARNING
+        if not 0 < report.size <= MAX_THUMBNAIL_BYTES:
+            return None
+        draft, file = await self._receive(process, report.size)
         await self._commit(draft, file)
-        await self._commit(small_draft, small)
-        return replace(
-            image,
-            size=file.size,
-            digest=file.digest,
-            key=draft.key,
-            width=report.width,
-            height=report.height,
-            thumbnail=Thumbnail(
-                size=small.size, digest=small.digest, key=small_draft.key
-            ),
-        )
+        thumbnail = Thumbnail(size=file.size, digest=file.digest, key=draft.key)
+        return _Preview(width=report.width, height=report.height, thumbnail=thumbnail)
 
     async def _receive(
         self, process: ImageProcess, size: int

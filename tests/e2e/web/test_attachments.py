@@ -135,7 +135,7 @@ def test_account_sends_views_and_downloads_files_and_recovers_from_failures(
         reply_with_pasted_photo(ui, ben)
         view_and_delete_photo(ui, ben)
         assert not ui.console_errors()
-        recover_from_corrupt_image(ui, ben)
+        send_corrupt_image(ui, ben)
         cancel_and_retry_upload(ui)
         receive_hostile_and_unavailable_files(ui, ben)
         reload_during_upload(ui)
@@ -212,7 +212,7 @@ def view_and_delete_photo(ui: Browser, ben: NodeProcess) -> None:
     ui.wait_for(lambda: not ui.texts(f"dialog, {box}"), "the deleted image is gone")
 
 
-def recover_from_corrupt_image(ui: Browser, ben: NodeProcess) -> None:
+def send_corrupt_image(ui: Browser, ben: NodeProcess) -> None:
     ui.driver.execute_cdp_cmd("Page.setInterceptFileChooserDialog", {"enabled": True})
     ui.driver.execute_script(RECORD_FILE_CHOOSER)
     ui.say("/upload Half a picture")
@@ -220,13 +220,9 @@ def recover_from_corrupt_image(ui: Browser, ben: NodeProcess) -> None:
     assert ui.driver.execute_script("return window.hasShownChooser")
     choose(ui, "broken.png", photo("PNG")[:60])
     ui.say("")
-    ui.wait_for_text("annot read the image", ".send-failure")
+    ui.wait_for_text("the image is damaged", ".toast")
     ui.assert_accessible()
-    click(ui, "Edit")
-    ui.wait_for_text("broken", ".attached-files")
-    assert draft(ui) == "Half a picture"
-    ui.say("")
-    click(ui, "Send original")
+    click(ui, "Dismiss")
     wait_for_files(
         ben,
         ("photo.jpg", "Like this"),

@@ -16,6 +16,7 @@ from gossipchat.chat.model.attachments import (
 )
 from gossipchat.chat.model.bodies import attachment_of
 from gossipchat.chat.model.validation import clean_body
+from gossipchat.client.files import safe_file_name
 from gossipchat.files.reference import MAX_FILE_BYTES
 
 FILE = {"size": 1, "digest": bytes(32), "key": b"k" * 32}
@@ -33,7 +34,8 @@ def received(**fields: object) -> Attachment | None:
         ("Grüße 2.tar.gz", "Grüße 2.tar.gz"),
         ("../../.ssh/authorized_keys", "authorized_keys"),
         ("C:\\Users\\anna\\a.txt", "a.txt"),
-        (".bashrc", "bashrc"),
+        (".bashrc", ".bashrc"),
+        ("at 9.41\u202fAM ❤\ufe0f.png", "at 9.41 AM ❤.png"),
         ("..", "file"),
         ("photo\u202egnp.exe", "photognp.exe"),
         ("a\r\n\x1b[2J\0b", "a[2Jb"),
@@ -50,13 +52,14 @@ def test_attachment_name_from_another_node_is_sanitized(
 
 
 @given(st.text(st.characters(), max_size=300))
-def test_any_attachment_name_becomes_a_single_file_name_that_is_not_hidden(
+def test_any_attachment_name_becomes_one_file_name_that_is_not_hidden_when_saved(
     name: str,
 ) -> None:
     cleaned = clean_file_name(name)
 
     assert 0 < len(cleaned.encode()) <= MAX_FILE_NAME_BYTES
-    assert not cleaned.startswith(".")
+    assert cleaned not in (".", "..")
+    assert not safe_file_name(cleaned).startswith(".")
     assert not set(cleaned) & set("/\\\0\r\n\x1b")
 
 

@@ -1,13 +1,17 @@
 """Tests for sending images, using the real image-processing subprocess."""
 
 import io
+import random
+import sys
+from typing import Any
 
 import pytest
-from PIL import Image, ImageSequence
+from PIL import ExifTags, Image, ImageOps, ImageSequence
 
 from gossipchat.chat.model.attachments import UNKNOWN_MEDIA_TYPE, Attachment
 from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.errors import RefusedError
+from gossipchat.node.attachments.image_metadata import without_metadata
 from gossipchat.types import EntryId, RoomName
 from tests.attachments import (
     BLUE,
@@ -66,9 +70,10 @@ def test_photo_arrives_upright_and_without_its_location(
     assert (attachment.width, attachment.height) == size
     for is_thumbnail, height in ((False, size[1]), (True, size[1] * 720 // 1600)):
         content = result_of(read_file(node.owner, sent, thumbnail=is_thumbnail))
-        image = Image.open(io.BytesIO(content))
+        image: Image.Image = Image.open(io.BytesIO(content))
         assert PLACE.encode() not in content
-        assert not image.getexif()
+        assert set(image.getexif()) <= {ExifTags.Base.Orientation}
+        image = ImageOps.exif_transpose(image)
         assert image.info["icc_profile"] == PROFILE
         assert image.height == height
         assert color_at(image, 0.1, 0.1) == RED
@@ -105,34 +110,100 @@ def test_animation_keeps_its_frames_and_timing_but_not_its_comment(
     assert PLACE.encode() not in content
 
 
-@pytest.mark.parametrize("original", [False, True])
-def test_decompression_bomb_is_refused(node: FakeNode, original: bool) -> None:
+def noise(image_format: str, mode: str, frames: int, **options: Any) -> bytes:
+    """Return an image that lossy compression would change, with metadata."""
+    rng = random.Random(0)
+    first, *others = (
+        Image.frombytes("RGBA", (33, 17), rng.randbytes(33 * 17 * 4)).convert(mode)
+        for _ in range(frames)
+    )
+    if others:
+        options |= {"save_all": True, "append_images": others, "duration": 70}
+    exif = Image.Exif()
+    exif[ExifTags.Base.Orientation] = 8
+    exif[ExifTags.Base.Artist] = PLACE
+    output = io.BytesIO()
+    first.save(
+        output, image_format, exif=exif, xmp=PLACE.encode(), comment=PLACE, **options
+    )
+    return output.getvalue()
+
+
+def pixels(content: bytes) -> list[object]:
+    frames = ImageSequence.Iterator(Image.open(io.BytesIO(content)))
+    return [
+        (
+            ImageOps.exif_transpose(frame).convert("RGBA").tobytes(),
+            frame.info.get("duration"),
+        )
+        for frame in frames
+    ]
+
+
+VARIANTS: list[tuple[str, str, int, dict[str, Any]]] = [
+    ("JPEG", "RGB", 1, {"progressive": True}),
+    ("JPEG", "RGB", 1, {"restart_marker_blocks": 1, "keep_rgb": True}),
+    ("JPEG", "CMYK", 1, {}),
+    ("PNG", "P", 1, {}),
+    ("PNG", "RGBA", 3, {}),
+    ("WEBP", "RGBA", 1, {"lossless": True}),
+    ("WEBP", "RGBA", 1, {}),
+    ("WEBP", "RGB", 3, {}),
+    ("GIF", "RGBA", 3, {"loop": 2}),
+]
+
+
+@pytest.mark.filterwarnings("ignore:Corrupt EXIF", "ignore:Truncated File")
+@pytest.mark.parametrize(("image_format", "mode", "frames", "options"), VARIANTS)
+def test_removing_metadata_changes_no_pixel_and_tolerates_truncation(
+    image_format: str, mode: str, frames: int, options: dict[str, Any]
+) -> None:
+    original = noise(image_format, mode, frames, **options)
+    assert PLACE.encode() in original
+
+    stripped = without_metadata(original + PLACE.encode(), image_format)
+
+    assert PLACE.encode() not in stripped
+    assert pixels(stripped) == pixels(original)
+    assert without_metadata(stripped, image_format) == stripped
+    for length in range(12, len(original), 23):
+        assert PLACE.encode() not in without_metadata(original[:length], image_format)
+
+
+def test_huge_image_is_sent_without_a_preview(node: FakeNode) -> None:
     bomb = decompression_bomb()
 
-    (error,) = outcome(send_file(node.owner, LOBBY, bomb, original=original))
+    sent = result_of(send_file(node.owner, LOBBY, bomb))
 
-    assert isinstance(error, RefusedError)
-    assert "64 megapixels" in str(error)
-    assert not stored_files(node.member.settings.data)
-    assert not node.stored_messages
+    assert attachment_in(node, sent).thumbnail is None
+    assert result_of(read_file(node.owner, sent)) == bomb
+    assert len(stored_files(node.member.settings.data)) == 1
 
 
-def test_corrupt_image_is_refused_but_can_be_sent_as_an_ordinary_file(
-    node: FakeNode,
-) -> None:
+def test_truncated_photo_is_sent_without_its_location(node: FakeNode) -> None:
     truncated = photo()[:5000]
 
-    (error,) = outcome(send_file(node.owner, LOBBY, truncated, "a.jpg"))
-
-    assert "corrupt or incomplete" in str(error)
-    assert "send it as the original" in str(error)
-    assert not stored_files(node.member.settings.data)
-
-    sent = result_of(send_file(node.owner, LOBBY, truncated, "a.jpg", original=True))
+    sent = result_of(send_file(node.owner, LOBBY, truncated, "a.jpg"))
 
     attachment = attachment_in(node, sent)
     assert (attachment.media_type, attachment.thumbnail) == (UNKNOWN_MEDIA_TYPE, None)
-    assert result_of(read_file(node.owner, sent)) == truncated
+    content = result_of(read_file(node.owner, sent))
+    assert PLACE.encode() not in content
+    assert content.endswith(truncated[-3000:])
+
+
+def test_photo_whose_metadata_cannot_be_removed_is_sent_only_as_an_original(
+    node: FakeNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sys, "executable", "/missing/python")
+
+    (error,) = outcome(send_file(node.owner, LOBBY, photo()))
+
+    assert isinstance(error, RefusedError)
+    assert str(error).endswith("send it as the original")
+    assert not stored_files(node.member.settings.data)
+    sent = result_of(send_file(node.owner, LOBBY, photo(), original=True))
+    assert result_of(read_file(node.owner, sent)) == photo()
 
 
 def test_script_with_the_name_of_an_image_is_an_ordinary_file(node: FakeNode) -> None:
