@@ -50,6 +50,7 @@ setup(
             "VERSION",
             "frontends/web/static/*",
             "frontends/web/static/*/*",
+            "tui/emoji.json",
         ]
     },
     install_requires=[

@@ -17,6 +17,7 @@ from gossipchat.chat.model.replies import ParentState, ReplyParent
 from gossipchat.chat.model.spans import Spans, Text, plain_text, with_current_nicks
 from gossipchat.identity.person import PersonId
 from gossipchat.node.attachments.file_links import FileLink
+from gossipchat.node.messaging.mention_warnings import has_at_sign
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.node.people.directory import PeopleService
 from gossipchat.node.times import iso_time
@@ -37,6 +38,21 @@ def sent(entry_id: EntryId) -> schema.Sent:
         epoch=str(entry_id.epoch),
         seq=entry_id.seq,
     )
+
+
+async def sent_text(
+    view: PersonView, entry_id: EntryId, text: str, conversation: Conversation | None
+) -> schema.Sent:
+    """
+    Build the response to sending text, with a warning if a mention notifies nobody.
+
+    If ``conversation`` is None, it is looked up.
+    """
+    if conversation is None and has_at_sign(text):
+        message = await view.message(entry_id)
+        conversation = None if message is None else message.conversation
+    warning = "" if conversation is None else view.mention_warning(conversation, text)
+    return replace(sent(entry_id), warning=warning)
 
 
 def renderer_for(caller: Caller, *, is_following: bool = False) -> "MessageRenderer":

@@ -26,6 +26,7 @@ _ELEMENTS: dict[type, str] = {
     spans.Underline: "u",
     spans.Strikethrough: "s",
     spans.Quote: "blockquote",
+    spans.List: "ul",
     spans.ListItem: "li",
     spans.Code: "code",
     spans.CodeBlock: "pre",
@@ -53,7 +54,8 @@ time, .note { color: #777; font-size: .9em; }
 .text { white-space: pre-wrap; overflow-wrap: anywhere; overflow: hidden; }
 code, pre { background: #8882; border-radius: 4px; padding: .1em .3em; }
 pre { padding: .6em; overflow-x: auto; white-space: pre; }
-pre, blockquote, ul, ol { margin: .3em 0; }
+pre, blockquote, ul { margin: .3em 0; }
+ul { list-style: none; padding-inline-start: 1em; }
 blockquote { border-left: 3px solid #8886; padding-left: .7em; }
 .quote a { text-decoration: none; }
 mark { background: #48f3; color: inherit; border-radius: 3px; }
@@ -187,9 +189,7 @@ def _span_html(span: spans.Span) -> str:
     if isinstance(span, spans.Hyperlink):
         url = escape(span.url)
         return f'<a href="{url}" title="{url}" rel="noreferrer">{inner}</a>'
-    if isinstance(span, spans.List):
-        if span.start is None:
-            return f"<ul>{inner}</ul>"
-        return f'<ol start="{span.start}">{inner}</ol>'
+    if isinstance(span, spans.ListItem):
+        inner = f"{escape(span.marker)} {inner}"
     element = _ELEMENTS.get(type(span))
     return f"<{element}>{inner}</{element}>" if element else inner

@@ -8,6 +8,7 @@ import msgspec
 
 from gossipchat.api import schema
 from gossipchat.client.connection import JsonObject
+from gossipchat.client.formatting import escape_controls
 from gossipchat.client.terminal import write_line
 
 UNSAFE_JSON_CHARACTERS = re.compile(
@@ -26,6 +27,12 @@ def print_line(text: str) -> None:
 def print_wrapped(text: str) -> None:
     """Print human-readable text, wrapping it if standard output is a terminal."""
     write_line(sys.stdout, text)
+
+
+def print_note(text: str) -> None:
+    """Print a remark to standard error, unless it is empty."""
+    if text:
+        print(f"gossipchat: {escape_controls(text)}", file=sys.stderr)
 
 
 def print_json(item: schema.Result | JsonObject) -> None:

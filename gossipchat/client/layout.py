@@ -108,8 +108,8 @@ def _lay_out_span(span: Span, style: Fragment) -> list[Line]:
 
 def _lay_out_list(items: spans.List, style: Fragment) -> list[Line]:
     lines = []
-    for index, item in enumerate(items.children):
-        marker = "- " if items.start is None else f"{items.start + index}. "
+    for item in items.children:
+        marker = f"{item.marker} "
         lines += _prefixed(_lay_out(item.children, style), marker, " " * len(marker))
     return lines or [[]]
 

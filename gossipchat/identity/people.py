@@ -11,7 +11,7 @@ effect immediately and return no effects. The caller collects the changes with
 """
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from hashlib import sha256
 from typing import NamedTuple
 
@@ -211,6 +211,11 @@ class People:
         """Return everyone except removed people and offline guests, sorted by nick."""
         ids = (self._by_nick[nick] for nick in sorted(self._by_nick))
         return [self._people[id] for id in ids if not self._has_lapsed(id)]
+
+    @property
+    def nicks(self) -> Mapping[str, PersonId]:
+        """Everyone's ID, by casefolded nick."""
+        return self._by_nick
 
     def find(self, nick: str) -> Person | None:
         """Return the person who is shown with exactly this nick, ignoring case."""

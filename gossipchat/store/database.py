@@ -39,11 +39,10 @@ LOCK_TIMEOUT = 2.0
 FILE_SUFFIXES = ("", "-wal", "-shm")
 """The file name suffixes of a database, its write-ahead log (WAL) and the WAL index."""
 
-SEARCH_INDEX = """fts5 (text, filters, content = '', columnsize = 0,
-    tokenize = "unicode61 remove_diacritics 2 categories 'L* M* N* Co'")"""
-"""The definition of a full-text index. Marks (category M) count as word characters,
-because many Asian scripts write their vowels with them. ``filters`` has a word for
-a message's conversation and one for its sender."""
+SEARCH_INDEX = "fts5 (text, filters, content = '', columnsize = 0, tokenize = ascii)"
+"""The definition of a full-text index. Its text is already a ``search_form``, because
+SQLite's Unicode tokenizer knows only Latin accents and no recent emoji. ``filters`` has
+a word for a message's conversation and one for its sender."""
 
 SHARD_SIZE = 1 << 15
 """Number of consecutive arrival numbers that a shard of the search index covers.
@@ -51,9 +50,11 @@ Deleting a message indexes its shard again, and a search for a rare word visits 
 shard. Each shard also adds about 0.3 ms to startup and 20 kB of memory. See
 ``search``."""
 
+_OLD_WORDS = "coalesce(old.search_text, old.text)"
+
 _MARK_SHARD_STALE = f"""
     UPDATE shards SET stale_bytes = stale_bytes
-        + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST(old.text AS BLOB))
+        + {INDEX_BYTES_PER_TEXT_BYTE} * length(CAST({_OLD_WORDS} AS BLOB))
     WHERE id = old.n / {SHARD_SIZE} AND old.n <= indexed_up_to;
 """
 
@@ -275,9 +276,9 @@ SCHEMA = f"""
         SELECT n, coalesce(search_text, text), 'in' || conversation || ' from' || sender
         FROM entries WHERE {IS_SEARCHED};
     CREATE TRIGGER entry_deleted AFTER DELETE ON entries
-        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
+        WHEN {_OLD_WORDS} != '' BEGIN {_MARK_SHARD_STALE} END;
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
-        WHEN old.text != '' BEGIN {_MARK_SHARD_STALE} END;
+        WHEN {_OLD_WORDS} != '' BEGIN {_MARK_SHARD_STALE} END;
 
     -- Messages that are not shown, as MessagePack. They are hidden because their device
     -- has left a team's roster, or are replies that wait for their parents. See hiding

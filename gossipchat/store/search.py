@@ -21,14 +21,14 @@ order, and stops once the remaining shards are too old to change its results.
 from __future__ import annotations
 
 import json
-import re
 import sqlite3
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from gossipchat.chat.model.bodies import Edit
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.search_query import Term, mark_matches
+from gossipchat.chat.model.search_query import Term, mark_matches, matches
+from gossipchat.chat.model.words import search_form
 from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 from gossipchat.store.database import (
@@ -65,17 +65,6 @@ CANDIDATES_PER_PAGE = 256
 MAX_CANDIDATES = 10_000
 """Maximum number of matching entries that a search examines, newest first. A candidate
 is rejected only if its text has since been edited, or its message has been hidden."""
-
-_UNSPACED_CHARACTER = (
-    "([\u0e00-\u109f\u1100-\u11ff\u1780-\u17ff\u3005-\u3007\u3040-\u31ff"
-    "\u3400-\u9fff\uac00-\ud7ff\uf900-\ufaff\uff66-\uffdf\U00020000-\U0003ffff])"
-)
-"""Matches a character of a script that has no spaces between words: Thai, Lao, Tibetan,
-Burmese, Khmer, Chinese and Japanese. Korean is included because it attaches particles
-to its words. Compiling the pattern takes 4 ms, so that is left until its first use."""
-
-_VOWEL_POINTS = re.compile("[\u0591-\u05bd\u05bf-\u05c7\u064b-\u065f\u0670]")
-"""Matches the vowel marks of Hebrew and Arabic, which writers usually omit."""
 
 _OLDEST_ORDER_KEY = to_signed(0)
 
@@ -117,7 +106,7 @@ def search(
     sender: PersonId | None = None,
 ) -> list[ChatMessage]:
     """
-    Find the newest messages whose current text contains all of the given terms.
+    Find the newest messages whose current text and file name contain all terms.
 
     Args:
         reader: The reader to query.
@@ -135,10 +124,10 @@ def search(
     # Without a snapshot, a shard could be emptied between the two halves of the search.
     with reader.database:
         reader.database.execute("BEGIN")
-        matches = _Matches(reader.database, terms, scope, sender)
+        found = _Matches(reader.database, terms, scope, sender)
         # A few spare candidates nearly always make up for those that were edited.
         for count in (2 * max(limit, 0), MAX_CANDIDATES):
-            candidates = matches.newest(count)
+            candidates = found.newest(count)
             results = _read_results(reader, candidates, terms, limit)
             if len(results) >= limit or len(candidates) < count:
                 return in_display_order(results)
@@ -206,7 +195,7 @@ def _read_results(
 ) -> list[ChatMessage]:
     limiter = PageLimiter()
     results: dict[EntryId, ChatMessage] = {}
-    for message in _current_messages(reader, candidates):
+    for message in _current_messages(reader, candidates, terms):
         results[message.id] = limiter.fit(mark_matches(message, terms))
         if len(results) >= limit:
             break
@@ -214,7 +203,7 @@ def _read_results(
 
 
 def _current_messages(
-    reader: Reader, candidates: Sequence[_Candidate]
+    reader: Reader, candidates: Sequence[_Candidate], terms: Sequence[Term]
 ) -> Iterator[ChatMessage]:
     """Yield the search matches whose text has not since been edited or deleted."""
     where = f"n IN (SELECT value FROM json_each(:numbers)) {NEWEST_FIRST}"
@@ -222,7 +211,7 @@ def _current_messages(
         numbers = json.dumps([candidate.n for candidate in group])
         page = list(reader.select(where, len(group), numbers=numbers))
         for original, amended in zip(page, reader.apply_amendments(page), strict=True):
-            message = _message_showing(reader, original.text, amended)
+            message = _message_showing(reader, original.text, amended, terms)
             if message is not None:
                 yield message
 
@@ -311,25 +300,14 @@ def clear_shard(database: sqlite3.Connection, shard: int) -> None:
         database.execute("DELETE FROM shards WHERE id = ?", (shard,))
 
 
-def split_words(text: str) -> str:
-    """
-    Prepare text for the tokenizer, which splits words only at spaces and punctuation.
-
-    In scripts that have no spaces between words, every character is made a separate
-    token. A search term in such a script then matches as a phrase. Hebrew and Arabic
-    vowel marks are removed.
-    """
-    if text.isascii():
-        return text
-    return re.sub(_UNSPACED_CHARACTER, r" \1 ", _VOWEL_POINTS.sub("", text))
-
-
 def _message_showing(
-    reader: Reader, matched_text: str, entry: ChatMessage
+    reader: Reader, matched_text: str, entry: ChatMessage, terms: Sequence[Term]
 ) -> ChatMessage | None:
     """Return the message whose current text comes from a matching entry, if any."""
     if not isinstance(entry.body, Edit):
-        return None if entry.edited or entry.redacted else entry
+        # An edit replaces a caption, but the file's name remains.
+        is_current = not entry.edited or (entry.attachment and matches(entry, terms))
+        return entry if is_current and not entry.redacted else None
     message = reader.target_of(entry)
     if message is not None and message.edited and message.text == matched_text:
         return message
@@ -352,7 +330,7 @@ def _build_fts_query(terms: Sequence[Term], filter_words: Sequence[str]) -> str:
     """Quote each search term as an FTS5 phrase, so that none acts as an operator."""
     phrases = []
     for term in terms:
-        escaped = split_words(term.text).replace('"', '""')
+        escaped = search_form(term.text).replace('"', '""')
         phrases.append(f'"{escaped}"*' if term.is_prefix else f'"{escaped}"')
     parts = [f'filters: "{word}"' for word in filter_words]
     if phrases:

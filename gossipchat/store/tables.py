@@ -28,11 +28,11 @@ from gossipchat.chat.core.events import (
     StoredBatch,
 )
 from gossipchat.chat.model.authority import is_action
-from gossipchat.chat.model.bodies import MessageKind, Void
+from gossipchat.chat.model.bodies import MessageKind, Void, WithText
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
 from gossipchat.chat.model.message import ChatMessage
-from gossipchat.chat.model.spans import Spans, plain_text
+from gossipchat.chat.model.search_query import searchable_text
 from gossipchat.effects import Rename
 from gossipchat.errors import StoreError
 from gossipchat.identity.statements import PersistPeople
@@ -78,7 +78,6 @@ from gossipchat.store.rows import (
     content_columns,
     conversation_columns,
 )
-from gossipchat.store.search import split_words
 from gossipchat.types import AuthorKey, FeedId, Reference
 
 WAL_BYTES_PER_ROW = 1_500
@@ -789,7 +788,7 @@ class LogTables:
             content.mentions,
             content.body,
             content.spans,
-            _search_text(content.text, message.formatting),
+            _search_text(message, content.text),
             message.claimed_ms,
         )
         if optional.count(None) == len(optional):
@@ -845,13 +844,14 @@ def _wal_bytes(message: ChatMessage) -> int:
     return WAL_BYTES_PER_ROW + (1 + INDEX_BYTES_PER_TEXT_BYTE) * text_bytes
 
 
-def _search_text(text: str, formatting: Spans | None) -> str | None:
-    """Prepare a message's text for the search index, or return None if unchanged."""
-    if not text:
+def _search_text(message: ChatMessage, text: str) -> str | None:
+    """Return what to index for a message, or None if its ``text`` column will do."""
+    if not isinstance(message.body, WithText):
         return None
-    plain = text if formatting is None else plain_text(formatting)
-    words = split_words(plain)
-    return None if words == text else words
+    words = searchable_text(message)
+    # The index itself ignores the case of ASCII letters.
+    is_same = words == text or (text.isascii() and words == text.lower())
+    return None if is_same else words
 
 
 def has_due_withheld(database: sqlite3.Connection) -> bool:

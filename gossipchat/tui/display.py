@@ -413,15 +413,15 @@ class FullScreenApp:
 
     def _show_bare_view(self) -> None:
         """
-        Show recent messages without bars or indentation until a key is pressed.
+        Show recent messages as they were typed, without bars, until a key is pressed.
 
         The terminal wraps the lines itself, so a long URL can be copied in one piece. A
         wrapped row could then look like a new message, so the time at the start of each
         real message is highlighted.
         """
         lines = [
-            line if line.startswith(" ") else _highlight_first_word(line)
-            for line in self._viewport.unwrapped_lines(2 * self._body_height)
+            _highlight_first_word(heading) + text
+            for heading, text in self._viewport.sources(2 * self._body_height)
         ]
         with self.loop.paused():
             print(ENTER_ALTERNATE_SCREEN + CLEAR_SCREEN + "\n".join(lines), flush=True)

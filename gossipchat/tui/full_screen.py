@@ -31,6 +31,7 @@ from gossipchat.client.terminal import DEFAULT_COLUMNS
 from gossipchat.errors import GossipChatError
 from gossipchat.identity.person import PersonId
 from gossipchat.tui.drafts import ReplyTarget
+from gossipchat.tui.emoji import matching_emoji
 from gossipchat.tui.message_rows import (
     Row,
     clock_time,
@@ -516,6 +517,9 @@ class FullScreenSession(ChatSession):
         word = text[start:cursor].casefold()
         if not word:
             return []
+        if emoji := matching_emoji(text[start:cursor]):
+            starts = (f"{text[:start]}{character} " for _, character in emoji)
+            return [(before + text[cursor:], len(before)) for before in starts]
         candidates, suffix = self._completion_candidates(
             text, word, is_first=start == 0
         )
@@ -531,10 +535,12 @@ class FullScreenSession(ChatSession):
         """
         Return a hint for the input at the cursor: completions or a command's usage.
 
-        Mentions, room names and slash commands can be completed.
+        Mentions, room names, slash commands and emoji can be completed.
         """
         text = self.draft.text
         start = text.rfind(" ", 0, cursor) + 1
+        if emoji := matching_emoji(text[start:cursor])[:MAX_SUGGESTIONS]:
+            return "Tab: " + "  ".join(f"{each} :{name}:" for name, each in emoji)
         markers = ("@", "#", "&", "/") if start == 0 else ("@", "#", "&")
         if text[start:cursor].startswith(markers):
             completions = self.completions(text, cursor)[:MAX_SUGGESTIONS]
@@ -857,7 +863,7 @@ class KeyBinding(NamedTuple):
 
 
 KEY_BINDINGS = (
-    KeyBinding("Tab", "Complete a nick, room or command"),
+    KeyBinding("Tab", "Complete a nick, :emoji:, room or command"),
     KeyBinding("Alt-Enter", "Start a new line, as in a code block"),
     KeyBinding("Up, Down", "Recall earlier input in this conversation"),
     KeyBinding("Page Up, Page Down", "Scroll (or use the mouse wheel)"),

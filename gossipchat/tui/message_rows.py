@@ -16,7 +16,7 @@ from msgspec import Struct
 from msgspec.structs import replace
 
 from gossipchat.api import schema
-from gossipchat.chat.model.spans import Spans, Text
+from gossipchat.chat.model.spans import Spans, Text, plain_text
 from gossipchat.client.formatting import (
     INDENT,
     TAB_WIDTH,
@@ -107,14 +107,14 @@ def clock_time(iso_time: str) -> str:
     return format_time(iso_time)[-CLOCK_WIDTH:]
 
 
-def message_rows(message: schema.Message, label: str, columns: int | None) -> list[Row]:
+def message_rows(message: schema.Message, label: str, columns: int) -> list[Row]:
     """
     Render a message for the timeline.
 
     Args:
         message: The message.
         label: The delivery status to display after it, if any.
-        columns: The width of the screen, or None to neither wrap nor shorten the text.
+        columns: The width of the screen.
     """
     parts = _heading_and_text(message)
     if parts is None:
@@ -128,6 +128,27 @@ def message_rows(message: schema.Message, label: str, columns: int | None) -> li
     if message.quote is None:
         return rows
     return [_quote_row(message.quote, columns), *rows]
+
+
+def source_text(message: schema.Message) -> tuple[str, str] | None:
+    """
+    Return a message's heading and its text as it was typed, for copying.
+
+    Both are escaped for the terminal. A text of several lines starts on a new line and
+    is not indented. The result is None if the message is not displayed.
+    """
+    typed = (Text(message.text),) if message.text else ()
+    parts = _heading_and_text(replace(message, spans=typed))
+    if parts is None:
+        return None
+    heading, text = parts
+    lines = [
+        escape_controls(line.expandtabs(TAB_WIDTH))
+        for line in plain_text(text).replace("\r\n", "\n").split("\n")
+    ]
+    if len(lines) > 1:
+        lines.insert(0, "")
+    return f"{clock_time(message.time)} {row_text(heading)}", "\n".join(lines)
 
 
 def pending_rows(nick: str, text: str, columns: int) -> list[Row]:
@@ -163,13 +184,11 @@ def row_text(row: Row) -> str:
     return "".join(text for _, text in row)
 
 
-def _quote_row(quote: schema.QuoteInfo, columns: int | None) -> Row:
+def _quote_row(quote: schema.QuoteInfo, columns: int) -> Row:
     """Render the line above a reply, shortened to fit on one row."""
-    text = format_quote(quote)
-    if columns is not None:
-        first_row, is_shortened, _ = wrap_text(text, columns - 1).partition("\n")
-        text = f"{first_row}…" if is_shortened else first_row
-    return [("meta", text)]
+    wrapped = wrap_text(format_quote(quote), columns - 1)
+    first_row, is_shortened, _ = wrapped.partition("\n")
+    return [("meta", f"{first_row}…" if is_shortened else first_row)]
 
 
 def _heading_and_text(message: schema.Message) -> tuple[Row, Spans] | None:
@@ -194,18 +213,14 @@ def _nick_style(message: schema.Message) -> str:
     return NICK_STYLES[zlib.crc32(message.sender.encode()) % len(NICK_STYLES)]
 
 
-def _lay_out_rows(
-    heading: Row, text: Spans, suffix: str, columns: int | None
-) -> list[Row]:
+def _lay_out_rows(heading: Row, text: Spans, suffix: str, columns: int) -> list[Row]:
     lines = lay_out(text)
     if len(lines) > 1 and lines[0] and Style.DECORATION in lines[0][0].styles:
         lines.insert(0, [])  # Align the first line of a block with the others.
-    first, *others = map(_styled, lines) if columns is None else _shortened(lines)
+    first, *others = _shortened(lines)
     rows = [heading + first]
     rows += [[("", INDENT), *row] for row in others]
     rows[-1].append(("meta", suffix))
-    if columns is None:
-        return rows
     return [wrapped for row in rows for wrapped in _wrap(row, columns)]
 
 

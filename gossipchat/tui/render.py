@@ -30,8 +30,8 @@ from gossipchat.tui.message_rows import (
     RowStyle,
     TextStyle,
     message_rows,
-    row_text,
     single_row,
+    source_text,
 )
 from gossipchat.tui.network import NetworkSummary, list_names
 from gossipchat.tui.notices import pluralize
@@ -109,19 +109,19 @@ class Viewport:
         """Return the rows that are on the screen."""
         return self._rows[self.rows_above : self._end]
 
-    def unwrapped_lines(self, item_count: int) -> list[str]:
-        """Return the unwrapped text of the last few items, ending at the bottom row."""
+    def sources(self, item_count: int) -> list[tuple[str, str]]:
+        """Return the heading and typed text of the items that end at the bottom row."""
         if not self._end:
             return []
         last_key, _ = self._anchors[self._end - 1]
         items = [item for item in self._timeline.items if item.key <= last_key]
-        lines = []
+        sources = []
         for item in items[-item_count:]:
             if item.message is None:
-                lines.append(item.notice)
-            else:
-                lines += map(row_text, message_rows(item.message, "", columns=None))
-        return lines
+                sources.append((item.notice, ""))
+            elif source := source_text(item.message):
+                sources.append(source)
+        return sources
 
     def scroll_up(self, row_count: int) -> None:
         """Scroll up by a number of rows, or down if the number is negative."""

@@ -65,12 +65,16 @@ async def _send_file(
     reply_to = None if request.reply_to is None else EntryId.parse(request.reply_to)
     incoming = _find_upload(caller, request.upload)
     incoming.require_complete()
-    files = caller.node.view(incoming.person).files
-    message_id = await files.send(
+    view = caller.node.view(incoming.person)
+    message_id = await view.files.send(
         incoming.upload, caption=request.text, reply_to=reply_to, token=request.token
     )
     caller.discard_upload(incoming.id)
-    return schema.FileSent(id=str(message_id), warning=incoming.upload.warning)
+    upload = incoming.upload
+    warnings = (upload.warning, view.mention_warning(upload.conversation, request.text))
+    return schema.FileSent(
+        id=str(message_id), warning="; ".join(filter(None, warnings))
+    )
 
 
 @HANDLERS.register

@@ -13,7 +13,7 @@ from gossipchat.api.caller import (
 )
 from gossipchat.api.dispatch import Handlers
 from gossipchat.api.message_streams import MessagePage, Tail
-from gossipchat.api.rendering import renderer_for, sent
+from gossipchat.api.rendering import renderer_for, sent, sent_text
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
 from gossipchat.chat.core.events import Receipt, ReceiptChanged
 from gossipchat.chat.model.bodies import (
@@ -72,14 +72,16 @@ async def _send(
     if request.nick is not None:
         refuse_ambiguous_room(caller.view, request.room, counts_invitations=False)
     conversation = resolve_conversation(view, request.room)
-    return sent(await view.send(conversation, body, request.token))
+    entry_id = await view.send(conversation, body, request.token)
+    return await sent_text(view, entry_id, body.text, conversation)
 
 
 @HANDLERS.register
 async def _reply(caller: Caller, request: schema.ReplyRequest) -> schema.Sent:
     target = EntryId.parse(request.target)
     view = caller.view_as(request.nick)
-    return sent(await view.reply(target, Say(text=request.text), request.token))
+    entry_id = await view.reply(target, Say(text=request.text), request.token)
+    return await sent_text(view, entry_id, request.text, conversation=None)
 
 
 async def send_typed(
@@ -98,9 +100,11 @@ async def send_typed(
     view = caller.view
     conversation = caller.conversation(room)
     if reply_to is None:
-        return sent(await view.send(conversation, body, token))
-    target = EntryId.parse(reply_to)
-    return sent(await view.reply(target, body, token, conversation=conversation))
+        entry_id = await view.send(conversation, body, token)
+    else:
+        target = EntryId.parse(reply_to)
+        entry_id = await view.reply(target, body, token, conversation=conversation)
+    return await sent_text(view, entry_id, body.text, conversation)
 
 
 @HANDLERS.register
@@ -108,7 +112,8 @@ async def edit(caller: Caller, request: schema.EditRequest) -> schema.Sent:
     """Replace the text of a message."""
     target = EntryId.parse(request.target)
     view = caller.view_as(request.nick)
-    return sent(await view.edit(target, request.text, request.token))
+    entry_id = await view.edit(target, request.text, request.token)
+    return await sent_text(view, entry_id, request.text, conversation=None)
 
 
 @HANDLERS.register

@@ -31,7 +31,7 @@ PageLimit = Annotated[int, Meta(ge=1, le=MAX_PAGE_LENGTH)]
 TailLength = Annotated[int, Meta(ge=0, le=MAX_PAGE_LENGTH)]
 
 
-class Sent(Result, frozen=True, kw_only=True):
+class Sent(Result, omit_defaults=True, frozen=True, kw_only=True):
     """A message that has been written to this node's disk."""
 
     id: MessageId
@@ -40,6 +40,8 @@ class Sent(Result, frozen=True, kw_only=True):
     epoch: str
     """A decimal number. It is a string because a JSON number cannot hold 64 bits."""
     seq: int
+    warning: str = ""
+    """A clause that can follow "Sent, but", such as that a mention notified nobody."""
 
 
 class ReactionInfo(Result, frozen=True, kw_only=True):

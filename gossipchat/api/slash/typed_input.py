@@ -12,6 +12,8 @@ could, and input is refused in each case:
 import re
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
 from gossipchat.api.dispatch import Handlers
@@ -46,7 +48,7 @@ _COMMAND = re.compile(r"(/\w\S*)[^\S\n]*\n*(.*)", re.DOTALL)
 """A command and its arguments. Other text that starts with a slash, such as a comment
 in pasted code, is a message."""
 
-_ESCAPED_COMMAND = re.compile(r"//\w")
+_ESCAPED_COMMAND = re.compile(r"/(/\w\S*)")
 
 
 @HANDLERS.register
@@ -56,6 +58,15 @@ def _commands(caller: Caller, request: schema.CommandsRequest) -> ItemStream:
 
 @HANDLERS.register
 async def _input(caller: Caller, request: schema.InputRequest) -> schema.InputResult:
+    result = await _interpret(caller, request)
+    if result.sent is None or not result.sent.warning:
+        return result
+    return replace(result, lines=(*result.lines, f"Sent, but {result.sent.warning}."))
+
+
+async def _interpret(
+    caller: Caller, request: schema.InputRequest
+) -> schema.InputResult:
     if request.doubted:
         _doubt_conversation(caller, request.room)
     if len(request.text) > MAX_INPUT_CHARACTERS:
@@ -88,7 +99,9 @@ async def _send_text(
         _doubt_conversation(caller, request.room)
     _refuse_stray_commands(caller, text.split("\n"))
     _confirm_conversation(caller, request.room)
-    if _ESCAPED_COMMAND.match(visible):
+    # Other text that starts with two slashes, such as //host/share, keeps them both.
+    escaped = _ESCAPED_COMMAND.match(visible)
+    if escaped and escaped[1].lower() in COMMANDS_BY_NAME:
         text = visible.removeprefix("/")
     sent = await messages.send_typed(
         caller,

@@ -138,12 +138,8 @@ class Drafter:
         check_target(request.body)
         body = validate_body(request.body, self._max_text_bytes)
         if isinstance(body, MarkedUp):
-            body = replace(body, mentions=find_mentions(body.text, self._find_person))
+            body = replace(body, mentions=find_mentions(body.text, self._people.nicks))
         return replace(request, body=body)
-
-    def _find_person(self, nick: str) -> PersonId | None:
-        person = self._people.find(nick)
-        return None if person is None else person.id
 
     def _prepare_message(self, request: SendRequest) -> Pending:
         conversation = request.conversation

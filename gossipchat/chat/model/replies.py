@@ -14,6 +14,7 @@ from msgspec import Struct
 from gossipchat.chat.model.spans import (
     Block,
     Container,
+    ListItem,
     Mention,
     Spans,
     Text,
@@ -97,6 +98,8 @@ def _flatten(spans: Spans) -> Iterator[Text | Mention]:
         is_block = isinstance(span, Block)
         if is_block:
             yield Text(" ")
+        if isinstance(span, ListItem):
+            yield Text(f"{span.marker} ")
         if isinstance(span, Container):
             yield from _flatten(span.children)
         else:

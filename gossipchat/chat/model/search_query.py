@@ -1,7 +1,6 @@
 """The syntax of a search, and the marking of its matches in a message."""
 
 import re
-import unicodedata
 from collections.abc import Sequence
 from functools import lru_cache
 from itertools import islice
@@ -9,18 +8,23 @@ from itertools import islice
 from msgspec import Struct
 from msgspec.structs import replace
 
+from gossipchat.chat.model.bodies import attachment_of
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import (
     Code,
     CodeBlock,
+    Hyperlink,
     Leaf,
     Match,
     Quote,
     Span,
     Spans,
     Text,
+    plain_text,
     replace_leaves,
+    walk,
 )
+from gossipchat.chat.model.words import FoldedText, search_character, search_form
 from gossipchat.errors import UsageError
 
 MAX_TERMS = 32
@@ -29,7 +33,11 @@ MAX_MARKS = 50
 """Maximum number of matches that are marked in one span."""
 
 _TERM = re.compile(r'"(?P<phrase>[^"]*)"|(?P<word>\S+)')
-_TOKEN = re.compile(r"[^\W_]+")
+
+# Like the search index, these patterns split a ``search_form`` at ASCII punctuation.
+_SEPARATORS = r"\x00-/:-@\[-`{-\x7f"
+_WORD_CHARACTER = f"[^{_SEPARATORS}]"
+_TOKEN = re.compile(f"{_WORD_CHARACTER}+")
 
 
 class Term(Struct, frozen=True, kw_only=True):
@@ -71,7 +79,7 @@ def parse_query(text: str) -> SearchQuery:
                     " space after the colon, as in from:anna in:#ops"
                 )
             filters[name] = value
-        elif any(map(str.isalnum, match[0])):
+        elif _TOKEN.search(search_form(match[0])):
             terms.append(Term(text=word or match["phrase"], is_prefix=len(word) > 1))
     if not terms and not filters:
         raise UsageError("nothing to search for: enter at least one word")
@@ -85,24 +93,48 @@ def parse_query(text: str) -> SearchQuery:
     )
 
 
+def searchable_text(message: ChatMessage) -> str:
+    """Return the ``search_form`` of a message's text, link addresses and file name."""
+    parts = [message.text]
+    if message.formatting is not None:
+        parts = [plain_text(message.formatting)]
+        links = (
+            span for span in walk(message.formatting) if isinstance(span, Hyperlink)
+        )
+        parts += [link.url for link in links if link.url not in parts[0]]
+    if attachment := attachment_of(message.body):
+        parts.append(attachment.name)
+    return search_form("\n".join(parts))
+
+
+def matches(message: ChatMessage, terms: Sequence[Term]) -> bool:
+    """Return whether a message contains all of the terms, without using the index."""
+    text = searchable_text(message)
+    return all(re.search(_term_pattern(term), text) for term in terms)
+
+
 def mark_matches(message: ChatMessage, terms: Sequence[Term]) -> ChatMessage:
     """
     Return a search result with ``Match`` spans around the words that matched.
 
     A code block that matched is reduced to its matching lines, as ``grep`` would do.
     """
-    pattern = _pattern_for(tuple(terms))
-    if pattern is None:
+    if not terms:
         return message
+    pattern = re.compile("|".join(map(_term_pattern, terms)))
     marked = replace_leaves(message.spans, lambda leaf: _mark_leaf(leaf, pattern))
     return replace(message, formatting=marked)
 
 
 def _mark_leaf(leaf: Leaf, pattern: re.Pattern[str]) -> Spans:
-    if not pattern.search(_fold(leaf.text)):
+    folded = FoldedText(leaf.text, search_character)
+    if not pattern.search(folded.text):
         return (leaf,)
     if isinstance(leaf, CodeBlock):
-        lines = [line for line in leaf.text.split("\n") if pattern.search(_fold(line))]
+        all_lines = leaf.text.split("\n")
+        lines = [line for line in all_lines if pattern.search(search_form(line))]
+        if not lines:  # A phrase spans several lines.
+            return (leaf,)
         excerpt = Code("\n".join(lines[:MAX_MARKS]))
         return (Quote(children=_mark_leaf(excerpt, pattern)),)
     if not isinstance(leaf, Text | Code):
@@ -111,38 +143,20 @@ def _mark_leaf(leaf: Leaf, pattern: re.Pattern[str]) -> Spans:
     empty = replace(leaf, text="")
     spans: list[Span] = []
     position = 0
-    for match in islice(pattern.finditer(_fold(leaf.text)), MAX_MARKS):
-        matched = replace(leaf, text=leaf.text[match.start() : match.end()])
-        spans.append(replace(leaf, text=leaf.text[position : match.start()]))
-        spans.append(Match(children=(matched,)))
-        position = match.end()
+    for match in islice(pattern.finditer(folded.text), MAX_MARKS):
+        start, end = folded.original_range(*match.span())
+        start = max(start, position)  # One character, such as ½, can be two words.
+        if start < end:
+            spans.append(replace(leaf, text=leaf.text[position:start]))
+            spans.append(Match(children=(replace(leaf, text=leaf.text[start:end]),)))
+            position = end
     spans.append(replace(leaf, text=leaf.text[position:]))
     return tuple(span for span in spans if span != empty)
 
 
-@lru_cache(maxsize=8)
-def _pattern_for(terms: tuple[Term, ...]) -> re.Pattern[str] | None:
-    """Build a pattern that finds the terms in folded text as the search index does."""
-    alternatives = []
-    for term in terms:
-        tokens = _TOKEN.findall(_fold(term.text))
-        if not tokens:
-            continue
-        # Only ASCII is checked for word boundaries, because many scripts have none.
-        start = "(?<![a-z0-9])" if tokens[0][0].isascii() else ""
-        end = ""
-        if tokens[-1][-1].isascii():
-            end = "[a-z0-9]*" if term.is_prefix else "(?![a-z0-9])"
-        alternatives.append(start + r"[\W_]+".join(tokens) + end)
-    return re.compile("|".join(alternatives)) if alternatives else None
-
-
-def _fold(text: str) -> str:
-    """Remove case and accents, keeping every character at its position."""
-    return text.lower() if text.isascii() else "".join(map(_fold_character, text))
-
-
-@lru_cache(maxsize=4096)
-def _fold_character(character: str) -> str:
-    base = unicodedata.normalize("NFD", character.lower())[0]
-    return base if base.isascii() else character.lower()[0]
+@lru_cache(maxsize=MAX_TERMS)
+def _term_pattern(term: Term) -> str:
+    """Build a pattern that finds a term in a ``search_form``, as the index does."""
+    phrase = f"[{_SEPARATORS}]++".join(_TOKEN.findall(search_form(term.text)))
+    end = f"{_WORD_CHARACTER}*" if term.is_prefix else f"(?!{_WORD_CHARACTER})"
+    return f"(?<!{_WORD_CHARACTER}){phrase}{end}"

@@ -19,6 +19,9 @@ from msgspec.structs import replace
 
 from gossipchat.identity.person import PersonId
 
+AT_SIGNS = "@＠"
+"""The characters that start a mention. Japanese keyboards produce the second."""
+
 
 class _Span(Struct, frozen=True, omit_defaults=True, tag_field="type"):
     """The options that all spans share."""
@@ -46,7 +49,12 @@ class Mention(_Span, frozen=True, tag="mention"):
     @property
     def is_explicit(self) -> bool:
         """Whether the sender typed an ``@``, rather than a nick alone."""
-        return self.text.startswith("@")
+        return self.text.startswith(tuple(AT_SIGNS))
+
+    @property
+    def nick(self) -> str:
+        """The text without its ``@``."""
+        return self.text[1:] if self.is_explicit else self.text
 
 
 class Here(_Span, frozen=True, tag="here"):
@@ -118,14 +126,14 @@ class ListItem(_Span, frozen=True, tag="item"):
     """One item of a ``List``."""
 
     children: Spans
+    marker: str
+    """The bullet or number as it was typed, such as ``-`` or ``5.``."""
 
 
 class List(_Span, frozen=True, tag="list"):
     """A block that is a bulleted or numbered list."""
 
     children: tuple[ListItem, ...]
-    start: int | None = None
-    """The number of the first item, or None for a bulleted list."""
 
 
 Leaf = Text | Code | Mention | Here | CodeBlock
@@ -165,7 +173,10 @@ def with_current_nicks(spans: Spans, nick_of: Callable[[PersonId], str]) -> Span
     def rename(span: Leaf) -> Spans:
         if not isinstance(span, Mention) or not span.is_explicit:
             return (span,)
-        return (Mention(person=span.person, text=f"@{nick_of(span.person)}"),)
+        nick = nick_of(span.person)
+        if nick.casefold() == span.nick.casefold():
+            return (span,)
+        return (Mention(person=span.person, text=f"@{nick}"),)
 
     return replace_leaves(spans, rename)
 
@@ -207,6 +218,8 @@ def plain_text(spans: Iterable[Span]) -> str:
         if parts and (is_block or follows_block):
             parts.append("\n")
         follows_block = is_block
+        if isinstance(span, ListItem):
+            parts.append(f"{span.marker} ")
         if isinstance(span, Container):
             parts.append(plain_text(span.children))
         else:

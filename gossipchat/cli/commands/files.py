@@ -16,7 +16,7 @@ from gossipchat.cli.commands.reading import limit_option
 from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.group import Section, command
 from gossipchat.cli.interrupts import exit_on_termination
-from gossipchat.cli.output import print_json
+from gossipchat.cli.output import print_json, print_note
 from gossipchat.cli.parameters import clean_text, room_argument, token_option
 from gossipchat.cli.session import NodeSession, pass_session
 from gossipchat.client.connection import Client
@@ -92,10 +92,9 @@ def upload(
             report=report,
         )
     print_json(sent)
-    if sent.warning:
-        _print_note(sent.warning)
+    print_note(sent.warning)
     if not _status_of(client, sent.id).is_replicated:
-        _print_note(TOO_LARGE_TO_COPY)
+        print_note(TOO_LARGE_TO_COPY)
     elif wait:
         _wait_until_safe(client, sent.id)
 
@@ -120,9 +119,10 @@ def download(session: NodeSession, target: str, path: Path) -> None:
     default, the file is saved in the current directory and never overwrites an existing
     file.
 
-    In a directory, the file gets the name that its sender gave it, without slashes,
-    control characters or a leading dot. It appears only once it is complete, and only
-    you can read it. With --json, the command prints its `id`, `path` and `size`.
+    In a directory, the file gets the name that its sender gave it, without slashes
+    or control characters, and with _ before a leading dot. It appears only once it is
+    complete, and only you can read it. With --json, the command prints its `id`, `path`
+    and `size`.
     """
     is_standard_output = path == Path("-")
     if is_standard_output and sys.stdout.isatty():
@@ -162,7 +162,7 @@ def files(session: NodeSession, room: str | None, limit: int) -> None:
 
 def _wait_until_safe(client: Client, message_id: str) -> None:
     if sys.stderr.isatty():
-        _print_note("sent; waiting for other members to store the file")
+        print_note("sent; waiting for other members to store the file")
     # Stop watching standard output. The program that reads it may exit as soon as it
     # has the message ID.
     client.output_fd = None
@@ -171,7 +171,7 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
             raise RefusedError("the file was sent, but this node no longer has it")
         if status.reason and status.copies:
             # Accept one copy, or --wait would always fail in a cluster of two.
-            _print_note(f"the file has only one other copy; {status.reason}")
+            print_note(f"the file has only one other copy; {status.reason}")
             return
         if status.reason:
             raise RefusedError(
@@ -183,10 +183,6 @@ def _wait_until_safe(client: Client, message_id: str) -> None:
 
 def _status_of(client: Client, message_id: str) -> schema.FileStatusInfo:
     return attachment_of(find_file(client, message_id)).status
-
-
-def _print_note(text: str) -> None:
-    print(f"gossipchat: {escape_controls(text)}", file=sys.stderr)
 
 
 @contextmanager

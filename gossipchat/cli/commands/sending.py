@@ -10,7 +10,7 @@ import click
 from gossipchat.api import schema
 from gossipchat.api.slash.lookalikes import DIRECT_MESSAGE_COMMANDS, starts_with_command
 from gossipchat.cli.group import Section, command
-from gossipchat.cli.output import print_json, print_wrapped
+from gossipchat.cli.output import print_json, print_note, print_wrapped
 from gossipchat.cli.parameters import (
     clean_text,
     nick_option,
@@ -113,7 +113,7 @@ def reply(
     if problem is not None:
         raise UsageError(f"not sent: {problem}")
     request = schema.ReplyRequest(target=target, text=text, nick=nick, token=token)
-    session.print_result(session.client.request(request), "Reply sent.")
+    _report(session, session.client.request(request), "Reply sent.")
 
 
 @command(Section.MESSAGES, example='gossipchat edit "$ID" "the build is green"')
@@ -131,7 +131,7 @@ def edit(
     To find a message's ID, run `gossipchat history ROOM --json`.
     """
     request = schema.EditRequest(target=target, text=text, nick=nick, token=token)
-    session.print_result(session.client.request(request), "Message edited.")
+    _report(session, session.client.request(request), "Message edited.")
 
 
 @command(Section.MESSAGES, example='gossipchat redact "$ID"')
@@ -235,7 +235,12 @@ def _send(session: NodeSession, request: schema.TextRequest, *, verbatim: bool) 
     if problem is not None:
         raise UsageError(f"not sent: {problem}")
     sent = session.client.request(request)
-    session.print_result(sent, f"Sent to {escape_controls(request.room)}.")
+    _report(session, sent, f"Sent to {escape_controls(request.room)}.")
+
+
+def _report(session: NodeSession, sent: schema.Sent, text: str) -> None:
+    session.print_result(sent, text)
+    print_note(sent.warning)
 
 
 def _send_standard_input(
@@ -245,10 +250,11 @@ def _send_standard_input(
     _reject_name_of_person(session, room)
     check = partial(_check_text, verbatim=verbatim)
     count = 0
-    for message_id in send_lines(session.client, sys.stdin.fileno(), template, check):
+    for sent in send_lines(session.client, sys.stdin.fileno(), template, check):
         count += 1
         if session.as_json:
-            print_json(message_id)
+            print_json(sent)
+        print_note(sent.warning)
     if not session.as_json:
         noun = "message" if count == 1 else "messages"
         print_wrapped(f"Sent {count} {noun} to {escape_controls(room)}.")

@@ -67,7 +67,7 @@ def render_spans(spans: Spans) -> str:
 
 def _has_renamed_mention(spans: Spans, nick_of: Callable[[PersonId], str]) -> bool:
     return any(
-        span.text.removeprefix("@").casefold() != nick_of(span.person).casefold()
+        span.nick.casefold() != nick_of(span.person).casefold()
         for span in tree.walk(spans)
         if isinstance(span, tree.Mention) and span.is_explicit
     )
@@ -115,7 +115,8 @@ class _Writer:
 
     def _write_inline(self, span: Span) -> None:
         if isinstance(span, tree.Code):
-            self._write(f"`` {span.text} ``" if "`" in span.text else f"`{span.text}`")
+            ticks = "``" if "`" in span.text else "`"
+            self._write(f"{ticks}{span.text}{ticks}")
         elif isinstance(span, tree.Container):
             self._write_styled(span)
             if isinstance(span, tree.Hyperlink) and _has_label(span):
@@ -139,9 +140,9 @@ class _Writer:
         if isinstance(block, tree.CodeBlock):
             self._write(f"```{block.language}\n{block.text}\n```")
         elif isinstance(block, tree.List):
-            for index, item in enumerate(block.children):
+            for item in block.children:
                 self._end_line()
-                marker = "- " if block.start is None else f"{block.start + index}. "
+                marker = f"{item.marker} "
                 self._write_nested(item.children, marker, indent=" " * len(marker))
         else:
             self._write_nested(block.children, marker="> ", indent="> ")

@@ -53,6 +53,10 @@ from gossipchat.node.async_utils import Unsubscribe, deferred
 from gossipchat.node.attachments.file_service import FileService
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList
+from gossipchat.node.messaging.mention_warnings import (
+    describe_missed_mentions,
+    has_at_sign,
+)
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.person_files import PersonFiles
 from gossipchat.node.messaging.rooms import RoomService
@@ -993,6 +997,25 @@ class PersonView:
         """Return whether a message's sender or conversation is muted."""
         is_muted = self._preferences.is_muted
         return is_muted(message.sender) or is_muted(message.conversation)
+
+    def mention_warning(self, conversation: Conversation, text: str) -> str:
+        """
+        Explain which mentions in a text notify nobody, or return an empty string.
+
+        The result is a clause that can follow "Sent, but".
+        """
+        if not has_at_sign(text):
+            return ""
+
+        def is_reader(person: PersonId) -> bool:
+            if isinstance(conversation, DirectConversation):
+                return person in conversation.people
+            if not isinstance(conversation, PrivateRoom):
+                return True
+            room = self._rooms.view(self.id, conversation)
+            return room is None or any(each.person == person for each in room.members)
+
+        return describe_missed_mentions(text, self._node.people, is_reader)
 
     def is_mention(self, message: ChatMessage) -> bool:
         """

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from msgspec.structs import replace
@@ -87,6 +87,11 @@ class PeopleService:
     def all(self) -> list[Person]:
         """Return everyone except removed people and offline guests, sorted by nick."""
         return self._people.all()
+
+    @property
+    def nicks(self) -> Mapping[str, PersonId]:
+        """Everyone's ID, by casefolded nick."""
+        return self._people.nicks
 
     def find(self, nick: str) -> Person | None:
         """Return the person who is shown with exactly this nick, ignoring case."""

@@ -89,7 +89,7 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     ui.say("what **broke**?")
     ui.node.lab.wait_for(lambda: ben.texts(room), "Ben has the question")
     ben.say(f"This:\n```\n{TRACEBACK}\n```", room)
-    ben.say("> quoted\n\n1. `one`\n2. **two**", room)
+    ben.say("> quoted\n\n2. `one`\n5. **two**", room)
     ben.say(
         "请看https://a.example/x。 [https://bank.example](https://evil.example/)", room
     )
@@ -100,7 +100,12 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     assert ui.texts(".message-header .name") == ["anna", "ben"]
     assert len(ui.texts(".message > .avatar")) == 2
     assert ui.texts(".message-text strong") == ["broke", "two"]
-    assert ui.texts(".message-text :is(blockquote, li)") == ["quoted", "one", "two"]
+    blocks = ui.texts(".message-text :is(blockquote, li)")
+    assert [text.split() for text in blocks] == [
+        ["quoted"],
+        ["2.", "one"],
+        ["5.", "two"],
+    ]
     assert ui.texts(".code-block pre")[0] == TRACEBACK
     links = ui.driver.execute_script("return [...document.links].map(String)")
     assert links[0] == "https://a.example/x"
@@ -120,6 +125,22 @@ def test_messages_are_grouped_and_formatted_and_code_can_be_copied(
     ui.wait_for(
         lambda: ui.driver.execute_async_script(read_clipboard) == TRACEBACK, "the copy"
     )
+    ui.driver.execute_script("""
+        const text = document.querySelector(".message-text");
+        text.closest(".message").focus();
+        getSelection().selectAllChildren(text);
+    """)
+    keys(ui, "c", holding=Keys.CONTROL)
+    ui.wait_for(
+        lambda: ui.driver.execute_async_script(read_clipboard) == "what **broke**?",
+        "the message's source",
+    )
+
+    ui.composer.send_keys("@bne a:tada: :tad")
+    ui.wait_for_text(":tada:", ".suggestions")
+    keys(ui, Keys.TAB, Keys.ENTER)
+    ui.wait_for_text("@bne a:tada: 🎉", ".message-text")
+    ui.wait_for_text("@bne was not notified", ".composer-notice")
 
 
 def test_reply_react_edit_and_delete_work_with_the_keyboard_alone(scene: Scene) -> None:

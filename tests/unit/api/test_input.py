@@ -49,7 +49,8 @@ def typist() -> Typist:
     [
         ("hello", "hello"),
         ("  indented\n\n    code\n", "  indented\n\n    code"),
-        ("//etc", "/etc"),
+        ("//me", "/me"),
+        ("//host/share", "//host/share"),
         ("/* comment */", "/* comment */"),
         ("y/n or w/ help", "y/n or w/ help"),
         ("see https://example.org/query now please", None),
@@ -353,3 +354,18 @@ def test_summary_of_a_topic_change_has_no_markdown(typist: Typist) -> None:
     summaries = [message.get("summary") for message in typist.items_of("tail")]
 
     assert "alice changed the topic to: ship today" in summaries
+
+
+def test_sender_is_told_about_mentions_that_notify_nobody(typist: Typist) -> None:
+    assert "lines" not in typist.type("@bob, @here: see `@property`")
+    assert typist.shown("@bbo/@channel") == (
+        "Sent, but @bbo was not notified (nobody has that nick);"
+        " @channel was not notified (use @here to notify everyone)."
+    )
+
+    typist.call("create_room", room="&board", private=True)
+    sent = typist.call("say", room="&board", text="bob would know")
+    assert "warning" not in sent
+    for request in ("reply", "edit"):
+        warning = typist.call(request, target=sent["id"], text="@bob?")["warning"]
+        assert warning == "@bob was not notified (they are not in this conversation)"

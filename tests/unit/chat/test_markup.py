@@ -1,5 +1,7 @@
 """Tests for parsing the text of a message into spans."""
 
+import re
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -7,6 +9,7 @@ from msgspec import json
 
 from gossipchat.chat.model.markup import find_mentions, may_have_markup, parse_markup
 from gossipchat.chat.model.markup.links import is_safe_url
+from gossipchat.chat.model.markup.mentions import unknown_nicks
 from gossipchat.chat.model.spans import (
     Bold,
     Code,
@@ -19,6 +22,7 @@ from gossipchat.chat.model.spans import (
     ListItem,
     Mention,
     Quote,
+    Span,
     Spans,
     Strikethrough,
     Text,
@@ -28,6 +32,7 @@ from gossipchat.chat.model.spans import (
     walk,
     with_current_nicks,
 )
+from gossipchat.errors import UsageError
 from gossipchat.identity.person import PersonId
 
 ANNA = PersonId("a" * 32)
@@ -40,7 +45,7 @@ def parse(text: str) -> Spans:
     """
     Parse a message's text as a receiver does, using the sender's list of mentions.
     """
-    mentions = find_mentions(text, lambda nick: PEOPLE.get(nick.casefold()))
+    mentions = find_mentions(text, PEOPLE)
     spans = parse_markup(text, mentions)
     return (Text(text),) if spans is None else spans
 
@@ -57,10 +62,20 @@ def only(text: str) -> Spans:
     ("text", "expected"),
     [
         ("a **b** c", (Text("a "), Bold(only("b")), Text(" c"))),
-        ("*a* _b_", (Italic(only("a")), Text(" "), Italic(only("b")))),
+        ("*a* _b_", (Italic(only("*a*")), Text(" "), Italic(only("b")))),
         ("~~**a**~~", (Strikethrough((Bold(only("a")),)),)),
         ("`*a*`", (Code("*a*"),)),
-        ("\\*a\\*", only("*a*")),
+        (
+            "(**a**), _b c_!",
+            (Text("("), Bold(only("a")), Text("), "), Italic(only("b c")), Text("!")),
+        ),
+        ("これは**重要**です", (Text("これは"), Bold(only("重要")), Text("です"))),
+        (
+            "[**a**](https://a.example/(b))",
+            (Hyperlink("https://a.example/(b)", (Bold(only("a")),)),),
+        ),
+        ("```make\ninstall```\nok", (CodeBlock("make\ninstall"), Text("ok"))),
+        ("`a`  \n\n\n\n  b", (Code("a"), Text("  \n\n\n\n  b"))),
         (
             "[docs](https://a.example/)",
             (Hyperlink("https://a.example/", only("docs")),),
@@ -70,8 +85,8 @@ def only(text: str) -> Spans:
             (Text("a"), CodeBlock("  *x*\n\ny", "py"), Text("b")),
         ),
         ("```ls -l\npwd```", (CodeBlock("ls -l\npwd"),)),
-        ("- a\n- b", (List((ListItem(only("a")), ListItem(only("b")))),)),
-        ("3. a\nthanks", (List((ListItem(only("a")),), start=3), Text("thanks"))),
+        ("- a\n- b", (List((ListItem(only("a"), "-"), ListItem(only("b"), "-"))),)),
+        ("3. a\nthanks", (List((ListItem(only("a"), "3."),)), Text("thanks"))),
         ("`a`\n  b\n\nc", (Code("a"), Text("\n  b\n\nc"))),
     ],
 )
@@ -115,6 +130,20 @@ def test_line_after_a_quote_is_not_attributed_to_the_person_quoted() -> None:
         *("pkg/__init__.py", "2*3*4", "a**b**c", "rm *.o *.a", "\\\\host\\share *"),
         *(">_<", ">>> 1 * 2", "+ added *", "*", "- ", "```", "*" * 20, "[a]() *"),
         'Traceback:\n  File "a.py", in __call__\n    f(*args, **kwargs)',
+        *(
+            "rm -r /srv/*/tmp/*",
+            "grep .*timeout.* log",
+            "ls **/a/** **/*.py",
+            "/* a */",
+        ),
+        *(
+            "find . -name \\*.py",
+            "C:\\_build\\*",
+            "¯\\_(ツ)_/¯",
+            "def _f(self, type_):",
+        ),
+        *("_fields_ = []", "a=`date`", "for f in `ls`; do", "`this' or `that'"),
+        *("Title\n~~~~~\ntext", "$ echo `id` _a_\n- b\n> c", "1c1\n< a\n---\n> b"),
         "a.c:1: error\n  return a * b;\n         ~~^~~",
     ],
 )
@@ -148,6 +177,22 @@ def test_url_in_text_excludes_the_surrounding_punctuation(
     before: str, path: str, after: str
 ) -> None:
     assert urls_in(before + SITE + path + after) == [SITE + path]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        *("2. yes\n5. no\n9. later", "1) a\n1) b", "007. bond", "* * * * * backup.sh"),
+        *(
+            "rm *backup*",
+            "- old\n+ new",
+            f'[a]({SITE} "title")',
+            f"[a]({SITE}?a&amp;b)",
+        ),
+    ],
+)
+def test_list_markers_globs_and_link_titles_are_shown_as_typed(text: str) -> None:
+    assert plain_text(parse(text)) == text
 
 
 def test_address_that_starts_with_www_is_a_link() -> None:
@@ -186,6 +231,10 @@ def test_unsafe_urls_filenames_and_inline_code_are_not_parsed_as_links(
             "_@anna_",
         ),
         *("@annaさん", "> @anna", "failed for \x0307anna\x0f", "x " * 2000 + "@anna"),
+        *("@anna/@x", "@x/@anna", "@anna…", "@anna...so", "@anna—look", "«@anna»"),
+        *("[@anna]", "¿@anna?", "@anna👍", "⚠️anna", "＠anna", "@anna،", "@anna+@x"),
+        *("annaさん、見て", "请anna看一下", "anna님 확인", "ถามannaหน่อย", "so...anna"),
+        *("x " * 2000 + "anna", "@x " * 2000 + "@anna", "@here " * 2000 + "@anna"),
     ],
     ids=lambda text: text[-20:],
 )
@@ -197,14 +246,50 @@ def test_known_nick_is_parsed_as_a_mention(text: str) -> None:
     "text",
     [
         *("hanna", "@annabel", "anna@example.org", "me@anna", "/home/anna", "`@anna`"),
-        *("```\n@anna\n```", SITE + "@anna", "@anna~ffff", "x " * 2000 + "anna"),
+        *("```\n@anna\n```", SITE + "@anna", "@anna~ffff"),
+        *("@anna-maria", "@anna.smith", "anna_b", "annaé", "anna\u0301", "C:\\anna"),
     ],
     ids=lambda text: text[-20:],
 )
-def test_nick_is_not_a_mention_inside_code_urls_long_pastes_or_other_words(
+def test_nick_is_not_a_mention_inside_code_urls_paths_or_other_words(
     text: str,
 ) -> None:
     assert mentioned_people(parse(text)) == set()
+
+
+@pytest.mark.parametrize(
+    ("nick", "text", "marked"),
+    [
+        ("田中", "明日は田中さんです", ["田中"]),
+        ("林", "森林で@林さん", ["@林"]),
+        ("สมชาย", "ถามสมชายหน่อย", ["สมชาย"]),
+        ("राम", "रामायण, राम।", ["राम"]),
+        ("strasse", "ß @Straße!", ["@Straße"]),
+        ("josé", "@Jose\u0301, jose", ["@Jose\u0301"]),
+        ("o'neil", "(@o'neil's)", ["@o'neil"]),
+        ("[away]", "@[away]: hi", ["@[away]"]),
+    ],
+)
+def test_nick_in_any_script_is_a_mention(
+    nick: str, text: str, marked: list[str]
+) -> None:
+    spans = parse_markup(text, find_mentions(text, {nick: ANNA})) or ()
+
+    assert [span.text for span in spans if isinstance(span, Mention)] == marked
+
+
+def test_too_many_mentions_are_refused_but_a_pasted_list_of_nicks_is_not() -> None:
+    people = {f"p{number}": PersonId(f"{number:032}") for number in range(60)}
+
+    assert list(find_mentions(" ".join(people) + " @p7", people)) == ["p7"]
+    with pytest.raises(UsageError, match="at most 50"):
+        find_mentions("@" + " @".join(people), people)
+
+
+def test_unknown_nicks_exclude_code_addresses_packages_and_decorators() -> None:
+    text = "@ana… @anna @bobさん `@a` b@c.org @types/node @cache() @5pm @anna-maria."
+
+    assert unknown_nicks(parse(text)) == ["ana", "bob", "anna-maria"]
 
 
 def test_here_keyword_and_suffixed_nicks_are_parsed_as_mentions() -> None:
@@ -272,25 +357,70 @@ def test_deeply_nested_emphasis_parses_to_a_shallow_span_tree() -> None:
     assert encoded.count(b'"children"') < 20
 
 
+def source_pattern(spans: Spans) -> str:
+    """Return a pattern for the texts that differ from some spans only by markup."""
+    return "".join(map(span_pattern, spans))
+
+
+WORD_START = r"(?<![a-zA-Z0-9/\\.=])"
+WORD_END = r"(?![a-zA-Z0-9/\\=])"
+
+
+def span_pattern(span: Span) -> str:
+    if isinstance(span, Text | Mention | Here | Code | CodeBlock):
+        # A line in a quote or a list item has that block's prefix.
+        inner = r"\n[> ]*".join(map(re.escape, span.text.split("\n")))
+    else:
+        inner = source_pattern(span.children)
+    match span:
+        case Bold():
+            return rf"{WORD_START}\*\*{inner}\*\*{WORD_END}"
+        case Strikethrough():
+            return f"{WORD_START}~~{inner}~~{WORD_END}"
+        case Italic():
+            return f"(?:{WORD_START}_{inner}_{WORD_END}|(?=[*]){inner})"
+        case Code():
+            return f"`{{1,3}}{inner}`{{1,3}}"
+        case Hyperlink(url=url):
+            return rf"(?:\[{inner}\]\({re.escape(url)}\)|{inner})"
+        case CodeBlock(language=language):
+            return rf"[\n> ]*```+ *{language}[\n> ]*{inner}[\n> ]*(?:```+)?[\n> ]*"
+        case Quote():
+            return rf"\n*[> ]*> [\n> ]*{inner}[\n> ]*"
+        case ListItem(marker=marker):
+            return rf"[\n> ]*{re.escape(marker)} {inner}[\n> ]*"
+    return inner
+
+
+def joined(*pieces: str, max_size: int) -> st.SearchStrategy[str]:
+    return st.lists(st.sampled_from(pieces), min_size=1, max_size=max_size).map("".join)
+
+
 @given(
-    st.lists(
-        st.sampled_from(
-            [
-                *"*_~`[]()\\>-+ \n\t\r\x02\x03",
-                *("**", "~~", "```", "> ", "- ", "1. ", "word", "@anna", "@here", SITE),
-            ]
-        ),
-        max_size=30,
-    ).map("".join)
+    joined(
+        *"*_~`[]()\\>-+./=& \n\t",
+        *("**", "~~", "```", "\n```\n", "\n> ", "\n- ", "\n7. ", "\n  ", " **", "** "),
+        *(" _", "_ ", "word", "py", "語", "@anna", "@here", SITE, f"]({SITE})"),
+        max_size=20,
+    )
 )
-def test_any_text_parses_to_valid_spans_that_contain_all_of_its_words(
-    text: str,
-) -> None:
+def test_formatting_removes_only_unambiguous_markup(text: str) -> None:
     spans = parse(text)
 
+    assert re.fullmatch(source_pattern(spans), text)
     assert json.decode(json.encode(spans), type=Spans) == spans
     assert all(map(is_safe_url, urls_in(text)))
-    assert plain_text(spans).count("word") <= text.count("word")
-    # A link's destination and title, and a code block's language, are not in the text.
-    if "](" not in text and "```" not in text and "~~~" not in text:
-        assert plain_text(spans).count("word") == text.count("word")
+
+
+PATHS = st.tuples(
+    st.sampled_from(["/", "./", "~/", "*/", "**/", "C:\\", "\\", "'*", "*.", ".*"]),
+    joined(*"/\\*_~.?[]", "**", "src", "__init__", max_size=6),
+).map("".join)
+GLOBS = st.sampled_from(["*", "*tmp*", "*old", "new*", "_build", "~", "-rf", "|", ">"])
+
+
+@given(st.lists(PATHS | GLOBS, max_size=6))
+def test_command_with_paths_and_globs_is_shown_exactly(arguments: list[str]) -> None:
+    command = " ".join(["rm", *arguments])
+
+    assert plain_text(parse(command)) == command

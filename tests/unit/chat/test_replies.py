@@ -88,7 +88,7 @@ def test_reply_to_an_invalid_or_later_dated_message_becomes_an_ordinary_message(
     ("text", "expected"),
     [
         ("**ask** @bob", "ask @robert"),
-        ("see\n```\na\n\n  b\n```\n- c\n- d", "see a b c d"),
+        ("see\n```\na\n\n  b\n```\n- c\n- d", "see a b - c - d"),
         ("a\x1b\u202e\r\x01b", "a b"),
         ("x" * MAX_EXCERPT_CHARACTERS, "x" * MAX_EXCERPT_CHARACTERS),
         ("x" * 30_000, "x" * MAX_EXCERPT_CHARACTERS + "…"),

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from gossipchat.chat.core.deletions import DeletionHeaders
 from gossipchat.chat.core.events import SendRequest, StoredBatch
+from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.bodies import (
     Edit,
     Emote,
@@ -121,6 +122,21 @@ def assert_is_erased_from_files(store: BlockingStore) -> None:
     corrupt = store.read(corrupt_batches)
     assert not corrupt
     assert not is_in_files(store)
+
+
+def test_deletion_erases_the_name_of_a_file_without_a_caption_from_the_index(
+    store: BlockingStore,
+) -> None:
+    ann = Sender()
+    file = Attachment(size=1, digest=bytes(32), key=bytes(32), name=SENSITIVE)
+    message = ann.send(Say(text="", attachment=file))
+    store.put(message)
+    store.wait_for_index()
+    assert store.search(SENSITIVE) == [""]
+
+    store.put(ann.delete(message))
+
+    assert_is_erased_from_files(store)
 
 
 def test_deletion_erases_text_tags_edits_and_search_terms_from_every_file(

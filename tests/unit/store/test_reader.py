@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from gossipchat.chat.model import bodies
+from gossipchat.chat.model.attachments import Attachment
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import HISTORY_KINDS, MessageKind, SendableBody
 from gossipchat.chat.model.conversation import (
@@ -519,7 +520,11 @@ SEARCH_CASES = [  # The text, queries that match it, and queries that do not.
     ("v2的版本", "v2|版本|v2的", "v3"),
     ("x a b text near and", 'x "|a AND|NEAR(|text:|x *|^a|a*b|tex*', "x OR y|ext"),
     ("\x02de\x0304ploy\x0f", "deploy", "04ploy"),
-    ("**fin**ished", "finished", "ished"),
+    ("**re**: [docs](https://wiki.example/)", "docs|wiki.example", "ocs"),
+    ("συνάντηση отчёт Straße", "συναντηση|ΣΥΝΑΝΤΗΣΗ|отчет|STRASSE", "счет"),
+    ("Wrocław Tromsø đường TOPLANTI", "wroclaw|tromso|duong|toplantı", "roclaw"),
+    ("🥳shipped ⚠️outage 👍🏽 \U0001fae8new", "shipped|outage|🥳|⚠|👍|new", "🎉"),
+    ("ＱＲＳ１２ ｶﾞｲﾄﾞ \u1112\u1161\u11ab ٤٢", "qrs12|ガイド|한|42", "カイト"),
 ]
 
 
@@ -533,6 +538,19 @@ def test_search_gives_the_same_results_before_and_after_indexing(
             assert all(store.search(word) == [text] for word in words.split("|")), text
             assert not any(map(store.search, non_matches.split("|"))), text
         store.wait_for_index()
+
+
+def test_search_finds_a_file_by_name_even_after_its_caption_is_edited(
+    store: BlockingStore,
+) -> None:
+    file = Attachment(size=1, digest=bytes(32), key=bytes(32), name="Q3_büdget.xlsx")
+    store.write(make_entry(body=bodies.Say(text="draft", attachment=file)))
+    assert store.search("budget draft") == store.search("q3_büdget.xlsx") == ["draft"]
+
+    store.write(make_entry("final", kind="edit", target=FIRST_ID))
+
+    assert store.search("budget") == store.search("final") == ["final"]
+    assert store.search("draft") == []
 
 
 def test_search_returns_the_newest_matches_in_chronological_order(

@@ -66,6 +66,7 @@ def test_row_above_the_status_bar_suggests_completions_and_shows_usage() -> None
         ("/rep", "Tab: /reply"),
         ("/reply b", "/reply NICK TEXT · Reply to the last message from NICK"),
         ("hi b", ""),
+        ("hi :pizz", "Tab: 🍕 :pizza:"),
         ("see /rep", ""),
     ]:
         ui.press("ctrl u", *typed)

@@ -659,9 +659,14 @@ def test_alt_number_closes_an_open_panel() -> None:
         ("/msg @bo", "/msg @bob"),
         ("/join op", "/join #ops"),
         ("xyz", "xyz"),
+        ("yes :tada", "yes 🎉"),
+        (":+1:", "👍"),
+        ("a:tada:c", "a:tada:c"),
     ],
 )
-def test_tab_completes_nicks_rooms_and_commands(typed: str, completed: str) -> None:
+def test_tab_completes_nicks_rooms_commands_and_emoji(
+    typed: str, completed: str
+) -> None:
     node = node_with_history("hello")
     node.receive_message("ops", "bob", "there")
     ui = ScreenDriver(node)

@@ -10,6 +10,7 @@ import re
 from collections.abc import Mapping
 from functools import lru_cache
 
+from gossipchat.chat.model.bodies import MAX_MENTIONS
 from gossipchat.chat.model.markup.irc_codes import has_irc_codes, parse_irc_codes
 from gossipchat.chat.model.markup.links import LINK_START, add_links
 from gossipchat.chat.model.markup.markdown import (
@@ -17,8 +18,10 @@ from gossipchat.chat.model.markup.markdown import (
     TRACEBACK_HEADING,
     parse_markdown,
 )
-from gossipchat.chat.model.markup.mentions import add_mentions, find_mentions
-from gossipchat.chat.model.spans import Spans, Text
+from gossipchat.chat.model.markup.mentions import add_mentions, nicks_in
+from gossipchat.chat.model.spans import Mention, Spans, Text, walk
+from gossipchat.errors import UsageError
+from gossipchat.identity.handles import casefold_handle
 from gossipchat.identity.person import PersonId
 
 __all__ = ["find_mentions", "may_have_markup", "parse_markup"]
@@ -26,8 +29,8 @@ __all__ = ["find_mentions", "may_have_markup", "parse_markup"]
 # Most messages match neither of these, and skip the slower patterns. They are separate
 # because a search for one class of characters is several times faster. The class
 # includes line breaks, so a list needs to be looked for only on the first line.
-_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@\x02-\x1f]")
-_LIST_MARKER = re.compile(r" *(?:-|[0-9]+[.)]) ")
+_MARKUP_CHARACTER = re.compile(r"[*_~`\[>@＠\x02-\x1f]")
+_LIST_MARKER = re.compile(r"(?:-|[0-9]+[.)]) ")
 
 
 def may_have_markup(text: str, mentions: Mapping[str, PersonId]) -> bool:
@@ -58,9 +61,35 @@ def parse_markup(text: str, mentions: Mapping[str, PersonId]) -> Spans | None:
         spans = parse_markdown(text)
     if LINK_START.search(text):
         spans = add_links(spans)
-    if mentions or "@" in text:
-        spans = add_mentions(spans, mentions, text)
+    if mentions or "@" in text or "＠" in text:
+        spans = add_mentions(spans, mentions)
     return None if spans == plain else spans
+
+
+def find_mentions(text: str, people: Mapping[str, PersonId]) -> dict[str, PersonId]:
+    """
+    Return the people whom a new message mentions, by casefolded nick.
+
+    Args:
+        text: The text as it was typed.
+        people: Everyone's ID, by casefolded nick.
+
+    Raises:
+        UsageError: The text mentions more than ``MAX_MENTIONS`` people with ``@``.
+    """
+    candidates = nicks_in(text, people)
+    spans = parse_markup(text, candidates) if candidates else None
+    mentions = [span for span in walk(spans or ()) if isinstance(span, Mention)]
+    if len({mention.person for mention in mentions}) > MAX_MENTIONS:
+        # This many nicks without an @ are a pasted list, which must not be refused.
+        mentions = [mention for mention in mentions if mention.is_explicit]
+    found = {casefold_handle(mention.nick): mention.person for mention in mentions}
+    if len(found) > MAX_MENTIONS:
+        raise UsageError(
+            f"a message can mention at most {MAX_MENTIONS} people, but this one names"
+            f" {len(found)}; split it, or use @here"
+        )
+    return found
 
 
 # Cached because the decoder parses a text, and then estimates how long that took.

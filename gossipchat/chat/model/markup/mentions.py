@@ -1,133 +1,197 @@
 """
 Find mentions of people.
 
-The sender's node decides whom each word refers to, and sends the result with the
+The sender's node decides whom each nick refers to, and sends the result with the
 message. A mention therefore means the same person on every node, and after a rename.
+
+A nick can contain punctuation, and many scripts have no spaces, so a text cannot simply
+be split into words. This module looks for the known nicks instead, and then checks that
+each occurrence is not part of a longer word, a path or an email address.
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+import unicodedata
+from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from itertools import islice
 
-from gossipchat.chat.model.bodies import MAX_MENTIONS
-from gossipchat.chat.model.markup.irc_codes import has_irc_codes, parse_irc_codes
 from gossipchat.chat.model.spans import (
+    AT_SIGNS,
     Here,
     Mention,
     Span,
     Spans,
     Text,
-    plain_text,
     replace_text,
 )
-from gossipchat.errors import UsageError
+from gossipchat.chat.model.words import FoldedText, is_unspaced
 from gossipchat.identity.person import PersonId
 
-MAX_WORDS = 400
-"""Number of words in a message that are examined."""
+HERE = "here"
 
-MAX_CHARACTERS_FOR_BARE_NICKS = 1000
-"""Length of a message above which a mention needs an ``@``. In a short message, a nick
-alone is a mention, as on IRC. A long one is probably a pasted log."""
+MAX_REPEATS = 300
+"""Number of mentions in a message after which each nick is marked only once."""
 
-_MAX_NICK_CHARACTERS = 70
-"""Maximum length of a handle with its suffix."""
+# These bound the work for a message whose sender has invented its list of nicks.
+_MAX_FOLDED_NICK = 200
+_MAX_READINGS = 3
+_MAX_OCCURRENCES = 3000
 
-# The lookbehinds exclude the parts of email addresses, paths and host names.
-_AT_NICK = r"(?<![a-zA-Z0-9/@])@[^\s@,:;!?*()'\"’、。，：！？]+"
-_BARE_NICK = r"(?<![\w/@.-])\w++(?:[|^~.-]\w++)*+(?![/@])"
-_AT_WORD = re.compile(_AT_NICK)
-_ANY_WORD = re.compile(f"{_AT_NICK}|{_BARE_NICK}")
-_ASCII_PREFIX = re.compile(r"@[\w~-]+", re.A)
+_POSSIBLE_START = re.compile(r"(?<![a-zA-Z0-9])\S|[^\x00-\x7f]")
 
+_CONNECTORS = tuple("_-.~|^")
+"""The punctuation that joins two words into one name, as in ``anna-maria``."""
 
-def find_mentions(
-    text: str, find_person: Callable[[str], PersonId | None]
-) -> dict[str, PersonId]:
-    """
-    Return the people whose nicks occur in a new message, by casefolded nick.
-
-    A nick inside code or a URL can be included, but does not become a mention.
-
-    Args:
-        text: The text as it was typed.
-        find_person: Returns the person who currently has a nick, if there is one.
-
-    Raises:
-        UsageError: The text mentions more than ``MAX_MENTIONS`` people.
-    """
-    pattern = _word_pattern(text)
-    if has_irc_codes(text):
-        text = plain_text(parse_irc_codes(text))
-    people: dict[str, PersonId] = {}
-    for word in dict.fromkeys(_words(pattern, text)):
-        for reading in _readings(word):
-            nick = reading.removeprefix("@")
-            person = find_person(nick)
-            if person is not None:
-                people[nick.casefold()] = person
-                break
-    if len(people) > MAX_MENTIONS:
-        raise UsageError(
-            f"a message can mention at most {MAX_MENTIONS} people, but this one names"
-            f" {len(people)}; split it, or use @here"
-        )
-    return people
+_AT_WORD = re.compile(r"(?<![a-zA-Z0-9@\\])[@＠][^\W\d_][^\s!-,/:-@\[-^`{-}]*+(?![(@])")
 
 
-def add_mentions(spans: Spans, people: Mapping[str, PersonId], text: str) -> Spans:
-    """Turn ``@here`` and the given nicks into mentions, in the spans of ``text``."""
-    return replace_text(spans, _MentionFinder(people, _word_pattern(text)).split)
+def nicks_in(text: str, people: Mapping[str, PersonId]) -> dict[str, PersonId]:
+    """Select the casefolded nicks that occur in a text, even as part of a word."""
+    folded = unicodedata.normalize("NFC", text.casefold())
+    return {nick: people[nick] for nick in filter(folded.__contains__, people)}
+
+
+def add_mentions(spans: Spans, people: Mapping[str, PersonId]) -> Spans:
+    """Turn ``@here`` and the given casefolded nicks into mentions."""
+    return replace_text(spans, _MentionFinder(people).split)
+
+
+def unknown_nicks(spans: Spans) -> list[str]:
+    """Return the words in a parsed message that start with ``@`` but mention nobody."""
+    words: list[str] = []
+
+    def collect(text: str) -> Spans:
+        for word in _AT_WORD.finditer(text):
+            is_package = _is_word_at(text, word.end() + 1) and text[word.end()] == "/"
+            if not is_package:
+                words.append(_leading_name(word[0][1:]))
+        return ()
+
+    replace_text(spans, collect)
+    return list(dict.fromkeys(words))
 
 
 class _MentionFinder:
-    """Finds the mentions in the parts of one message, up to ``MAX_WORDS`` in total."""
+    """Finds the mentions in the parts of one message."""
 
-    def __init__(self, people: Mapping[str, PersonId], words: re.Pattern[str]) -> None:
-        self._people = people
-        self._words = words
-        self._words_left = MAX_WORDS
+    def __init__(self, people: Mapping[str, PersonId]) -> None:
+        self._people = {_fold(nick): id for nick, id in people.items() if nick}
+        self._nicks = tuple(sorted({*self._people, HERE}, key=len, reverse=True))
+        self._marked: set[str] = set()
+        self._count = 0
+        self._occurrences_left = _MAX_OCCURRENCES
 
     def split(self, text: str) -> Spans:
+        folded = FoldedText(text, _fold_character)
         spans: list[Span] = []
         position = 0
-        for word in islice(self._words.finditer(text), self._words_left):
-            self._words_left -= 1
-            mention = self._mention_in(word[0])
-            if mention is not None:
-                spans += [Text(text[position : word.start()]), mention]
-                position = word.start() + len(mention.text)
+        for start in self._occurrences(text, folded):
+            if start > position and _is_at_sign(text, start - 1):
+                sigil = text[start - 1]
+            elif start >= position and _starts_bare_nick(text, start):
+                sigil = ""
+            else:
+                continue
+            if mention := self._mention_at(text, folded, start, sigil):
+                first = start - len(sigil)
+                spans += [Text(text[position:first]), mention]
+                position = first + len(mention.text)
+                self._count_mention(_fold(text[start:position]))
         spans.append(Text(text[position:]))
         return tuple(span for span in spans if span != Text(""))
 
-    def _mention_in(self, word: str) -> Mention | Here | None:
-        for reading in _readings(word):
-            folded = reading.casefold()
-            if folded == "@here":
-                return Here(text=reading)
-            person = self._people.get(folded.removeprefix("@"))
-            if person is not None:
-                return Mention(person=person, text=reading)
+    def _occurrences(self, text: str, folded: FoldedText) -> Iterator[int]:
+        """Yield the positions at which a nick starts, even inside another word."""
+        if not any(nick in folded.text for nick in self._nicks):
+            return
+        for candidate in _POSSIBLE_START.finditer(text):
+            if not self._occurrences_left:
+                return
+            if folded.text.startswith(self._nicks, folded.offsets[candidate.start()]):
+                self._occurrences_left -= 1
+                yield candidate.start()
+
+    def _mention_at(
+        self, text: str, folded: FoldedText, start: int, sigil: str
+    ) -> Mention | Here | None:
+        """Return a mention of the longest nick that starts at a position, if any."""
+        offset = folded.offsets[start]
+        following = folded.text[offset : offset + _MAX_FOLDED_NICK]
+        for nick in islice(filter(following.startswith, self._nicks), _MAX_READINGS):
+            _, end = folded.original_range(offset, offset + len(nick))
+            is_whole = folded.offsets[end] == offset + len(nick)
+            if not is_whole or _continues_name(text, end):
+                continue
+            if sigil and nick == HERE:
+                return Here(text=sigil + text[start:end])
+            if nick in self._people and (sigil or _ends_bare_nick(text, start, end)):
+                return Mention(person=self._people[nick], text=sigil + text[start:end])
         return None
 
+    def _count_mention(self, nick: str) -> None:
+        """Limit the number of spans, without ever missing someone's only mention."""
+        self._marked.add(nick)
+        self._count += 1
+        if self._count >= MAX_REPEATS:
+            self._nicks = tuple(
+                each for each in self._nicks if each not in self._marked
+            )
 
-def _word_pattern(text: str) -> re.Pattern[str]:
-    return _ANY_WORD if len(text) <= MAX_CHARACTERS_FOR_BARE_NICKS else _AT_WORD
+
+def _is_at_sign(text: str, index: int) -> bool:
+    """Return whether a character is an ``@`` that is not part of an email address."""
+    previous = text[index - 1 : index]
+    is_address = previous.isascii() and previous.isalnum()
+    return text[index] in AT_SIGNS and not is_address
 
 
-def _words(pattern: re.Pattern[str], text: str) -> Iterator[str]:
-    return (word[0] for word in islice(pattern.finditer(text), MAX_WORDS))
+def _starts_bare_nick(text: str, start: int) -> bool:
+    """Return whether a nick without ``@`` can start at a position."""
+    before = text[max(0, start - 2) : start]
+    if before.endswith(("/", "\\", "@", "_", "-", ".")):
+        return before in ("..", "--")  # Otherwise, it is a path or an identifier.
+    return not (_is_word_at(text, start - 1) and not is_unspaced(text[start]))
 
 
-def _readings(word: str) -> list[str]:
-    """Return the prefixes of a word that could be a mention, longest first."""
-    word = word[:_MAX_NICK_CHARACTERS]
-    if not word.startswith("@"):
-        return [word]
-    readings = [word, word.rstrip("._~`]}”")]
-    # Chinese and Japanese put no space after a name.
-    if prefix := _ASCII_PREFIX.match(word):
-        is_followed_by_letter = word[prefix.end() : prefix.end() + 1] >= "\u2e80"
-        if is_followed_by_letter:
-            readings.append(prefix[0])
-    return [reading for reading in dict.fromkeys(readings) if reading != "@"]
+def _ends_bare_nick(text: str, start: int, end: int) -> bool:
+    """Return whether a nick without ``@`` can end at a position."""
+    if end - start == 1 and is_unspaced(text[start]):
+        # One Chinese character is part of too many other words.
+        return not (text[start - 1 : start].isalpha() or text[end : end + 1].isalpha())
+    return not text.startswith(("/", "\\", "@"), end)
+
+
+def _continues_name(text: str, end: int) -> bool:
+    """Return whether the text at a position belongs to the name before it."""
+    if end < len(text) and unicodedata.category(text[end]) in ("Mn", "Mc"):
+        return text[end - 1].isalpha()  # A variation selector can follow an emoji.
+    if is_unspaced(text[end - 1]):
+        return text.startswith("~", end) and _is_word_at(text, end + 1)
+    return _is_word_at(text, end + text.startswith(_CONNECTORS, end))
+
+
+def _is_word_at(text: str, index: int) -> bool:
+    """Return whether a character is part of a word, in a script that uses spaces."""
+    if not 0 <= index < len(text):
+        return False
+    character = text[index]
+    is_selector = "\ufe00" <= character <= "\ufe0f"
+    is_mark = unicodedata.category(character) in ("Mn", "Mc") and not is_selector
+    return (character.isalnum() or is_mark) and not is_unspaced(character)
+
+
+def _leading_name(text: str) -> str:
+    """Return the part of a text that a reader would take for a name."""
+    end = 1
+    while end < len(text) and (
+        _continues_name(text, end) or (is_unspaced(text[0]) and text[end].isalpha())
+    ):
+        end += 1
+    return text[:end]
+
+
+def _fold(text: str) -> str:
+    return unicodedata.normalize("NFD", text.casefold())
+
+
+_fold_character = lru_cache(maxsize=4096)(_fold)

@@ -82,6 +82,8 @@ class _Draft(Struct, frozen=True, kw_only=True):
     """The recipient of a direct message."""
     is_notice: bool = False
     """Whether the message is a NOTICE, which must never cause a reply."""
+    warning: str = ""
+    """What to tell the sender once the message is written."""
 
 
 async def privmsg(call: Call) -> None:
@@ -218,6 +220,10 @@ async def _send_to_target(
         conversation = call.view.direct(recipient)
     write = partial(call.view.send, conversation, body, tags=format_tags(tags))
     draft = _Draft(write=write, target=target, recipient=recipient, is_notice=is_notice)
+    if isinstance(body, Say | Emote):
+        draft = replace(
+            draft, warning=call.view.mention_warning(conversation, body.text)
+        )
     parent_id = _parent_id(tags)
     if parent_id is None or isinstance(body, TagsOnly):
         _submit(call, draft)
@@ -263,6 +269,8 @@ def _attempt_write(call: Call, draft: _Draft) -> None:
 
 def _handle_written(call: Call, draft: _Draft, message_id: EntryId) -> None:
     call.network.relay.expect(message_id, call.response)
+    if draft.warning:
+        call.notice(f"Sent to {draft.target}, but {draft.warning}.")
     if draft.recipient is None or draft.is_notice:
         return
     recipient = call.directory.user(draft.recipient)

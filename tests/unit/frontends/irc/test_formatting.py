@@ -26,9 +26,9 @@ def anna(server: Server) -> FakeClient:
     ("text", "expected"),
     [
         ("a **bold** word", ["a \x02bold\x0f word"]),
-        ("*one* ~~two~~", ["\x1done\x0f \x1etwo\x0f"]),
-        ("**bold *both***", ["\x02bold \x0f\x02\x1dboth\x0f"]),
-        ("**two\nlines**", ["\x02two\x0f", "\x02lines\x0f"]),
+        ("*one* ~~two~~", ["\x1d*one*\x0f \x1etwo\x0f"]),
+        ("**bold _both_**", ["\x02bold \x0f\x02\x1dboth\x0f"]),
+        ("2. **a**\n5) b", ["2. \x02a\x0f", "5) b"]),
         ("**a** `*b*`", ["\x02a\x0f `*b*`"]),
         ("[docs](https://example.org/)", ["docs <https://example.org/>"]),
         ("> **a**\n> b\n\nc", ["> \x02a\x0f", "> b", "c"]),

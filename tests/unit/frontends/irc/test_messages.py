@@ -219,3 +219,12 @@ def test_abandoned_multiline_batch_fails_and_does_not_leak_into_the_next_batch(
     assert "FAIL BATCH MULTILINE_INVALID" in reply
     stored = server.node.stored_messages
     assert [message.text for message in stored if message.kind != "mode"] == ["hello"]
+
+
+def test_sender_gets_a_notice_if_a_mention_notifies_nobody(server: Server) -> None:
+    anna = server.register("anna")
+    anna.send("JOIN #lobby")
+
+    (notice,) = anna.send("PRIVMSG #lobby :@bret hello")
+
+    assert "NOTICE anna :Sent to #lobby, but @bret was not notified" in notice

@@ -49,13 +49,13 @@ test("long messages are truncated by characters, lines and list items", () => {
     const result = truncateSpans(spans, { characters: 10, lines: 4 });
     return plainText(result.spans) + (result.isTruncated ? "…" : "");
   }
-  const item = { type: "item", children: [text("x")] };
+  const item = { type: "item", marker: "-", children: [text("x")] };
 
   assert.equal(preview(text("a\nb\nc\nd")), "a\nb\nc\nd");
   assert.equal(preview(text("a\nb\nc\nd\ne")), "a\nb\nc\nd…");
   assert.equal(preview(text("12345"), { type: "bold", children: [text("678901")] }), "1234567890…");
   assert.equal(preview(text("123456789🎉")), "123456789…");
-  assert.equal(preview({ type: "list", children: Array(99).fill(item) }), "x  x…");
+  assert.equal(preview({ type: "list", children: Array(99).fill(item) }), "- x  - x…");
 });
 
 test("text after a long code block stays in the preview", () => {

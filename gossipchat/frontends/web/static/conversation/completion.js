@@ -1,5 +1,6 @@
-/** Suggestions for the `@person`, `#room` or `/command` that the user is typing. */
+/** Suggestions for the `@person`, `#room`, `:emoji:` or `/command` that the user is typing. */
 
+import { parts, withParts } from "../lazy.js";
 import { presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
@@ -24,6 +25,9 @@ import { commands } from "./commands.js";
 
 const MAX_SUGGESTIONS = 8;
 
+/** Shorter words, and those that start with a digit, are usually smileys or ports. */
+const EMOJI_NAME = /(?<![!-~]):(?:[a-z][\w+-]+|[+-]1|100):?$/;
+
 /**
  * Return the suggestions for the text before the caret, or null if there are none.
  *
@@ -33,7 +37,11 @@ const MAX_SUGGESTIONS = 8;
  */
 export function complete(textBeforeCaret, conversationId) {
   // Chinese and Japanese have no spaces, so a word can start after any non-ASCII letter.
-  const [word] = textBeforeCaret.match(/^\/\w*$|(?<![\w/@#&])[@#][^\s@#]{0,64}$/u) ?? [];
+  const isInCode = textBeforeCaret.split("`").length % 2 === 0;
+  const [word] =
+    textBeforeCaret.match(/^\/\w*$|(?:(?<![\w@])@|(?<![\w/@#&])#)[^\s@#]{0,64}$/u) ??
+    (isInCode ? null : textBeforeCaret.match(EMOJI_NAME)) ??
+    [];
   if (!word) return null;
   const query = word.slice(1).toLowerCase();
   const completion = { word, ...suggest(word[0], query, conversationId) };
@@ -50,6 +58,7 @@ function suggest(sigil, query, conversationId) {
   if (sigil === "@")
     return { title: `People${matching}`, suggestions: suggestPeople(query, conversationId) };
   if (sigil === "#") return { title: `Rooms${matching}`, suggestions: suggestRooms(query) };
+  if (sigil === ":") return { title: `Emoji${matching}`, suggestions: suggestEmoji(query) };
   return { title: "Commands", suggestions: suggestCommands(query) };
 }
 
@@ -119,6 +128,31 @@ function suggestRooms(query) {
     .map(({ name }) => ({
       text: name,
       content: html`<${Icon} name="hash" /><bdi class="truncate">${safeName(name.slice(1))}</bdi>`,
+    }));
+}
+
+/**
+ * Accepting a suggestion inserts the character. Nothing else ever replaces a typed name.
+ *
+ * @param {string} query A name or its start. A final colon means that it is complete.
+ * @returns {Suggestion[]}
+ */
+function suggestEmoji(query) {
+  if (!parts.value) withParts();
+  /** @param {string} name */
+  const isMatch = (name) =>
+    query.endsWith(":") ? `${name}:` === query : `_${name}`.includes(`_${query}`);
+  return (parts.value?.emoji ?? [])
+    .flatMap(([emoji, , , , names]) => names.split(" ").map((name) => ({ emoji, name })))
+    .filter(({ name }) => isMatch(name))
+    .sort(
+      (a, b) =>
+        +b.name.startsWith(query) - +a.name.startsWith(query) || a.name.length - b.name.length,
+    )
+    .slice(0, MAX_SUGGESTIONS)
+    .map(({ emoji, name }) => ({
+      text: emoji,
+      content: html`<span aria-hidden="true">${emoji}</span><span class="grow">:${name}:</span>`,
     }));
 }
 

@@ -111,13 +111,13 @@ function searchEmoji(rows, query) {
   const phrase = query.toLowerCase().replaceAll(":", "").trim();
   const terms = phrase.split(/\s+/);
   /** @param {EmojiRow} row */
-  const rank = ([, label, , keywords]) => {
-    if (label === phrase) return 0;
+  const rank = ([, label, , keywords, names]) => {
+    if (label === phrase || names.split(" ").includes(phrase)) return 0;
     return ` ${keywords} `.includes(` ${phrase} `) ? 1 : 2;
   };
   return rows
-    .filter(([emoji, label, , keywords]) => {
-      const words = ` ${emoji} ${label.toLowerCase()} ${keywords}`;
+    .filter(([emoji, label, , keywords, names]) => {
+      const words = ` ${emoji} ${label.toLowerCase()} ${keywords} ${names}`;
       return terms.every((term) => words.includes(` ${term}`));
     })
     .sort((a, b) => rank(a) - rank(b))

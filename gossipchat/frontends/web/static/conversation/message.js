@@ -87,6 +87,7 @@ export function MessageItem({
     onMouseLeave=${() => setHovered(false)}
     onFocusIn=${() => setFocused(true)}
     onFocusOut=${handleFocusOut}
+    onCopy=${(/** @type {ClipboardEvent & {currentTarget: Element}} */ event) => copySource(event, message)}
   >
     <${Header} sender=${sender} time=${message.time} isGrouped=${isGrouped} />
     <div class="message-body">
@@ -272,6 +273,27 @@ function Toolbar({ message, sender }) {
       ${!message.is_own && mayModerate(message) && hideItem}
     <//>
   </div>`;
+}
+
+/**
+ * Copy a message as it was typed, if all of its text is selected or it merely has the focus.
+ *
+ * @param {ClipboardEvent & {currentTarget: Element}} event
+ * @param {Message} message
+ */
+function copySource(event, message) {
+  const selection = getSelection();
+  if (!message.text || event.target instanceof HTMLInputElement) return;
+  if (selection && !selection.isCollapsed) {
+    const selected = selection.getRangeAt(0).toString().trim();
+    /** @param {string} selector */
+    const isExactly = (selector) =>
+      event.currentTarget.querySelector(selector)?.textContent?.trim() === selected;
+    // Someone who selects only code wants to run it, and a shell would act on the backticks.
+    if (!isExactly(".message-text") || isExactly("code, .code-block")) return;
+  }
+  event.clipboardData?.setData("text/plain", safeText(message.text));
+  event.preventDefault();
 }
 
 /**

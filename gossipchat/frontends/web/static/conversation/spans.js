@@ -22,7 +22,7 @@ const ELEMENTS = {
   code: "code",
   match: "mark",
   quote: "blockquote",
-  item: "li",
+  list: "ul",
 };
 
 const BLOCK_TYPES = ["code_block", "quote", "list", "item"];
@@ -173,10 +173,9 @@ function renderSpan(span) {
       return html`<span class="irc-color" style=${{ "--hue": IRC_HUES[span.color] }}>${content}</span>`;
     case "code_block":
       return html`<${CodeBlock} preview=${span.text} fullText=${span.fullText ?? span.text} />`;
-    case "list":
-      return typeof span.start === "number"
-        ? html`<ol start=${span.start}>${content}</ol>`
-        : html`<ul>${content}</ul>`;
+    case "item":
+      // The browser's own numbering would differ from what was typed, and cannot be copied.
+      return html`<li><span class="list-marker">${`${span.marker} `}</span><div>${content}</div></li>`;
     default:
       return span.type in ELEMENTS ? html`<${ELEMENTS[span.type]}>${content}<//>` : content;
   }
@@ -246,6 +245,7 @@ function flatten(spans, isMatch = false) {
       "children" in span
         ? flatten(span.children, isMatch || span.type === "match")
         : [{ text: span.text, isMatch }];
+    if (span.type === "item") pieces.unshift({ text: `${span.marker} `, isMatch });
     return BLOCK_TYPES.includes(span.type) ? [space, ...pieces, space] : pieces;
   });
 }

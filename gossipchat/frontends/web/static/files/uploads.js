@@ -15,7 +15,6 @@ import { load, loadAll, store } from "../state/storage.js";
 import { safeName } from "../ui/format.js";
 import { errorText, showToast } from "../ui/toast.js";
 import { signal } from "../vendor/preact.js";
-import { keepsLocation } from "./describe.js";
 
 /** @import { Draft, ReplyTarget } from "../conversation/draft.js" */
 
@@ -72,7 +71,7 @@ export class Upload {
     try {
       const { warning } = await this.#transfer(this.file, attempt.signal);
       this.discard();
-      if (warning && !keepsLocation(this.file)) showToast(`Sent, but ${warning}.`);
+      if (warning) showToast(`Sent, but ${warning}.`);
     } catch (error) {
       if (attempt.signal.aborted) return;
       if (error instanceof RequestError && error.kind === "lost") {

@@ -72,6 +72,10 @@ export function MessageSummary({ message }) {
   const place = message.room.startsWith("@")
     ? `with ${safeName(message.room)}`
     : `in ${safeName(message.room)}`;
+  const fileName = safeName(message.attachment?.name ?? "");
+  const text = message.spans?.length
+    ? renderExcerpt(message.spans)
+    : safeText(message.summary ?? "");
   return html`<${Avatar} person=${sender} size=${32} />
     <span class="message-summary grow">
       <span class="message-header">
@@ -79,6 +83,6 @@ export function MessageSummary({ message }) {
         <bdi class="small dim truncate">${place}</bdi>
         <time>${formatTime(message.time)}</time>
       </span>
-      <span class="excerpt" dir="auto">${message.spans?.length ? renderExcerpt(message.spans) : safeText(message.summary ?? message.attachment?.name ?? "")}</span>
+      <span class="excerpt" dir="auto">${fileName}${fileName && text && " · "}${text}</span>
     </span>`;
 }
