@@ -12,7 +12,17 @@ from contextlib import contextmanager
 
 
 class GossipChatError(Exception):
-    """Base class for all expected errors. The message can be shown to a user."""
+    """
+    Base class for all expected errors. The message can be shown to a user.
+
+    Args:
+        option: The option that the message suggests changing, such as ``listen``. The
+            message does not spell it, because the library calls it an argument.
+    """
+
+    def __init__(self, *args: object, option: str | None = None) -> None:
+        super().__init__(*args)
+        self.option = option
 
 
 class UsageError(GossipChatError):
@@ -193,9 +203,10 @@ def unsupported_data_error(path: str) -> StoreError:
     """Return the error for a file whose format is too old to be upgraded."""
     return StoreError(
         f"{path} was written by gossipchat 1.0.0rc1 or earlier, whose data this version"
-        " cannot read, and has been left unchanged: start again in another directory"
-        " with --data DIR. To save the messages, run `gossipchat export` with the"
-        " version that wrote them"
+        " cannot read, and has been left unchanged: start again in another data"
+        " directory. To save the messages, run `gossipchat export` with the version"
+        " that wrote them",
+        option="data",
     )
 
 

@@ -1,10 +1,10 @@
 """
 The library API, which makes a Python program a member of a cluster.
 
-``TwistedCluster`` runs a member on the program's own reactor. ``Cluster`` runs a
-``TwistedCluster`` on a private thread, for synchronous and asyncio programs. The
-library does not install signal handlers or stop the program's event loop. It logs
-through ``twisted.logger``. See docs/reference/library.md.
+``TwistedCluster`` runs a member on the program's own reactor. ``Cluster`` runs one on a
+private thread, for synchronous and asyncio programs. ``base`` defines the operations of
+both. The library does not install signal handlers or stop the program's event loop. It
+logs through ``twisted.logger``. See docs/reference/library.md.
 """
 
 from gossipchat.cluster.broadcast_message import BroadcastMessage

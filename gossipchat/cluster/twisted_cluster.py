@@ -2,157 +2,43 @@
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from importlib import import_module
-from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any, Self, TypeVar
 
-from msgspec.structs import replace
 from twisted.application.service import Service
-from twisted.internet import defer
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.cluster.broadcast_message import BroadcastMessage
-from gossipchat.cluster.hashing import owner_of
-from gossipchat.cluster.queries import IncomingQuery, QueryDispatcher, QueryHandler
-from gossipchat.cluster.subscriptions import StopNotice, TwistedSubscription
+from gossipchat.cluster.argument_checks import public_api
+from gossipchat.cluster.base import BaseCluster
+from gossipchat.cluster.queries import QueryHandler
+from gossipchat.cluster.subscriptions import TwistedSubscription
 from gossipchat.errors import (
-    GossipChatError,
-    JoinTimeoutError,
-    RefusedError,
     UsageError,
     short_repr,
 )
-from gossipchat.membership.events import (
-    DeclaredDead,
-    Member,
-    NameChanged,
-    QueryReceived,
-    QueryReply,
-)
-from gossipchat.net.addresses import resolve
-from gossipchat.node.async_utils import (
-    Signal,
-    Unsubscribe,
-    Watchers,
-    deferred,
-    public_api,
-)
-from gossipchat.node.config.settings import NodeSettings
-from gossipchat.node.runtime.changes import LIVE_STATUSES, Change, ChangeKind, UserEvent
-from gossipchat.node.runtime.member import RunningMember
-from gossipchat.node.runtime.storage import MemberFileStorage
-from gossipchat.status import NodeStatus
-from gossipchat.types import Address, AuthorKey, EntryId, NodeName, split_host_port
-from gossipchat.wire.keyring import KeyRing, parse_key
-
-if TYPE_CHECKING:
-    from gossipchat.cluster.broadcast_log import BroadcastLog
+from gossipchat.node.async_utils import Unsubscribe, Watchers, deferred
 
 log = Logger()
 
-JOIN_TIMEOUT = 30.0
-"""Default number of seconds that ``joined`` waits."""
+T = TypeVar("T")
 
 
-class TwistedCluster:
+class TwistedCluster(BaseCluster):
     """
     A cluster member that runs on the program's Twisted reactor.
 
-    It takes the same arguments as ``Cluster``. Its methods must be called in the
-    reactor thread, and return Deferreds. Used as an async context manager, the member
-    starts on entry and leaves on exit. If the program blocks the reactor for several
-    seconds, the other members declare this one dead.
+    It has the same arguments and operations as ``Cluster`` (see ``BaseCluster``). Its
+    methods must be called in the reactor thread, and return Deferreds. Callbacks and
+    query handlers run there too. Used as an async context manager, the member starts on
+    entry and leaves on exit. If the program blocks the reactor for several seconds, the
+    other members declare this one dead.
 
     Raises:
         UsageError: An argument is invalid.
     """
-
-    @public_api
-    def __init__(
-        self,
-        listen: str = "127.0.0.1:0",
-        seeds: Sequence[str] = (),
-        name: str | None = None,
-        keyring: Sequence[str] | Path | None = None,
-        tags: Mapping[str, str] | None = None,
-        data: Path | str | None = None,
-        *,
-        chat: bool = False,
-        advertise: str | None = None,
-        reachable: str = "auto",
-        discover: bool = False,
-        label: str = "",
-        profile: str = "lan",
-        overrides: Mapping[str, Mapping[str, object]] | None = None,
-        open: bool = False,
-        replay: bool = False,
-    ) -> None:
-        if data == "":  # This usually comes from an unset environment variable.
-            raise UsageError(
-                "Cluster: data is an empty string: specify a directory, or omit data="
-            )
-        if chat and data is None:
-            raise UsageError("Cluster: chat=True requires a data directory: pass data=")
-
-        self._settings = NodeSettings(
-            data_dir=Path(os.path.expanduser(data)).absolute() if data else None,
-            listen=split_host_port(listen),
-            advertise=None if advertise is None else split_host_port(advertise),
-            reachable=reachable,
-            name=name,
-            seeds=tuple(split_host_port(seed) for seed in seeds),
-            keyring=keyring.absolute() if isinstance(keyring, Path) else None,
-            open=open,
-            replay=replay,
-            discover=discover,
-            label=label,
-            profile=profile,
-            no_chat=not chat,
-            tags=dict(tags or {}),
-            overrides=dict(overrides or {}),
-        )
-        self._keyring: KeyRing | None = None
-        if keyring is not None and not isinstance(keyring, Path):
-            self._keyring = KeyRing([parse_key(key) for key in keyring])
-        else:
-            _require_key_if_needed(self._settings)
-
-        self._reactor: Any = None
-        self._seeds = tuple(seeds)
-        self._member: RunningMember | None = None
-        self._is_started = False
-        self._is_open = False
-        """Whether ``_member`` is fully initialized. Other threads and log observers can
-        use this object while it is not."""
-        self._is_stopping = False
-        self._failure_reason: str | None = None
-        self._started: Signal[None] = Signal()
-        self._joined: Signal[None] = Signal()
-        self._stop_notice = StopNotice()
-        self._live_tags: dict[NodeName, Mapping[str, str]] = {}
-        """The tags of each alive or suspect member. ``Cluster`` reads this from other
-        threads."""
-        self._gone: Signal[str | None] = Signal()
-        self._changes: Watchers[Change] = Watchers()
-        self._events: Watchers[UserEvent] = Watchers()
-        self._broadcasts: Watchers[BroadcastMessage] = Watchers()
-        self._queries = QueryDispatcher()
-        self._log: BroadcastLog | None = None
-        if chat:
-            from gossipchat.cluster import broadcast_log
-
-            self._log = broadcast_log.BroadcastLog(
-                self._settings, self._broadcasts.notify
-            )
-
-    # --- Lifecycle --------------------------------------------------------------------
 
     @deferred
     async def start(self, reactor: Any = None) -> None:
@@ -172,96 +58,7 @@ class TwistedCluster:
             raise UsageError(
                 f"start: reactor is {short_repr(reactor)}, but must be a reactor"
             )
-        if self._is_started or self._is_stopping:
-            raise UsageError("a Cluster can be started only once: create a new one")
-        self._is_started = True
-        self._reactor = reactor or import_module("twisted.internet.reactor")
-        try:
-            await self._start_member()
-        except BaseException as exc:
-            if isinstance(exc, GossipChatError):
-                exc.args = (_options_to_arguments(str(exc)),)
-            self._failure_reason = str(exc) or "startup was canceled"
-            await self._shut_down(graceful=False)
-            raise
-        self._started.fire(None)
-
-    @public_api
-    @deferred
-    async def joined(
-        self,
-        timeout: float | None = JOIN_TIMEOUT,  # noqa: ASYNC109 (this is not asyncio)
-    ) -> None:
-        """
-        Wait until this member has joined, so that ``members`` lists the other members.
-
-        A member that has no seed other than itself has joined once it has started.
-
-        Args:
-            timeout: Seconds to wait once the member has started, or None for no limit.
-
-        Raises:
-            JoinTimeoutError: No other member was reached in time. The member keeps
-                trying.
-            RefusedError: The member stopped before it had joined.
-        """
-        if timeout is not None and timeout < 0:
-            raise UsageError(f"joined: timeout is {timeout}, but must not be negative")
-        await self._started.wait()
-        joined = self._joined.wait()
-        if timeout is not None and not self._joined.has_fired:
-            joined.addTimeout(timeout, self._reactor)
-        try:
-            await joined
-        except defer.TimeoutError:
-            problems = self.membership.joining.seeds.problems() or [
-                "no other member is alive"
-            ]
-            message = f"not joined after {timeout:g} s: {'; '.join(problems)}"
-            raise JoinTimeoutError(_options_to_arguments(message)) from None
-
-    def gone(self) -> Deferred[str | None]:
-        """
-        Wait until this member has stopped and released its resources.
-
-        Returns:
-            A Deferred that fires with None after ``leave`` or ``stop``, or with an
-            error message if the member crashed or failed to start.
-        """
-        return self._gone.wait()
-
-    @public_api
-    @deferred
-    async def join(self, *seeds: str) -> int:
-        """
-        Make one immediate attempt to join through the given seeds.
-
-        Args:
-            *seeds: The HOST:PORT of members. The default is the constructor's seeds.
-
-        Returns:
-            The number of seeds that responded.
-
-        Raises:
-            RefusedError: No seed responded.
-        """
-        seeds = seeds or self._seeds
-        if not seeds:
-            raise UsageError("join: no seeds were given")
-        return await self.membership.join_any(seeds)
-
-    def leave(self) -> Deferred[None]:
-        """
-        Leave the cluster gracefully and shut down. Other members see the status "left".
-
-        The Deferred fires within five seconds. Calling this again waits for the same
-        shutdown.
-        """
-        return self._shut_down(graceful=True)
-
-    def stop(self) -> Deferred[None]:
-        """Shut down without leaving the cluster, so other members detect a failure."""
-        return self._shut_down(graceful=False)
+        await self._start_on(reactor)
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -270,358 +67,27 @@ class TwistedCluster:
     async def __aexit__(self, *exc_info: object) -> None:
         await self.leave()
 
-    async def _start_member(self) -> None:
-        settings = self._settings
-        listen = (await resolve(self._reactor, *settings.listen))[0]
-        advertise = None
-        if settings.advertise is not None:
-            advertise = (await resolve(self._reactor, *settings.advertise))[0]
-        if self._is_stopping:
-            raise UsageError("this Cluster was stopped while it was starting")
-        storage = self._log.storage if self._log else MemberFileStorage(settings)
-        self._member = RunningMember(
-            settings, self._reactor, storage, self._handle_crash, self._keyring
-        )
-        self._member.observers.add(self._handle_event)
-        self._member.open(listen, advertise)
-        if self._log is not None:
-            self._log.connect(self._member)
-        self._is_open = True
-        self._member.joined.wait().addCallback(self._joined.fire)
-        self._member.start()
+    def _perform(
+        self,
+        method: Callable[..., object],
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+    ) -> object:
+        return method(self, *args, **kwargs)
 
-    def _shut_down(self, *, graceful: bool) -> Deferred[None]:
-        if not self._is_stopping:
-            self._is_stopping = True
-            # This Deferred is not returned, so a caller cannot cancel the shutdown.
-            self._close(graceful=graceful)
-        return self._gone.wait().addCallback(lambda _: None)
+    def _read(self, getter: Callable[[], T]) -> T:
+        return getter()
 
-    @deferred
-    async def _close(self, *, graceful: bool) -> None:
-        member = self._member
-        if member is not None:
-            if graceful:
-                if self._log is not None:
-                    await self._log.storage.settled()
-                await member.leave()
-            elif self._failure_reason:
-                # The member may be only partly initialized, so reject calls right away.
-                self._member = None
-            await member.close()
-            self._member = None
-        for signal in (self._started, self._joined):
-            signal.fire(Failure(RefusedError("this member has stopped")))
-        self._stop_notice.give()
-        self._gone.fire(self._failure_reason)
-
-    def _handle_crash(self) -> None:
-        self._failure_reason = "this member stopped because of a bug in gossipchat"
-        log.critical(self._failure_reason)
-        if not self._is_stopping:
-            self._reactor.callLater(0, self._shut_down, graceful=False)
-
-    # --- Membership -------------------------------------------------------------------
-
-    @property
-    def name(self) -> NodeName:
-        """This member's name. It is available once the member has started."""
-        return self.membership.name
-
-    @property
-    def key(self) -> AuthorKey:
-        """This member's public key. It is available once the member has started."""
-        return self.membership.key
-
-    @property
-    def address(self) -> Address:
-        """This member's advertised address, available once the member has started."""
-        return self.membership.address
-
-    @property
-    def membership(self) -> RunningMember:
-        """
-        The lower-level membership API, for operations such as key rotation.
-
-        Raises:
-            UsageError: The member is not running.
-        """
-        return self._require_running()
-
-    def _require_running(self) -> RunningMember:
-        member = self._member
-        if member is not None and self._is_open:
-            return member
-        if self._is_stopping:
-            raise UsageError("this Cluster has stopped")
-        if self._is_started:
-            raise UsageError("this Cluster is still starting: wait for start() first")
-        raise UsageError("this Cluster has not been started")
-
-    def members(self) -> list[Member]:
-        """
-        Return all known members, including this one and dead ones, sorted by name.
-        """
-        return self.membership.members()
-
-    @public_api
-    def owner(
-        self, key: str | bytes, tags: Mapping[str, str] | None = None
-    ) -> NodeName:
-        """
-        Return the name of the live member that owns a key, by consistent hashing.
-
-        A suspected member keeps its keys, because it may still be working on them.
-
-        Args:
-            key: What to assign, such as the ID of a job.
-            tags: If given, only members that have all of these tags are candidates.
-
-        Raises:
-            RefusedError: No live member has the tags.
-        """
-        self._require_running()
-        required = (tags or {}).items()
-        names = [
-            name
-            for name, member_tags in self._live_tags.copy().items()
-            if required <= member_tags.items()
-        ]
-        if not names:
-            raise RefusedError(f"no live member has the tags {short_repr(tags)}")
-        return owner_of(key, names)
-
-    def owns(self, key: str | bytes, tags: Mapping[str, str] | None = None) -> bool:
-        """
-        Return whether this member is the ``owner`` of a key.
-
-        A member owns nothing if it lacks the tags, or once it has begun to shut down.
-        """
-        if self._is_stopping:
-            return False
-        try:
-            return self.owner(key, tags) == self.name
-        except RefusedError:
-            return False
-        except UsageError:
-            # In a ``Cluster``, the member's thread may have stopped it meanwhile.
-            if self._is_stopping:
-                return False
-            raise
-
-    @property
-    def lock_descriptor(self) -> int | None:
-        """The descriptor that locks the data directory, while the member has one."""
-        return None if self._member is None else self._member.lock_descriptor
-
-    @deferred
-    async def status(self) -> NodeStatus:
-        """Return this member's health, including warnings and unreachable members."""
-        status = await self.membership.status()
-        warnings = tuple(
-            replace(warning, text=_options_to_arguments(warning.text))
-            for warning in status.warnings
-        )
-        return replace(status, warnings=warnings)
-
-    def metrics(self) -> Deferred[str]:
-        """
-        Return this member's metrics in the Prometheus text format.
-
-        Every metric name starts with ``gossipchat_``, so the text can be appended to
-        the program's own metrics.
-        """
-        member = self.membership
-        # The first import takes about 0.1 s, which is too long to block the reactor.
-        imported = member.transport.in_thread(
-            import_module, "gossipchat.node.monitoring.metrics"
-        )
-        return imported.addCallback(lambda _: deferred(member.health.metrics)())
-
-    @public_api
-    def subscribe(self, callback: Callable[[Change], None]) -> Unsubscribe:
-        """
-        Call a function with every change to the member list, and to this member.
-
-        Returns:
-            A function that cancels the subscription.
-        """
-        return self._changes.add(callback)
-
-    def changes(self) -> TwistedSubscription[Change]:
-        """Return an async iterator over all membership changes from now on."""
-        return TwistedSubscription(self.subscribe, self._stop_notice)
-
-    def set_tags(
-        self, put: Mapping[str, str], drop: Sequence[str] = ()
-    ) -> Deferred[dict[str, str]]:
-        """
-        Update this member's tags.
-
-        Args:
-            put: The tags to add or change.
-            drop: The names of the tags to remove.
-
-        Returns:
-            A Deferred that fires with all of the member's tags, or fails with
-            ``RefusedError`` if they would exceed the size limit.
-        """
-        return self.membership.set_tags(put, drop)
-
-    # --- User events ------------------------------------------------------------------
-
-    def event(
-        self, name: str, payload: bytes = b"", coalesce: bool = True
-    ) -> Deferred[UserEvent]:
-        """
-        Gossip a Serf user event to the members that are online, including Serf agents.
-
-        Args:
-            name: The event's name.
-            payload: The event's data. The whole event must fit in one packet.
-            coalesce: Whether Serf agents may merge it with other events of that name.
-
-        Returns:
-            A Deferred that fires with the event once it has been queued for sending.
-        """
-        return self.membership.event(name, payload, coalesce)
-
-    @public_api
-    def subscribe_events(self, callback: Callable[[UserEvent], None]) -> Unsubscribe:
-        """
-        Call a function with every user event, including those that this member sends.
-
-        Returns:
-            A function that cancels the subscription.
-        """
-        return self._events.add(callback)
-
-    def events(self) -> TwistedSubscription[UserEvent]:
-        """Return an async iterator over all user events from now on."""
-        return TwistedSubscription(self.subscribe_events, self._stop_notice)
-
-    # --- Queries ----------------------------------------------------------------------
-
-    @public_api
-    def query(
-        self, name: str, payload: bytes = b"", timeout: float | None = None
-    ) -> Deferred[list[QueryReply]]:
-        """
-        Send a Serf query to all members, and collect their acks and responses.
-
-        To process replies as they arrive, use ``membership.query`` instead.
-
-        Args:
-            name: The query's name.
-            payload: The query's data. The whole query must fit in one packet.
-            timeout: Seconds to wait for replies. None uses Serf's default.
-        """
-        replies: list[QueryReply] = []
-        finished = self.membership.query(name, payload, timeout, replies.append)
-        return finished.addCallback(lambda _: replies)
-
-    @public_api
-    def answer(self, name: str, handler: QueryHandler) -> Unsubscribe:
-        """
-        Register the handler for queries with the given name.
-
-        Args:
-            name: The name of the queries to handle.
-            handler: Takes an ``IncomingQuery`` and returns the response as bytes, or
-                None to send no response. It may also return an awaitable of either.
-
-        Returns:
-            A function that unregisters the handler.
-
-        Raises:
-            UsageError: The name already has a handler, or is reserved by Serf.
-        """
-        return self._queries.register(name, handler)
-
-    # --- Broadcasts -------------------------------------------------------------------
-
-    @public_api
-    def broadcast(self, payload: bytes, topic: str = "") -> Deferred[EntryId]:
-        """
-        Send a message through the replicated log to every member that has chat enabled.
-
-        Each member receives the message once, even if it is offline now. This requires
-        ``chat=True``.
-
-        Returns:
-            A Deferred that fires with the message's ID once it has been written to
-            disk.
-        """
-        broadcast_log = self._require_log()
-        self._require_running()
-        return broadcast_log.send(payload, topic)
-
-    @public_api
-    def subscribe_broadcasts(
-        self, callback: Callable[[BroadcastMessage], None]
+    def _subscribe(
+        self, watchers: Watchers[T], callback: Callable[[T], None]
     ) -> Unsubscribe:
-        """
-        Call a function with every broadcast, including those that this member sends.
+        return watchers.add(callback)
 
-        Returns:
-            A function that cancels the subscription.
-        """
-        self._require_log()
-        return self._broadcasts.add(callback)
+    def _iterate(self, watchers: Watchers[T]) -> TwistedSubscription[T]:
+        return TwistedSubscription(watchers.add, self._stop_notice)
 
-    def broadcasts(self) -> TwistedSubscription[BroadcastMessage]:
-        """Return an async iterator over all broadcasts that arrive from now on."""
-        return TwistedSubscription(self.subscribe_broadcasts, self._stop_notice)
-
-    def _require_log(self) -> BroadcastLog:
-        if self._log is None:
-            raise RefusedError(
-                "broadcasts require the replicated log: create the member with"
-                " Cluster(…, chat=True, data=DIR)"
-            )
-        return self._log
-
-    # --- Events from the running member -----------------------------------------------
-
-    def _handle_event(self, event: object) -> None:
-        local = self._member
-        if local is None:
-            return
-        match event:
-            case Change():
-                self._handle_change(event)
-            case DeclaredDead():
-                self._report_own_change(local, ChangeKind.DECLARED_DEAD)
-            case NameChanged(previous_name=previous_name):
-                # The member that has this name now, if any, is reported next.
-                self._live_tags[local.name] = local.tags
-                self._live_tags.pop(previous_name, None)
-                self._report_own_change(local, ChangeKind.RENAMED)
-            case UserEvent():
-                self._events.notify(event)
-            case QueryReceived():
-                self._queries.dispatch(
-                    IncomingQuery(
-                        name=event.name, payload=event.payload, source=event.source
-                    ),
-                    respond=partial(local.respond, event),
-                )
-
-    def _handle_change(self, change: Change) -> None:
-        if self._is_stopping:
-            # A subscriber would react by using a member that is about to disappear.
-            return
-        member = change.member
-        if member.status in LIVE_STATUSES:
-            self._live_tags[member.name] = dict(member.tags)
-        else:
-            self._live_tags.pop(member.name, None)
-        self._changes.notify(change)
-
-    def _report_own_change(self, local: RunningMember, kind: ChangeKind) -> None:
-        member = local.member_named(local.name)
-        if member is not None:
-            self._changes.notify(Change(kind=kind, member=member))
+    def _adapt_handler(self, handler: QueryHandler) -> QueryHandler:
+        return handler
 
 
 class ClusterService(Service):
@@ -656,24 +122,3 @@ class ClusterService(Service):
             "the cluster member failed to start: {reason}",
             reason=failure.getErrorMessage(),
         )
-
-
-def _require_key_if_needed(settings: NodeSettings) -> None:
-    """Raise ``RefusedError`` if the settings need a cluster key but provide none."""
-    if settings.lacks_key:
-        raise RefusedError(
-            f"{settings.listen[0]} is reachable from other hosts, but there"
-            " is no cluster key: pass keyring=, or pass open=True to let anyone"
-            " join and read the traffic"
-        )
-    if settings.discover and not settings.keyring_file:
-        raise RefusedError(
-            "Cluster: discover=True requires a cluster key: pass keyring="
-        )
-
-
-def _options_to_arguments(message: str) -> str:
-    """Rewrite an error message to name ``Cluster`` arguments instead of CLI options."""
-    # The suggested command `gossipchat stop --data DIR` must stay as it is.
-    option = r"(?<!\S)(?<!`gossipchat stop )--(listen|advertise|data)\b ?"
-    return re.sub(option, r"\1=", message).replace("--config FILE", "overrides")

@@ -143,8 +143,8 @@ def record_own_death(state: MembershipState, now: float) -> list[Effect]:
     local = state.local
     message = (
         "other members keep declaring this node dead; check that they can reach"
-        f" {local.address} over UDP and TCP, or restart with --advertise HOST:PORT if"
-        " that address is wrong"
+        f" {local.address} over UDP and TCP, or correct that address with the advertise"
+        " option"
     )
     return [Notify(WarningRaised(member=local.name, message=message, kind="address"))]
 

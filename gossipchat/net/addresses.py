@@ -163,8 +163,9 @@ def _is_ipv6_link_local(host: str) -> bool:
 def not_local_error(host: str) -> AddressUnavailableError:
     """Build the error for listening on an address that this host does not have."""
     return AddressUnavailableError(
-        f"{host} is not an address of this host: choose a local address, or 0.0.0.0 for"
-        " all interfaces, with --listen HOST:PORT"
+        f"{host} is not an address of this host: choose a local listen address, or"
+        " 0.0.0.0 for all interfaces",
+        option="listen",
     )
 
 
@@ -293,9 +294,10 @@ def choose_advertise_address(
     if requested is not None:
         if ipaddress.ip_address(requested.host).is_unspecified:
             raise UsageError(
-                f"--advertise {requested}: other members cannot connect to"
+                f"cannot advertise {requested}: other members cannot connect to"
                 f" {requested.host}; specify an address at which they can reach this"
-                " host"
+                " host",
+                option="advertise",
             )
         return Address(requested.host, requested.port or bound.port)
     if not ipaddress.ip_address(bound.host).is_unspecified:
@@ -322,12 +324,14 @@ def _only_external_address(
         raise AddressUnavailableError(
             f"listening on {bound}, but this host has no address that other members can"
             " reach (link-local IPv6 is not supported): connect it to a network, or"
-            f" specify an address with --advertise HOST:{bound.port}"
+            f" specify the address to advertise, as HOST:{bound.port}",
+            option="advertise",
         )
     if len(hosts) > 1:
         raise AddressUnavailableError(
             f"listening on {bound}, but cannot tell whether to advertise"
-            f" {' or '.join(hosts)}: choose one with --advertise HOST:{bound.port}"
+            f" {' or '.join(hosts)}: specify one, as HOST:{bound.port}",
+            option="advertise",
         )
     return Address(hosts[0], bound.port)
 

@@ -333,17 +333,18 @@ def listen_error(address: Address, exc: OSError) -> UsageError:
         case errno.EADDRINUSE:
             return UsageError(
                 f"port {address.port} on {address.host} is already in use: choose"
-                " another with --listen HOST:PORT, or stop the program that is using it"
+                " another listen address, or stop the program that is using it",
+                option="listen",
             )
         case errno.EACCES | errno.EPERM:
             return UsageError(
-                f"not permitted to listen on {address}: choose a port above 1023 with"
-                " --listen HOST:PORT"
+                f"not permitted to listen on {address}: choose a port above 1023",
+                option="listen",
             )
         case _:
             return UsageError(
-                f"cannot listen on {address}: {exc.strerror}; choose another address"
-                " with --listen HOST:PORT"
+                f"cannot listen on {address}: {exc.strerror}; choose another address",
+                option="listen",
             )
 
 

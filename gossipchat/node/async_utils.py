@@ -1,23 +1,18 @@
 """
-Helpers for callbacks and Deferreds, and the decorator for the library's public API.
+Helpers for callbacks and Deferreds.
 
 ``Watchers`` and ``Signal`` deliver values to several subscribers. ``CoalescedCall``
-merges repeated requests for the same work. ``public_api`` checks argument types.
+merges repeated requests for the same work.
 """
 
-import math
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from inspect import Parameter, Signature, iscoroutinefunction, signature
-from types import NoneType, UnionType
-from typing import Any, Generic, ParamSpec, TypeVar, Union, get_args, get_type_hints
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from twisted.internet.defer import Deferred, fail, succeed
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 from twisted.logger import Logger
 from twisted.python.failure import Failure
-
-from gossipchat.errors import UsageError, short_repr
 
 log = Logger()
 
@@ -162,85 +157,3 @@ def call_in_worker(
 
 def _fail_if_exception(result: object) -> object:
     return Failure(result) if isinstance(result, Exception) else result
-
-
-def public_api(method: Callable[P, T]) -> Callable[P, T]:
-    """
-    Decorate a method that applications call through the library.
-
-    The decorated method raises ``UsageError`` without running if an argument does not
-    match its type annotation.
-    """
-    method_signature = signature(method)
-    name = method.__qualname__.removesuffix(".__init__").rpartition(".")[2]
-    hints: dict[str, Any] = {}
-
-    @wraps(method)
-    def checked(*args: Any, **kwargs: Any) -> Any:
-        if not hints:
-            # Annotations may refer to classes that are defined after the method, so
-            # they cannot be evaluated before the first call.
-            hints.update(get_type_hints(method))
-        for parameter, value in _bind_arguments(method_signature, args, kwargs):
-            if not _matches_type(value, hints.get(parameter.name, Any)):
-                raise UsageError(f"{name}: {_describe_mismatch(parameter, value)}")
-        return method(*args, **kwargs)
-
-    return checked
-
-
-def _bind_arguments(
-    method_signature: Signature, args: Sequence[Any], kwargs: Mapping[str, Any]
-) -> list[tuple[Parameter, Any]]:
-    """Pair each argument with its parameter, treating each of ``*args`` separately."""
-    try:
-        arguments = method_signature.bind(*args, **kwargs).arguments
-    except TypeError:
-        return []  # The call itself will raise a more informative TypeError.
-    pairs = []
-    for name, value in arguments.items():
-        parameter = method_signature.parameters[name]
-        values = value if parameter.kind is Parameter.VAR_POSITIONAL else [value]
-        pairs += [(parameter, item) for item in values]
-    return pairs
-
-
-def _matches_type(value: Any, hint: Any) -> bool:
-    """Check a value against a type annotation, including the items of containers."""
-    origin = getattr(hint, "__origin__", hint)
-    type_args = get_args(hint)
-    if origin is Union or isinstance(hint, UnionType):
-        return any(_matches_type(value, option) for option in type_args)
-    if origin is float:
-        return math.isfinite(value) if isinstance(value, float) else type(value) is int
-    if origin is Callable:
-        result_is_ignored = type_args[-1] in (None, NoneType)
-        would_never_run = result_is_ignored and iscoroutinefunction(value)
-        return callable(value) and not would_never_run
-    if origin is Mapping and isinstance(value, Mapping):
-        return _items_match(value, type_args)
-    if origin is Sequence and isinstance(value, Sequence):
-        if isinstance(value, str | bytes):
-            return False  # The caller probably forgot to put the string in a list.
-        return all(_matches_type(item, type_args[0]) for item in value)
-    return origin is Any or isinstance(value, origin)
-
-
-def _items_match(mapping: Mapping[Any, Any], type_args: tuple[Any, ...]) -> bool:
-    key_type, item_type = type_args
-    return all(
-        _matches_type(key, key_type) and _matches_type(item, item_type)
-        for key, item in mapping.items()
-    )
-
-
-def _describe_mismatch(parameter: Parameter, value: object) -> str:
-    if iscoroutinefunction(value):
-        return (
-            f"{parameter.name} is a coroutine function, but must be a regular function"
-            " because its result is never awaited"
-        )
-    # Keys are secret, and error messages end up in logs.
-    is_secret = "key" in parameter.name
-    actual = type(value).__name__ if is_secret else short_repr(value)
-    return f"{parameter.name} is {actual}, but must be {parameter.annotation}"

@@ -661,7 +661,7 @@ DELETED_MESSAGE = (
 _LOCKED_MESSAGE = "{path} is locked by another program: close it and try again"
 _UNWRITABLE_MESSAGE = (
     "{path} is not writable ({reason}): make its directory writable, or choose another"
-    " with --data DIR"
+    " data directory"
 )
 
 ERROR_MESSAGES = {

@@ -137,21 +137,21 @@ def describe_exposure(path: Path) -> str | None:
         return (
             f"{path} is accessible to other users ({', '.join(accounts)}), who could"
             " read this node's keys and messages; remove them in the directory's"
-            " security settings, or let the node create a new one with --data DIR"
+            " security settings, or let the node create a new data directory"
         )
     stat = path.stat()
     if stat.st_uid not in (0, os.geteuid()):
         return (
             f"{path} belongs to another user (uid {stat.st_uid}), who could read this"
             " node's messages; run the node as that user, take ownership with `chown`,"
-            " or choose another directory with --data DIR"
+            " or choose another data directory"
         )
     is_our_group = stat.st_gid in (os.getegid(), *os.getgroups())
     forbidden_bits = 0o002 if is_our_group else 0o022
     if stat.st_mode & forbidden_bits:
         return (
             f"{path} is writable by other users, who could read this node's messages;"
-            f" run `chmod go-w {path}` or choose another directory with --data DIR"
+            f" run `chmod go-w {path}` or choose another data directory"
         )
     return None
 

@@ -89,7 +89,7 @@ class MembershipTests(IntegrationTestCase):
             ("unknown", "no member"),
         ]:
             with self.raises(RefusedError, message):
-                await alice.membership.forget(name)
+                await alice.forget(name)
 
     async def test_leave_completes_during_a_join_even_if_the_caller_cancels(
         self,
@@ -258,14 +258,14 @@ class EncryptionTests(IntegrationTestCase):
         bob = await self.start_member("bob", alice, keyring=[KEY])
 
         for operation in ("install", "use"):
-            result = await alice.membership.keys(operation, OTHER_KEY_BYTES)
+            result = await alice.keys(operation, OTHER_KEY_BYTES)
             self.assertFalse(result.problems)
         with self.raises(UsageError, "install"):
-            await alice.membership.keys("unknown-operation")
+            await alice.keys("unknown-operation")
         with self.raises(UsageError, "16, 24 or 32"):
-            await alice.membership.keys("use")
+            await alice.keys("use")
 
-        listing = await bob.membership.keys("list")
+        listing = await bob.keys("list")
         self.assertEqual(listing.keys, {KEY: 2, OTHER_KEY: 2})
         self.assertEqual(listing.primary, OTHER_KEY)
 
@@ -298,15 +298,15 @@ class LifecycleTests(IntegrationTestCase):
         for member, message in [
             (
                 TwistedCluster(str(running.address)),
-                "in use: choose another with listen=HOST:PORT",
+                "in use: choose another listen address",
             ),
             (
                 TwistedCluster(advertise="0.0.0.0:1"),
-                "^advertise=0.0.0.0:1: other members",
+                "^cannot advertise 0.0.0.0:1: other members",
             ),
             (
                 TwistedCluster(data=data_dir),
-                "stop --data DIR`. or choose another directory with data=DIR",
+                "stop --data DIR`. or choose another data directory$",
             ),
             (
                 TwistedCluster("0.0.0.0:0", data=parent / ("x" * 300)),
@@ -328,7 +328,7 @@ class LifecycleTests(IntegrationTestCase):
         alice = await self.start_member("alice")
 
         alice.leave()
-        alice.membership.fail()
+        alice._running().fail()
 
         self.assertIn("a bug in gossipchat", str(await alice.gone()))
 
@@ -359,6 +359,8 @@ class LifecycleTests(IntegrationTestCase):
     async def test_invalid_argument_is_rejected_without_side_effects(self) -> None:
         """Each error message names the parameter that was invalid."""
         alice: Any = await self.start_member("alice", tags={"role": "web"})
+        events: list[object] = []
+        alice.subscribe_events(events.append)
         invalid_calls: list[tuple[Callable[[], object], str]] = [
             (lambda: alice.set_tags({"http": 8080}), "put"),
             (lambda: alice.set_tags({1: "x"}), "put"),
@@ -374,8 +376,8 @@ class LifecycleTests(IntegrationTestCase):
             (lambda: alice.answer("load", b"5"), "handler"),
             (lambda: alice.broadcast("text"), "payload"),
             (lambda: alice.join(7946), "seeds"),
-            (lambda: alice.membership.member_named([]), "name"),
-            (lambda: alice.membership.forget(5), "name"),
+            (lambda: alice.rtt([]), "name"),
+            (lambda: alice.forget(5), "name"),
         ]
 
         for call, parameter in invalid_calls:
@@ -387,4 +389,4 @@ class LifecycleTests(IntegrationTestCase):
             alice.query(unknown_argument=1)
 
         self.assertEqual(alice.members()[0].tags["role"], "web")
-        self.assertEqual(alice.membership.recent_events(), [])
+        self.assertEqual(events, [])

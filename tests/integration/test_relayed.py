@@ -16,13 +16,13 @@ class RelayedMemberTests(IntegrationTestCase):
         self.assertEqual((await alice.status()).relays, ("relay",))
         self.assertEqual((await relay.status()).relay_clients, 2)
 
-        reachability = await alice.membership.reachability()
+        reachability = await alice.reachability()
         self.assertEqual(reachability.acked, ("alice", "bob", "relay"))
         self.assertTrue((await relay.status()).counts["routing.forwarded"])
 
         events: list[UserEvent] = []
-        bob.membership.watch_events(events.append)
-        await alice.membership.event("deploy", b"v2")
+        bob.subscribe_events(events.append)
+        await alice.event("deploy", b"v2")
         await wait_until(lambda: [event.payload for event in events] == [b"v2"])
 
         await bob.leave()

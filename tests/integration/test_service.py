@@ -73,7 +73,7 @@ class ServiceTests(NodeTestCase):
         await self.start_service("anna", data_dir=data_dir)
         second = self.make_service("ben", data_dir=data_dir)
 
-        with self.raises(SystemExit, "is in use by another node"):
+        with self.raises(SystemExit, r"in use by another node.*\(see --data\)"):
             second.startService()
 
     async def test_start_fails_if_the_requested_port_is_in_use(self) -> None:

@@ -10,6 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs, formatEvent
 
+from gossipchat import Cluster, TwistedCluster
 from gossipchat.cluster import Cluster, IncomingQuery, owner_of
 from gossipchat.cluster.queries import (
     MAX_CONCURRENT_QUERIES,
@@ -292,3 +293,10 @@ def test_stuck_query_handler_does_not_starve_the_other_handlers() -> None:
     assert [formatEvent(event) for event in events if "name" in event] == [
         "the handler for query 'stuck' is too slow, so it is missing queries"
     ]
+
+
+def test_both_kinds_of_cluster_have_the_same_public_names() -> None:
+    def public_names(cls: type) -> set[str]:
+        return {name for name in dir(cls) if not name.startswith("_")}
+
+    assert public_names(Cluster) == public_names(TwistedCluster)

@@ -131,7 +131,8 @@ class MemberService(Service):
             self._open_node()
             self._start_frontends()
         except GossipChatError as exc:
-            raise self._process.startup_failed(str(exc)) from None
+            hint = f" (see --{exc.option})" if exc.option else ""
+            raise self._process.startup_failed(f"{exc}{hint}") from None
         self._reactor.callWhenRunning(self._start_node)
 
     def _open_node(self) -> None:

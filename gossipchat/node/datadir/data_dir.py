@@ -59,7 +59,7 @@ def lock_data_dir(path: Path) -> int:
         create_private_directory(path)
         exposure = describe_exposure(path)
         if exposure is not None:
-            raise StoreError(exposure)
+            raise StoreError(exposure, option="data")
         lock = open_private(path / DATA_DIR_LOCK, os.O_RDWR | os.O_CREAT)
     except OSError as exc:
         raise _unusable_directory_error(path, exc) from None
@@ -69,7 +69,8 @@ def lock_data_dir(path: Path) -> int:
     os.close(lock)
     raise StoreError(
         f"{path} is in use by another node; stop that node"
-        " (`gossipchat stop --data DIR`) or choose another directory with --data DIR"
+        " (`gossipchat stop --data DIR`) or choose another data directory",
+        option="data",
     )
 
 
@@ -434,6 +435,6 @@ def _apply_key_operation(ring: keyring.KeyRing, operation: str, key: bytes) -> N
 
 def _unusable_directory_error(path: Path, exc: OSError) -> StoreError:
     return StoreError(
-        f"cannot use the data directory {path}: {exc.strerror}; choose another with"
-        " --data DIR"
+        f"cannot use the data directory {path}: {exc.strerror}; choose another",
+        option="data",
     )

@@ -250,7 +250,7 @@ class Health:
         return [
             f"other members are not reaching this node at {address} and may"
             " consider it dead; if they are running, allow UDP and TCP to that port, or"
-            " restart the node with a --listen or --advertise address they can reach"
+            " restart the node with a listen or advertise address that they can reach"
         ]
 
     def _memory_usage(self) -> tuple[MemoryUsage, ...]:

@@ -43,7 +43,6 @@ from gossipchat.node.async_utils import (
     Unsubscribe,
     Watchers,
     deferred,
-    public_api,
 )
 from gossipchat.node.config.settings import (
     NodeSettings,
@@ -324,12 +323,10 @@ class RunningMember:
         """Return the sorted member names. This is much cheaper than ``members``."""
         return self.peer.membership.names()
 
-    @public_api
     def member_named(self, name: str) -> Member | None:
         """Return the member with the given name, or None if there is none."""
         return self.peer.membership.member(NodeName(name))
 
-    @public_api
     def watch_members(self, watcher: Callable[[Member], None]) -> Unsubscribe:
         """Call a watcher with each member whose status, address or tags change."""
         return self._member_watchers.add(watcher)
@@ -343,7 +340,6 @@ class RunningMember:
         age = self.reactor.seconds() - member.changed_at
         return wall_ms() - int(age * 1000)
 
-    @public_api
     @deferred
     async def forget(self, name: str) -> None:
         """
@@ -385,7 +381,6 @@ class RunningMember:
         except RefusedError:
             return None
 
-    @public_api
     @deferred
     async def set_tags(
         self, put: Mapping[str, str], drop: Sequence[str]
@@ -407,7 +402,6 @@ class RunningMember:
         tags: dict[str, str] = await self.driver.request(request)
         return tags
 
-    @public_api
     def rtt(self, name: str, other: str | None = None) -> Deferred[float]:
         """
         Estimate the round-trip time between two members, in seconds.
@@ -419,7 +413,6 @@ class RunningMember:
         state = self.peer.membership.state
         return execute(estimate_rtt, state, name, other or self.name)
 
-    @public_api
     def reachability(self) -> Deferred[events.Reachability]:
         """
         Request an ack from every member, and report the live ones that do not reply.
@@ -428,7 +421,6 @@ class RunningMember:
 
     # --- Events, queries and keys -----------------------------------------------------
 
-    @public_api
     def event(
         self, name: str, payload: bytes, coalesce: bool = True
     ) -> Deferred[UserEvent]:
@@ -463,12 +455,10 @@ class RunningMember:
         """Return the most recently received user events, oldest first."""
         return list(self._recent_events)
 
-    @public_api
     def watch_events(self, watcher: Callable[[UserEvent], None]) -> Unsubscribe:
         """Call a watcher with each user event, including those sent by this member."""
         return self._event_watchers.add(watcher)
 
-    @public_api
     def query(
         self,
         name: str,
@@ -517,7 +507,6 @@ class RunningMember:
             raise UsageError(f"a query response can be at most {limit} bytes")
         self.driver.feed(events.LocalQueryResponse(query=query.query, payload=payload))
 
-    @public_api
     @deferred
     async def keys(self, operation: str, key: bytes | None = None) -> KeysResult:
         """

@@ -329,7 +329,7 @@ async def watch_bound_address(
     """Warn whenever this host lacks the IP address that the node is bound to."""
     message = (
         f"this host no longer has the address {bound.host}, so the node is unreachable;"
-        " restart it with a different --listen address, or with 0.0.0.0 to follow"
+        " restart it with a different listen address, or with 0.0.0.0 to follow"
         " address changes automatically"
     )
     while True:

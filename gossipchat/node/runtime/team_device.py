@@ -56,10 +56,11 @@ class TeamDevice:
     def __init__(self, settings: NodeSettings, key: Ed25519PrivateKey) -> None:
         stored = team_files.read_team(settings.data)
         if settings.keyring is not None or settings.open:
-            option = "--open" if settings.open else "--keyring"
+            option = "open" if settings.open else "keyring"
             raise RefusedError(
-                f"{option} cannot be used in a team, which manages its own keys; remove"
-                " the option, or choose another data directory with --data DIR"
+                f"the {option} option cannot be used in a team, which manages its own"
+                " keys; remove it, or choose another data directory",
+                option=option,
             )
         if stored is None:
             raise team_files.corrupt_team_error(settings.data)

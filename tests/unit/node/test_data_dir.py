@@ -127,7 +127,7 @@ def test_data_dir_may_be_writable_by_our_group_but_not_by_others(
     os.close(lock_data_dir(tmp_path))
 
     tmp_path.chmod(0o757)
-    with pytest.raises(StoreError, match=r"chmod go-w .*--data DIR"):
+    with pytest.raises(StoreError, match=r"chmod go-w .*another data directory"):
         lock_data_dir(tmp_path)
 
 
