@@ -1,9 +1,7 @@
 """
 The twistd plugin: a node's command-line options, and the service built from them.
 
-To add an option, declare it in ``Options``, list it in ``HELP_SECTIONS`` and add a
-field to ``NodeSettings``. If its value is not plain text, also add a parser to
-``_TEXT_PARSERS``. The configuration file then accepts the option too.
+The options are declared in ``gossipchat.node.config.settings``.
 
 twistd parses the options, calls ``makeService``, forks, and only then starts the
 service. Nothing in this module may therefore open a socket or the database.
@@ -16,7 +14,7 @@ import re
 import shlex
 import textwrap
 import tomllib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -28,12 +26,12 @@ from twisted.python import usage
 from gossipchat import __version__
 from gossipchat.errors import RefusedError, UsageError
 from gossipchat.net.config import ProxyConfig
+from gossipchat.node.config.options import NodeOption, OptionGroup, parse_path
 from gossipchat.node.config.serf_config import parse_serf_config
 from gossipchat.node.config.settings import (
+    OPTIONS,
     SAVED_OPTIONS_FILE,
     TABLES,
-    EventHandler,
-    HostPort,
     NodeSettings,
 )
 from gossipchat.node.daemon import pid_file
@@ -48,7 +46,7 @@ from gossipchat.system.platforms import (
     use_utf8_output,
 )
 from gossipchat.system.signals import catch_signals
-from gossipchat.types import Address, log_level, split_host_port
+from gossipchat.types import Address
 
 if TYPE_CHECKING:
     from gossipchat.frontends.irc.config import IrcSettings
@@ -57,12 +55,27 @@ if TYPE_CHECKING:
     from gossipchat.node.daemon.process import ProcessControl
     from gossipchat.node.daemon.service import MemberService
 
-DEFAULT_RPC_PORT = 7373
+CONFIG_OPTION = NodeOption(
+    "config",
+    OptionGroup.GENERAL,
+    help="Read options and tunable settings from a TOML"
+    " [file](#the-configuration-file), or a Serf agent's configuration from a `.json`"
+    " file. The command line takes precedence.",
+    argument="FILE",
+    parse=parse_path,
+)
 
-REPEATABLE_OPTIONS = {"seed": "seeds", "event-handler": "event_handlers"}
-"""The options that can be given several times, and their ``NodeSettings`` fields."""
+COMMAND_LINE_OPTIONS = (
+    *OPTIONS.values(),
+    CONFIG_OPTION,
+    NodeOption("version", OptionGroup.GENERAL, help="Print the version and exit."),
+    NodeOption("help", OptionGroup.GENERAL, help="Show this help and exit."),
+)
 
-FLAGS = ("open", "no-chat", "replay", "irc-guests")
+_BY_NAME = {option.name: option for option in (*OPTIONS.values(), CONFIG_OPTION)}
+_PATH_OPTIONS = [
+    name for name, option in _BY_NAME.items() if option.parse is parse_path
+]
 
 ALL_TABLES = ("tag", *TABLES)
 """The names in the configuration file whose values must be tables."""
@@ -70,51 +83,12 @@ ALL_TABLES = ("tag", *TABLES)
 INVITE_OPTIONS = ("name",)
 """The options that ``gossipchat invite`` and ``accept`` save in the data directory."""
 
-HELP_SECTIONS = {
-    "Joining a cluster": (
-        "seed HOST[:PORT]",
-        "listen HOST[:PORT]",
-        "advertise HOST[:PORT]",
-        "reachable auto|yes|no",
-        "proxy URL",
-        "discover yes|no",
-        "label TEXT",
-        "profile lan|wan|local",
-    ),
-    "Encryption": ("keyring FILE", "open"),
-    "Identity and storage": ("name NAME", "nick NICK", "data DIR"),
-    "Connecting clients": (
-        "irc ENDPOINT",
-        "irc-guests",
-        "web ENDPOINT",
-        "web-url URL",
-        "socket-group GROUP",
-    ),
-    "Using the node like a Serf agent": (
-        "no-chat",
-        "tag KEY=VALUE",
-        "event-handler [TYPE=]COMMAND",
-        "replay",
-        "rpc-addr HOST:PORT",
-        "rpc-auth TOKEN",
-    ),
-    "Logging and monitoring": (
-        "log-level LEVEL",
-        "log-format text|json",
-        "metrics ENDPOINT",
-    ),
-    "General": ("config FILE", "version", "help"),
-}
-"""The layout of ``--help``: each option's name and argument, grouped by task."""
-
 HELP_EPILOG = (
     "The default PORT is 7946."
     " An ENDPOINT is a Twisted server endpoint such as tcp:8080, or 'none' to turn the"
     " server off. It accepts only local connections unless it names an interface, as in"
     " tcp:8080:interface=0.0.0.0."
 )
-
-WEB_URL = re.compile(r"https://(?P<host>[\w.:\[\]-]+)(?P<path>/[\w./~-]*)?", re.ASCII)
 
 HELP_WIDTH = 80
 HELP_INDENT = " " * 8
@@ -178,9 +152,29 @@ def build_service(
     from gossipchat.frontends.irc.config import parse_irc_settings
     from gossipchat.node.daemon.chat_service import ChatService
 
-    irc_settings = parse_irc_settings(settings.irc_config)
+    irc_settings = parse_irc_settings(settings.irc_table)
     make_frontends = partial(_make_chat_frontends, irc_settings=irc_settings)
     return ChatService(make_frontends=make_frontends, **arguments)
+
+
+def _help_for(option: NodeOption) -> str:
+    """Return an option's description as plain text."""
+    default = f" Default: {option.default}." if option.default else ""
+    without_links = re.sub(r"\[([^][]+)\]\([^)]+\)", r"\1", option.summary + default)
+    return without_links.replace("`", "")
+
+
+def _describe_option(option: NodeOption, width: int) -> str:
+    short_name = f"-{option.short}, " if option.short else ""
+    description = textwrap.fill(
+        _help_for(option),
+        width,
+        initial_indent=HELP_INDENT,
+        subsequent_indent=HELP_INDENT,
+        break_long_words=False,
+        break_on_hyphens=False,
+    )
+    return f"  {short_name}{option.syntax}\n{description}"
 
 
 class Options(usage.Options):
@@ -194,85 +188,23 @@ class Options(usage.Options):
     longdesc = "Run a gossipchat node: peer-to-peer chat and cluster membership."
 
     optFlags = [  # noqa: RUF012
-        ["open", None, "Allow --listen on a network address without a key. Anyone who"
-         " can reach the port can then join and read public rooms."],
-        ["no-chat", None, "Take part in membership, events and queries only. Do not"
-         " store or forward chat messages."],
-        ["replay", None, "Also run event handlers for recent user events that were sent"
-         " before this node joined, or while it was down."],
-        ["irc-guests", None, "Let IRC clients connect without an account, as guests."
-         " Guests can read and write in public rooms."],
-    ]  # fmt: skip
-
+        [option.name, option.short, _help_for(option)]
+        for option in _BY_NAME.values()
+        if option.is_flag
+    ]
     optParameters = [  # noqa: RUF012
-        ["listen", "l", None, "Address for cluster traffic, both UDP and TCP. Port 0"
-         " picks a free port. Default: 127.0.0.1:7946, or 0.0.0.0:7946 if a seed is on"
-         " another host. With a seed, a free port is used if 7946 is taken."],
-        ["advertise", None, None, "Address at which other members can reach this node,"
-         " such as a forwarded port. Default: derived from the listen address."],
-        ["reachable", None, None, "Whether other members can connect to this node. If"
-         " not, it uses two of them as relays. Default: auto, which tests this, unless"
-         " --advertise is given."],
-        ["proxy", None, None, "HTTP proxy for members that cannot be reached directly,"
-         " as http://[USER:PASSWORD@]HOST:PORT, or 'none'. Default: $HTTPS_PROXY."],
-        ["discover", None, None, "Find members with the same key on the LAN. Default:"
-         " yes if the node has a key and listens on the network."],
-        ["name", None, None, "Name of this node, unique in the cluster. Default: the"
-         " host name and a short suffix."],
-        ["data", None, None, "Directory for the node's identity, messages and API"
-         f" socket. Default: {default_data_dir()}"],
-        ["keyring", None, None, "The cluster's encryption keys, in Serf's keyring"
-         " format. Default: keyring.json in the data directory, if it exists."],
-        ["label", None, None, "memberlist label. Nodes with different labels ignore"
-         " each other, which prevents clusters from merging by accident."],
-        ["profile", None, None, "Timing profile for failure detection and gossip."
-         " Default: lan."],
-        ["nick", None, None, "Your nick in the chat. Default: the nick that you last"
-         " had; at first your login name, or the node's name on a server."],
-        ["irc", None, None, "Where to serve IRC clients. Default: tcp:6667, or a free"
-         " port if that is in use."],
-        ["web", None, None, "Where to serve the web UI. Default: tcp:8080, or a free"
-         " port if that is in use. Browsers on other devices get HTTPS with a"
-         " self-signed certificate."],
-        ["web-url", None, None, "Public address of the web UI behind a reverse proxy,"
-         " such as https://chat.example.com/. Sign-in links use it."],
-        ["metrics", None, None, "Where to serve /metrics, /livez and /readyz, for"
-         " example tcp:9746. Default: none."],
-        ["rpc-addr", None, None, "Serve Serf's RPC protocol at this address, such as"
-         " 127.0.0.1:7373, for the serf command and its client libraries."
-         " Default: off."],
-        ["rpc-auth", None, None, "Token that RPC clients must present. Other local"
-         " users can see a command line, so prefer to set it in a configuration file."],
-        ["socket-group", None, None, "Give this Unix group full access to the node"
-         " through its API socket."],
-        ["log-level", None, None, "Least severe level to log: debug, info, warn or"
-         " error. Default: info."],
-        ["log-format", None, None, "Format of log lines. Default: text."],
-        ["config", None, None, "Read options and tunable settings from a TOML file, or"
-         " a Serf agent's configuration from a .json file. The command line takes"
-         " precedence."],
-    ]  # fmt: skip
+        [option.name, option.short, None, _help_for(option)]
+        for option in _BY_NAME.values()
+        if not option.is_flag
+    ]
 
     settings: NodeSettings
 
-    # Twisted uses the docstrings of the opt_ methods as their help text.
-
-    def opt_seed(self, address: str) -> None:
-        """Join the cluster through the member at this address. Can be repeated."""
-        self.setdefault("seed", []).append(address)
-
-    opt_s = opt_seed
-
-    def opt_tag(self, pair: str) -> None:
-        """Set a tag that other members can see and filter by. Can be repeated."""
-        key, separator, value = pair.partition("=")
-        if not key or not separator:
-            raise usage.UsageError(f"--tag {pair}: expected KEY=VALUE")
-        self.setdefault("tag", {})[key] = value
-
-    def opt_event_handler(self, handler: str) -> None:
-        """Run a shell command on cluster events or queries. Can be repeated."""
-        self.setdefault("event-handler", []).append(handler)
+    def __setitem__(self, name: str, value: Any) -> None:
+        """Store a value. Twisted itself keeps only the last of a repeated option."""
+        if _BY_NAME[name].is_repeatable:
+            value = [*(self[name] or ()), value]
+        super().__setitem__(name, value)
 
     def opt_version(self) -> None:
         """Print the version and exit."""
@@ -290,10 +222,15 @@ class Options(usage.Options):
         """Return the body of ``--help``, with the options grouped by task."""
         width = width or HELP_WIDTH
         sections = [self.longdesc]
-        for title, options in HELP_SECTIONS.items():
-            entries = [self._describe_option(option, width) for option in options]
-            sections.append("\n".join([f"{title}:", *entries]))
+        for group in OptionGroup:
+            entries = [
+                _describe_option(option, width)
+                for option in COMMAND_LINE_OPTIONS
+                if option.group is group
+            ]
+            sections.append("\n".join([f"{group.value}:", *entries]))
         sections.append(textwrap.fill(HELP_EPILOG, width))
+        sections.append(f"The default data directory is {default_data_dir()}")
         return "\n\n".join(sections)
 
     def parseArgs(self, *args: str) -> None:
@@ -308,9 +245,9 @@ class Options(usage.Options):
         """Validate the options and build ``settings``."""
         self.settings = self.read()
         # A reload reads the options again, after twistd's --rundir has taken effect.
-        for name in ("config", "data", "keyring"):
+        for name in _PATH_OPTIONS:
             if self[name]:
-                self[name] = str(_parse_path(name, self[name]))
+                self[name] = str(parse_path(name, self[name]))
         if self.pid_path is not None:
             self._check_pid_file(self.pid_path)
 
@@ -330,7 +267,7 @@ class Options(usage.Options):
         """
         # Twisted stores None for a parameter that was not given, and 0 or 1 for a flag.
         command_line: dict[str, Any] = {
-            name: True if name in FLAGS else value
+            name: True if _BY_NAME[name].is_flag else value
             for name, value in self.items()
             if value not in (None, 0)
         }
@@ -381,19 +318,6 @@ class Options(usage.Options):
         lines += ["To run a second node:", f"    {shlex.join(second_node)}"]
         raise SystemExit("\n".join(lines))
 
-    def _describe_option(self, option: str, width: int) -> str:
-        name = option.partition(" ")[0]
-        short_name = {"seed": "-s, ", "listen": "-l, "}.get(name, "")
-        description = textwrap.fill(
-            " ".join(self.docs[name].split()),
-            width,
-            initial_indent=HELP_INDENT,
-            subsequent_indent=HELP_INDENT,
-            break_long_words=False,
-            break_on_hyphens=False,
-        )
-        return f"  {short_name}--{option}\n{description}"
-
 
 class ConfigFileError(usage.UsageError, RefusedError):
     """A configuration file is invalid, although the command line itself is valid."""
@@ -417,12 +341,9 @@ def build_settings(
     """
     config_file, irc_config = _split_irc_table(config_file)
     options = {**config_file, **command_line}
-    if "irc-guests" in options:
-        irc_config["guests"] = _parse_option("irc-guests", options.pop("irc-guests"))
+    data_dir: Any = default_data_dir()
     if "data" in options:
-        data_dir = _parse_option("data", options["data"])
-    else:
-        data_dir = default_data_dir()
+        data_dir = _BY_NAME["data"].convert(options["data"])
     options |= _read_invite_options(data_dir, overridden=options)
 
     is_overridden = bool(os.environ.get(DATA_DIR_ENV_VAR))
@@ -431,12 +352,12 @@ def build_settings(
         "is_main_node": data_dir == default_data_dir() and not is_overridden,
         "proxy": ProxyConfig.from_environment(os.environ),
     }
-    for name, value in options.items():
-        if name != "data" and name not in ALL_TABLES:
-            field_name = REPEATABLE_OPTIONS.get(name, name.replace("-", "_"))
-            values[field_name] = _parse_option(name, value)
+    for field_name, option in OPTIONS.items():
+        if option.name in options and option.name != "tag":
+            values[field_name] = option.convert(options[option.name])
+    tag_pairs: Any = _BY_NAME["tag"].convert(command_line.get("tag", []))
     settings = NodeSettings(
-        tags={**config_file.get("tag", {}), **command_line.get("tag", {})},
+        tags={**config_file.get("tag", {}), **dict(tag_pairs)},
         overrides={name: config_file[name] for name in TABLES if name in config_file},
         irc_config=irc_config,
         auto_listen="listen" not in options,
@@ -532,8 +453,7 @@ def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
 
     Relative paths are resolved against the file's directory.
     """
-    parameters = {str(row[0]) for row in Options.optParameters} - {"config"}
-    known_names = sorted({*parameters, *FLAGS, *REPEATABLE_OPTIONS, *ALL_TABLES})
+    known_names = sorted({*(option.name for option in OPTIONS.values()), *ALL_TABLES})
     for name, value in config.items():
         if name not in known_names:
             raise UsageError(
@@ -541,7 +461,7 @@ def _check_config(config: dict[str, Any], path: Path) -> dict[str, Any]:
             )
         if name in ALL_TABLES and not isinstance(value, dict):
             raise UsageError(f"{name} must be a table, written as [{name}]")
-        if name in ("data", "keyring") and value and isinstance(value, str):
+        if name in _PATH_OPTIONS and value and isinstance(value, str):
             config[name] = str(path.absolute().parent / os.path.expanduser(value))
     if not all(isinstance(value, str) for value in config.get("tag", {}).values()):
         raise UsageError("tag values must be strings in quotes")
@@ -583,103 +503,7 @@ def _read_invite_options(
     }
     try:
         for name, value in options.items():
-            _parse_option(name, value)
+            _BY_NAME[name].convert(value)
     except UsageError as exc:
         raise ConfigFileError(f"{path}: {exc}") from None
     return options
-
-
-# --- Option values --------------------------------------------------------------------
-
-
-def _parse_option(name: str, value: object) -> Any:
-    """Convert an option's value, from the command line or a file, to its setting."""
-    if name in REPEATABLE_OPTIONS:
-        values = value if isinstance(value, list) else [value]
-        return tuple(_parse_value(name, item) for item in values)
-    return _parse_value(name, value)
-
-
-def _parse_value(name: str, value: object) -> object:
-    if name in (*FLAGS, "discover") and isinstance(value, bool):
-        return value
-    if name in FLAGS:
-        raise UsageError(f"{name} = {value!r}: expected true or false")
-    if name == "discover":
-        if value not in ("yes", "no"):
-            raise UsageError(f"--discover {value}: expected yes or no")
-        return value == "yes"
-    if not isinstance(value, str):
-        is_secret = name in ("proxy", "rpc-auth")
-        shown = name if is_secret else f"{name} = {value!r}"
-        raise UsageError(f"{shown}: expected a string")
-    parser = _TEXT_PARSERS.get(name)
-    return parser(name, value) if parser else value
-
-
-def _parse_address(name: str, text: str) -> HostPort:
-    try:
-        return split_host_port(text)
-    except UsageError as exc:
-        raise UsageError(f"--{name} {exc}") from None
-
-
-def _parse_rpc_address(name: str, text: str) -> HostPort:
-    host, port = _parse_address(name, text)
-    return host, port if text.endswith(f":{port}") else DEFAULT_RPC_PORT
-
-
-def _parse_token(name: str, text: str) -> str:
-    # An unset shell variable must not silently turn authentication off.
-    if not text:
-        raise UsageError(f"--{name} is empty; expected a token")
-    return text
-
-
-def _parse_path(name: str, text: str) -> Path:
-    # An unset shell variable must not silently select the working directory.
-    if not text:
-        raise UsageError(f"--{name} is empty; expected a path")
-    return Path(os.path.abspath(os.path.expanduser(text)))
-
-
-def _parse_endpoint(name: str, text: str) -> str:
-    if text != "none" and not text.startswith(("tcp:", "ssl:")):
-        raise UsageError(
-            f"--{name} {text}: expected an endpoint such as tcp:8080, or none"
-        )
-    return text
-
-
-def _parse_web_url(name: str, text: str) -> str:
-    match = WEB_URL.fullmatch(text)
-    if match is None:
-        raise UsageError(
-            f"--{name} {text}: expected an HTTPS address such as"
-            " https://chat.example.com/"
-        )
-    # Browsers normalize their Origin header in the same way.
-    host = match["host"].lower().removesuffix(":443")
-    return f"https://{host}{(match['path'] or '').rstrip('/')}/"
-
-
-def _parse_proxy(name: str, text: str) -> ProxyConfig | None:
-    return None if text == "none" else ProxyConfig.parse(text, os.environ)
-
-
-_TEXT_PARSERS: dict[str, Callable[[str, str], object]] = {
-    "seed": _parse_address,
-    "listen": _parse_address,
-    "advertise": _parse_address,
-    "proxy": _parse_proxy,
-    "rpc-addr": _parse_rpc_address,
-    "rpc-auth": _parse_token,
-    "data": _parse_path,
-    "keyring": _parse_path,
-    "irc": _parse_endpoint,
-    "web": _parse_endpoint,
-    "web-url": _parse_web_url,
-    "metrics": _parse_endpoint,
-    "event-handler": lambda _, text: EventHandler.parse(text),
-    "log-level": lambda _, text: log_level(text),
-}

@@ -17,6 +17,7 @@ from gossipchat.store.database import SCHEMA
 from gossipchat.tap import Options
 from gossipchat.wire.datagrams import Datagram
 from gossipchat.wire.frames import Frame, UnknownFrame
+from tests.architecture.options_page import render_options_page
 
 DOCS_DIR = Path(__file__).parents[2] / "docs"
 
@@ -35,12 +36,9 @@ def load_example_config(page: str, directory: Path) -> NodeSettings:
     return options.settings
 
 
-def test_every_node_option_is_documented() -> None:
-    text = read_page("reference/node-options.md")
-
-    for name in Options().longOpt:  # type: ignore[no-untyped-call]
-        option = f"--{name.rstrip('=')}"
-        assert f"`{option}" in text or option in ("--help", "--version"), option
+def test_node_options_page_is_up_to_date() -> None:
+    """To update it, run ``python -m tests.architecture.options_page``."""
+    assert read_page("reference/node-options.md") == render_options_page()
 
 
 def test_example_node_config_is_valid(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ import pytest
 from twisted.internet.defer import CancelledError, Deferred
 from twisted.logger import capturedLogs, formatEvent
 
-from gossipchat import Cluster, TwistedCluster
+from gossipchat import TwistedCluster
 from gossipchat.cluster import Cluster, IncomingQuery, owner_of
 from gossipchat.cluster.queries import (
     MAX_CONCURRENT_QUERIES,

@@ -11,7 +11,7 @@ from twisted.python import usage
 from gossipchat.errors import ConfigError, RefusedError
 from gossipchat.node.config.settings import TABLES, NodeSettings
 from gossipchat.system.platforms import default_data_dir
-from gossipchat.tap import HELP_SECTIONS, HELP_WIDTH, Options
+from gossipchat.tap import COMMAND_LINE_OPTIONS, HELP_WIDTH, Options
 
 
 @pytest.fixture(autouse=True)
@@ -86,7 +86,7 @@ def test_option_has_the_same_effect_on_the_command_line_and_in_the_file(
 def test_irc_guests_can_be_enabled_on_the_command_line_or_in_the_config_file(
     command_line: str, config: str
 ) -> None:
-    assert parse(command_line, config).irc_config == {"guests": True}
+    assert parse(command_line, config).irc_table == {"guests": True}
 
 
 def test_irc_config_table_still_applies_when_the_command_line_sets_the_endpoint() -> (
@@ -252,11 +252,12 @@ def test_listening_on_the_network_requires_a_key_and_enables_discovery(
 
 def test_help_lists_every_option_once_with_its_full_description() -> None:
     options: Any = Options()  # type: ignore[no-untyped-call]
-    listed = [entry.split()[0] for group in HELP_SECTIONS.values() for entry in group]
+    listed = [option.name for option in COMMAND_LINE_OPTIONS]
     help_text = str(options)
 
     assert sorted(listed) == sorted(name.rstrip("=") for name in options.longOpt)
-    for name in listed:
+    assert "](" not in help_text
+    for name in set(listed) - {"help"}:
         assert " ".join(options.docs[name].split()) in " ".join(help_text.split())
     assert max(len(line) for line in help_text.splitlines()) <= HELP_WIDTH
 

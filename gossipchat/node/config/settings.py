@@ -1,9 +1,8 @@
 """
 A node's validated settings, from its command line and configuration file.
 
-To add a node option, add a field to ``NodeSettings`` and declare the option in
-``gossipchat.tap``. To add a setting for one of the packages in ``TABLES``, add a field
-to the dataclass in that package's ``config`` module.
+A node option is a field of ``NodeSettings`` with a ``NodeOption``. A setting for one of
+the packages in ``TABLES`` is a field of the dataclass in that package's ``config``.
 """
 
 import ipaddress
@@ -19,9 +18,23 @@ from gossipchat.errors import ConfigError, RefusedError, UsageError
 from gossipchat.identity.handles import validate_handle
 from gossipchat.membership.identity import MAX_NAME_BYTES, RESERVED_TAGS
 from gossipchat.net.config import ProxyConfig
+from gossipchat.node.config.options import (
+    HostPort,
+    NodeOption,
+    OptionGroup,
+    parse_address,
+    parse_endpoint,
+    parse_pair,
+    parse_path,
+    parse_proxy,
+    parse_rpc_address,
+    parse_token,
+    parse_web_url,
+    parse_yes_no,
+)
 from gossipchat.routing.events import Reachable
 from gossipchat.system.platforms import API_FILE_NAME, IS_WINDOWS
-from gossipchat.types import DEFAULT_PORT, escape_invisible
+from gossipchat.types import DEFAULT_PORT, escape_invisible, log_level
 
 ALL_INTERFACES = "0.0.0.0"  # noqa: S104
 MAX_LABEL_BYTES = 255
@@ -31,9 +44,6 @@ SAVED_OPTIONS_FILE = "options.json"
 
 TEAM_DIRECTORY = "team"
 """The directory in the data directory whose presence makes a node part of a team."""
-
-HostPort = tuple[str, int]
-"""A host name or IP address, and a port."""
 
 TABLES = ("membership", "replication", "chat", "store", "files", "net")
 """The configuration file's tables of tunable settings, each named after a package.
@@ -108,49 +118,345 @@ class NodeSettings:
     """
     The settings of one node.
 
-    Most fields correspond to the command-line option of the same name, which is
-    described in docs/reference/node-options.md. Paths must be absolute.
+    Paths must be absolute.
 
     Raises:
         UsageError: A setting is invalid.
     """
 
-    data_dir: Path | None
-    """The ``--data`` option, or None for a member that is embedded in an application
-    and stores nothing on disk."""
-    listen: HostPort = ("127.0.0.1", DEFAULT_PORT)
+    data_dir: Path | None = field(
+        metadata=NodeOption(
+            "data",
+            OptionGroup.IDENTITY,
+            help="The directory for the node's identity, messages and API socket.",
+            argument="DIR",
+            parse=parse_path,
+            default="`$GOSSIPCHAT_DATA`, or [the system's usual"
+            " place](../how-to/install.md#what-remains-after-uninstalling)",
+            details="Its absolute path can be at most 98 bytes long (94 on macOS).",
+        ).as_metadata(),
+    )
+    """None for a member that is embedded in an application and stores nothing."""
+    seeds: tuple[HostPort, ...] = field(
+        default=(),
+        metadata=NodeOption(
+            "seed",
+            OptionGroup.JOINING,
+            help="Join the cluster through the member at this address.",
+            argument="HOST[:PORT]",
+            parse=parse_address,
+            details="The node keeps retrying until the seed responds.",
+            short="s",
+            is_repeatable=True,
+        ).as_metadata(),
+    )
+    listen: HostPort = field(
+        default=("127.0.0.1", DEFAULT_PORT),
+        metadata=NodeOption(
+            "listen",
+            OptionGroup.JOINING,
+            help="The address for cluster traffic, both UDP and TCP. Port 0 picks a"
+            " free port.",
+            argument="HOST[:PORT]",
+            parse=parse_address,
+            default="`127.0.0.1:7946`, or `0.0.0.0:7946` if a seed is on another host."
+            " With a seed, [a free port](#the-default-listen-address) is used"
+            " if 7946 is taken",
+            short="l",
+        ).as_metadata(),
+    )
+    advertise: HostPort | None = field(
+        default=None,
+        metadata=NodeOption(
+            "advertise",
+            OptionGroup.JOINING,
+            help="The address at which other members contact this node. Set it if a"
+            " port is forwarded to the node, or if members are on several networks.",
+            argument="HOST[:PORT]",
+            parse=parse_address,
+            default="[derived](#the-advertised-address) from the listen address",
+        ).as_metadata(),
+    )
+    reachable: str = field(
+        default="auto",
+        metadata=NodeOption(
+            "reachable",
+            OptionGroup.JOINING,
+            help="Whether other members can connect to this node. If they cannot, it"
+            " uses two of them as [relays](../explanation/networks.md). With"
+            " `auto`, the node tests this when it joins and when its network"
+            " changes.",
+            choices=("auto", "yes", "no"),
+            default="`auto`, which means `yes` if `--advertise` is set",
+        ).as_metadata(),
+    )
+    proxy: ProxyConfig | None = field(
+        default=None,
+        metadata=NodeOption(
+            "proxy",
+            OptionGroup.JOINING,
+            help="An HTTP [proxy](#proxies) for members that cannot be reached"
+            " directly, as `http://[USER:PASSWORD@]HOST:PORT`, or `none`.",
+            argument="URL",
+            parse=parse_proxy,
+            default="`$HTTPS_PROXY`",
+            is_secret=True,
+        ).as_metadata(),
+    )
+    discover: bool | None = field(
+        default=None,
+        metadata=NodeOption(
+            "discover",
+            OptionGroup.JOINING,
+            help="Find members with the same key on the LAN, without a seed.",
+            argument="yes|no",
+            parse=parse_yes_no,
+            default="`yes` if the node has a key and listens on the network, unless"
+            " `--open` is set",
+        ).as_metadata(),
+    )
+    label: str = field(
+        default="",
+        metadata=NodeOption(
+            "label",
+            OptionGroup.JOINING,
+            help="A memberlist label of up to 255 bytes. Nodes with different labels"
+            " ignore each other, which prevents clusters from merging by accident.",
+            argument="TEXT",
+        ).as_metadata(),
+    )
+    profile: str = field(
+        default="lan",
+        metadata=NodeOption(
+            "profile",
+            OptionGroup.JOINING,
+            help="Serf's timing profile for probes and gossip.",
+            choices=("lan", "wan", "local"),
+            default="`lan`",
+            details="Use the same one as any Serf agents in the cluster. Timeouts"
+            " adapt to slow paths in every profile.",
+        ).as_metadata(),
+    )
+    keyring: Path | None = field(
+        default=None,
+        metadata=NodeOption(
+            "keyring",
+            OptionGroup.ENCRYPTION,
+            help="The cluster's keys, in the format of Serf's keyring file: a JSON"
+            " array of base64 keys.",
+            argument="FILE",
+            parse=parse_path,
+            default="`keyring.json` in the data directory, if it exists",
+        ).as_metadata(),
+    )
+    open: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "open",
+            OptionGroup.ENCRYPTION,
+            help="Allow `--listen` on a network address without a key. Anyone who can"
+            " reach the port can then join and read public rooms.",
+        ).as_metadata(),
+    )
+    name: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "name",
+            OptionGroup.IDENTITY,
+            help="The node's name, which must be unique in the cluster.",
+            argument="NAME",
+            default="the host name and four hex digits",
+            details="It must consist of 1 to 128 bytes of visible characters and"
+            " single spaces.",
+        ).as_metadata(),
+    )
+    nick: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "nick",
+            OptionGroup.IDENTITY,
+            help="Your nick in the chat.",
+            argument="NICK",
+            default="your current nick; at first your"
+            " [login](../explanation/people.md#the-owners-handle) name, or the"
+            " node's name on a server",
+            details="It must consist of 1 to 32 visible characters, cannot contain a"
+            " space, a comma or any of `! @ * ? ~`, and cannot start with any"
+            " of `# & :`. The option takes effect only if its value differs"
+            " from the one at the previous start, so a restart does not undo a"
+            " change of nick.",
+        ).as_metadata(),
+    )
+    irc: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "irc",
+            OptionGroup.CLIENTS,
+            help="Where to serve [IRC clients](../how-to/use-irc.md).",
+            argument="ENDPOINT",
+            parse=parse_endpoint,
+            default="`tcp:6667`, or a free port if that is in use",
+        ).as_metadata(),
+    )
+    irc_guests: bool | None = field(
+        default=None,
+        metadata=NodeOption(
+            "irc-guests",
+            OptionGroup.CLIENTS,
+            help="Let IRC clients connect without an account, as"
+            " [guests](irc.md#guests). Guests can read and write in public rooms.",
+        ).as_metadata(),
+    )
+    """None leaves the choice to the ``[irc]`` table."""
+    web: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "web",
+            OptionGroup.CLIENTS,
+            help="Where to serve the [web UI](../how-to/use-the-web-ui.md). Browsers on"
+            " other devices get HTTPS with a self-signed certificate.",
+            argument="ENDPOINT",
+            parse=parse_endpoint,
+            default="`tcp:8080`, or a free port if that is in use",
+        ).as_metadata(),
+    )
+    web_url: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "web-url",
+            OptionGroup.CLIENTS,
+            help="The public HTTPS address of the web UI behind a reverse"
+            " [proxy](../how-to/sign-in-from-other-devices.md#use-a-real-certificate)."
+            " Sign-in links use it.",
+            argument="URL",
+            parse=parse_web_url,
+        ).as_metadata(),
+    )
+    socket_group: str | None = field(
+        default=None,
+        metadata=NodeOption(
+            "socket-group",
+            OptionGroup.CLIENTS,
+            help="Give this Unix group access to the API socket. Its members can run"
+            " every command, so they can also read the cluster key and direct"
+            " messages.",
+            argument="GROUP",
+        ).as_metadata(),
+    )
+    no_chat: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "no-chat",
+            OptionGroup.SERF,
+            help="Take part in membership, events and queries only. The node does not"
+            " store or forward messages, and it rejects chat commands.",
+        ).as_metadata(),
+    )
+    tags: Mapping[str, str] = field(
+        default_factory=dict,
+        metadata=NodeOption(
+            "tag",
+            OptionGroup.SERF,
+            help="Set a tag that other members can see and filter by.",
+            argument="KEY=VALUE",
+            parse=parse_pair,
+            is_repeatable=True,
+        ).as_metadata(),
+    )
+    event_handlers: tuple[EventHandler, ...] = field(
+        default=(),
+        metadata=NodeOption(
+            "event-handler",
+            OptionGroup.SERF,
+            help="Run a shell command on [cluster events or queries](#event-handlers).",
+            argument="[TYPE=]COMMAND",
+            parse=lambda _, text: EventHandler.parse(text),
+            is_repeatable=True,
+        ).as_metadata(),
+    )
+    replay: bool = field(
+        default=False,
+        metadata=NodeOption(
+            "replay",
+            OptionGroup.SERF,
+            help="Also run event handlers for recent user events that were sent before"
+            " the node joined, or while it was down.",
+        ).as_metadata(),
+    )
+    rpc_addr: HostPort | None = field(
+        default=None,
+        metadata=NodeOption(
+            "rpc-addr",
+            OptionGroup.SERF,
+            help="Serve Serf's"
+            " [RPC](../how-to/migrate-from-serf.md#keep-your-configuration-and-scripts)"
+            " protocol at this address, for the `serf` command and its client"
+            " libraries. The default port is 7373.",
+            argument="HOST:PORT",
+            parse=parse_rpc_address,
+            details="The connection is not encrypted. A client can read the cluster"
+            " key, send events and stop the node, but cannot use the chat.",
+        ).as_metadata(),
+    )
+    rpc_auth: str | None = field(
+        default=None,
+        repr=False,
+        metadata=NodeOption(
+            "rpc-auth",
+            OptionGroup.SERF,
+            help="The token that RPC clients must present. Set it in the configuration"
+            " file to keep it out of the process list.",
+            argument="TOKEN",
+            parse=parse_token,
+            details="Without it, anyone who can reach the port is admitted, including"
+            " other local users.",
+            is_secret=True,
+        ).as_metadata(),
+    )
+    log_level: str = field(
+        default="info",
+        metadata=NodeOption(
+            "log-level",
+            OptionGroup.MONITORING,
+            help="The least severe level to log: `debug`, `info`, `warn` or `error`.",
+            argument="LEVEL",
+            parse=lambda _, text: log_level(text),
+            default="`info`",
+        ).as_metadata(),
+    )
+    log_format: str = field(
+        default="text",
+        metadata=NodeOption(
+            "log-format",
+            OptionGroup.MONITORING,
+            help="The format of log lines.",
+            choices=("text", "json"),
+            default="`text`",
+            details="With `json`, each line is an object with the fields `time`,"
+            " `level` and `message`.",
+        ).as_metadata(),
+    )
+    metrics: str = field(
+        default="none",
+        metadata=NodeOption(
+            "metrics",
+            OptionGroup.MONITORING,
+            help="Where to serve [metrics](../how-to/monitor.md) and health probes"
+            " (`/metrics`, `/livez` and `/readyz`), for example `tcp:9746`.",
+            argument="ENDPOINT",
+            parse=parse_endpoint,
+            default="`none`",
+        ).as_metadata(),
+    )
+
+    # The remaining fields are not options.
     auto_listen: bool = field(default=False, compare=False)
     """Whether ``listen`` is only the default, which the service may replace. See
     ``gossipchat.node.datadir.auto_listen``."""
-    advertise: HostPort | None = None
-    reachable: str = "auto"
-    proxy: ProxyConfig | None = None
-    name: str | None = None
-    seeds: tuple[HostPort, ...] = ()
-    discover: bool | None = None
-    keyring: Path | None = None
     initial_key: bytes | None = field(default=None, repr=False)
     """A Serf agent's ``encrypt_key``, from which a missing keyring is created."""
-    no_chat: bool = False
-    open: bool = False
-    label: str = ""
-    profile: str = "lan"
-    tags: Mapping[str, str] = field(default_factory=dict)
-    nick: str | None = None
-    """The owner's handle, or None to keep the current one."""
     is_main_node: bool = False
     """Whether the node uses the user's standard data directory."""
-    irc: str | None = None
-    web: str | None = None
-    web_url: str | None = None
-    metrics: str = "none"
-    rpc_addr: HostPort | None = None
-    rpc_auth: str | None = field(default=None, repr=False)
-    socket_group: str | None = None
-    event_handlers: tuple[EventHandler, ...] = ()
-    replay: bool = False
-    log_level: str = "info"
-    log_format: str = "text"
     unsupported_keys: tuple[str, ...] = field(default=(), compare=False)
     """The keys of a Serf agent's configuration that have been ignored."""
     irc_config: Mapping[str, object] = field(default_factory=dict)
@@ -159,14 +465,8 @@ class NodeSettings:
     """Settings that override the profile's defaults, by table and then by name."""
 
     def __post_init__(self) -> None:
-        _check_path("data", self.data_dir)
-        _check_path("keyring", self.keyring)
-        if self.profile not in ("lan", "wan", "local"):
-            raise ConfigError("profile", self.profile, "must be lan, wan or local")
-        if self.reachable not in ("auto", "yes", "no"):
-            raise ConfigError("reachable", self.reachable, "must be auto, yes or no")
-        if self.log_format not in ("text", "json"):
-            raise ConfigError("log-format", self.log_format, "must be text or json")
+        for field_name, option in OPTIONS.items():
+            _check_option(option, getattr(self, field_name))
         if self.name is not None:
             _check_name(self.name)
         _check_label(self.label)
@@ -213,6 +513,12 @@ class NodeSettings:
         if self.data_dir is None:
             raise UsageError("this member has no data directory")
         return self.data_dir
+
+    @property
+    def irc_table(self) -> dict[str, object]:
+        """The ``[irc]`` table, with ``--irc-guests`` applied."""
+        guests = {} if self.irc_guests is None else {"guests": self.irc_guests}
+        return {**self.irc_config, **guests}
 
     @property
     def reachability(self) -> Reachable:
@@ -267,6 +573,14 @@ class NodeSettings:
             )
 
 
+OPTIONS: dict[str, NodeOption] = {
+    setting.name: setting.metadata["option"]
+    for setting in fields(NodeSettings)
+    if setting.metadata
+}
+"""Every node option, by the name of its field."""
+
+
 def is_in_team(data: Path) -> bool:
     """Return whether a data directory belongs to a device of a team."""
     return os.path.lexists(data / TEAM_DIRECTORY)
@@ -303,9 +617,13 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
-def _check_path(option: str, path: Path | None) -> None:
-    if path is not None and (not path.is_absolute() or "\0" in str(path)):
-        raise ConfigError(option, str(path), "must be an absolute path")
+def _check_option(option: NodeOption, value: Any) -> None:
+    """Check what a declaration implies. The library's values skip the parsers."""
+    if option.choices and value not in option.choices:
+        *others, last = option.choices
+        raise ConfigError(option.name, value, f"must be {', '.join(others)} or {last}")
+    if isinstance(value, Path) and (not value.is_absolute() or "\0" in str(value)):
+        raise ConfigError(option.name, str(value), "must be an absolute path")
 
 
 def _check_name(name: str) -> None:

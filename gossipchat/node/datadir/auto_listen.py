@@ -23,12 +23,8 @@ from msgspec import Meta, Struct
 
 from gossipchat.errors import StoreError, UsageError
 from gossipchat.net.addresses import canonical_ip, resolve_blocking
-from gossipchat.node.config.settings import (
-    ALL_INTERFACES,
-    HostPort,
-    NodeSettings,
-    is_loopback,
-)
+from gossipchat.node.config.options import HostPort
+from gossipchat.node.config.settings import ALL_INTERFACES, NodeSettings, is_loopback
 from gossipchat.node.datadir.data_dir import read_json, write_json
 from gossipchat.types import DEFAULT_PORT, Address
 

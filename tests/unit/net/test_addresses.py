@@ -59,7 +59,7 @@ def test_advertise_option_is_required_if_no_address_can_be_inferred(
     Advertising a loopback address would be wrong, and picking one of two interfaces
     would be a guess.
     """
-    with pytest.raises(AddressUnavailableError, match="advertise.* HOST:7"):
+    with pytest.raises(AddressUnavailableError, match=r"advertise.* HOST:7"):
         choose_advertise_address(
             Address("::", 7),
             route=lambda _: "127.0.0.1",

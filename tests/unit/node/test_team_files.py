@@ -81,7 +81,7 @@ def test_options_for_shared_keys_are_refused_in_a_team(
     team.install("anna", tmp_path)
     (name,) = option
 
-    with pytest.raises(RefusedError, match=f"--{name} cannot be used in a team"):
+    with pytest.raises(RefusedError, match=f"{name} option cannot be used in a team"):
         TeamDevice(NodeSettings(data_dir=tmp_path, **option), team.identities["anna"])
 
 
