@@ -26,9 +26,9 @@ from pathlib import Path
 
 from bench.harness import options
 from bench.harness.results import markdown_table, save_results
+from testbed.aging.real_nodes import new_fast_directory
+from testbed.aging.team import DAYS_PER_YEAR, FOUNDERS, AgingTeam, Habits
 from testbed.lab import Lab, NodeProcess
-from tests.aging.real_nodes import new_fast_directory
-from tests.aging.team import DAYS_PER_YEAR, FOUNDERS, AgingTeam, Habits
 
 CHECKED_PEOPLE = 3
 

@@ -30,8 +30,6 @@ from datetime import datetime
 from pathlib import Path
 
 from bench.harness import options
-from bench.harness.cleanup import exit_on_termination_signals
-from bench.harness.namespaces import SKIPPED_EXIT_STATUS
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import percentile
 from gossipchat.client.files import upload_file
@@ -39,6 +37,8 @@ from testbed.lab import NodeProcess, pause
 from testbed.lab.namespaces import INTERFACE
 from testbed.lab.nat import NatLab, nat_unavailable_reason
 from testbed.lab.remote_team import count_reports, deliver
+from testbed.network.cleanup import exit_on_termination_signals
+from testbed.network.namespaces import SKIPPED_EXIT_STATUS
 
 MIB = 1 << 20
 

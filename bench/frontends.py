@@ -29,16 +29,16 @@ from select import select
 from statistics import median
 
 from bench.harness import options
-from bench.harness.hosts import resident_bytes
 from bench.harness.results import markdown_table, save_results
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, State, encode
 from gossipchat.wire.packets import PacketCodec
 from testbed.lab import Lab, NodeProcess, child_pids
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
+from testbed.lab.fake_member import FakeMember
 from testbed.lab.history import TEXT, write_history
 from testbed.lab.terminal import Tmux
-from tests.interop.fake_member import FakeMember
+from testbed.network.hosts import resident_bytes
 
 Report = dict[str, object]
 

@@ -29,7 +29,6 @@ from multiprocessing import get_context
 from pathlib import Path
 
 from bench.harness import crowd, options
-from bench.harness.hosts import resident_bytes
 from bench.harness.local_node import (
     STALL_THRESHOLD_MS,
     iterate_until,
@@ -43,6 +42,7 @@ from gossipchat.frontends.socket import SocketFrontend
 from gossipchat.membership.events import JoinClusterRequest
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.types import Address
+from testbed.network.hosts import resident_bytes
 
 TASK_TIMEOUT = 600.0
 

@@ -23,14 +23,14 @@ from pathlib import Path
 from typing import Any
 
 from bench.harness import options
-from bench.harness.cleanup import new_work_dir
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_team
-from bench.harness.hosts import cpu_seconds
 from bench.harness.loopback import LoopbackNetwork
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import System
+from testbed.network.cleanup import new_work_dir
+from testbed.network.hosts import cpu_seconds
 
 PEOPLE = 50
 MESSAGES_PER_DAY = 40 * PEOPLE

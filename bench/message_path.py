@@ -26,17 +26,17 @@ from contextlib import ExitStack, suppress
 from dataclasses import asdict, dataclass, field
 
 from bench.harness import options
-from bench.harness.cleanup import new_work_dir
 from bench.harness.cluster import ProcessCluster
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_history
 from bench.harness.loopback import LoopbackNetwork
 from bench.harness.members import Member
-from bench.harness.network_config import NetworkConfig
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import percentile
 from bench.harness.systems import System
 from bench.harness.workload import MESSAGE_BYTES, NO_RATE_LIMIT
+from testbed.network.cleanup import new_work_dir
+from testbed.network.config import NetworkConfig
 
 WORKLOADS = ("latency", "backfill")
 

@@ -24,13 +24,13 @@ from dataclasses import asdict, dataclass
 from itertools import pairwise
 
 from bench.harness import options
-from bench.harness.cleanup import new_work_dir
 from bench.harness.connections import request_from_node
 from bench.harness.history import write_team
 from bench.harness.loopback import LoopbackNetwork
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import System
+from testbed.network.cleanup import new_work_dir
 
 MESSAGES_PER_PERSON_PER_DAY = 40
 DAY_MS = 24 * 3600 * 1000

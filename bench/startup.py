@@ -29,9 +29,9 @@ from statistics import median
 from bench.harness import options
 from bench.harness.connections import node_status, request_from_node
 from bench.harness.history import write_history
-from bench.harness.hosts import cpu_seconds, resident_bytes
 from bench.harness.results import markdown_table, save_results
 from bench.harness.systems import GOSSIPCHAT, System
+from testbed.network.hosts import cpu_seconds, resident_bytes
 
 NO_FRONTENDS = ("--web", "none", "--irc", "none")
 COMMANDS = (

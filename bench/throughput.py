@@ -36,12 +36,12 @@ from typing import Any
 from bench.harness import options
 from bench.harness.charts import draw_bars, draw_lines
 from bench.harness.cluster import ProcessCluster
-from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import SERF, System
 from bench.harness.workload import NO_RATE_LIMIT, WorkloadResult, run_workload, warm_up
+from testbed.network.config import NetworkConfig
 
 WORKLOADS = ("light", "single", "all")
 LIGHT_RATE = 10.0

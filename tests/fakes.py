@@ -73,8 +73,7 @@ from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
-from testbed.simulator.encryption import encryption_key_for
-from tests.inline_chat import (
+from testbed.inline import (
     ChatOnlyPeer,
     CompleteLog,
     InlineExecutor,
@@ -82,6 +81,7 @@ from tests.inline_chat import (
     InlineStore,
     InlineTransport,
 )
+from testbed.simulator.encryption import encryption_key_for
 
 MAX_STORED = 10_000
 """Number of messages and of events that a fake node records for inspection."""

@@ -8,7 +8,6 @@ from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from typing import NamedTuple, Self
 
-from bench.harness.cleanup import new_work_dir
 from bench.harness.connections import (
     Connection,
     MessageDelivered,
@@ -18,11 +17,12 @@ from bench.harness.connections import (
 )
 from bench.harness.loopback import create_network
 from bench.harness.members import Member
-from bench.harness.namespaces import NamespaceNetwork
-from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
-from bench.harness.packet_filter import PacketFilter
 from bench.harness.progress import ProgressCallback, ignore_progress
 from bench.harness.systems import System
+from testbed.network.cleanup import new_work_dir
+from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
+from testbed.network.namespaces import NamespaceNetwork
+from testbed.network.packet_filter import PacketFilter
 
 STARTUP_TIMEOUT = 120.0
 """Seconds to wait for a member to start, or for a batch of members to join."""

@@ -13,18 +13,18 @@ from collections.abc import Callable, Iterable
 from random import SystemRandom
 from typing import Self, TypeVar
 
-from bench.harness.cleanup import (
+from testbed.network.cleanup import (
     exit_on_termination_signals,
     new_network_name,
     remove_leftovers,
 )
-from bench.harness.hosts import Host
-from bench.harness.namespaces import (
+from testbed.network.config import LOOPBACK_NOTICE, NetworkConfig
+from testbed.network.hosts import Host
+from testbed.network.namespaces import (
     SKIPPED_EXIT_STATUS,
     NamespaceNetwork,
     namespaces_unavailable_reason,
 )
-from bench.harness.network_config import LOOPBACK_NOTICE, NetworkConfig
 
 T = TypeVar("T")
 

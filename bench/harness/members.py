@@ -10,8 +10,8 @@ from bench.harness.connections import (
     NodeConnection,
     SerfConnection,
 )
-from bench.harness.hosts import Host
 from bench.harness.systems import KINSHIP, SERF, System
+from testbed.network.hosts import Host
 
 GOSSIP_PORT = 7946
 SERF_RPC_PORT = 7373

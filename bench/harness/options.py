@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from bench.harness.loopback import should_use_loopback
-from bench.harness.network_config import NetworkConfig
 from bench.harness.systems import GOSSIPCHAT, KINSHIP, SERF, WITHOUT_CHAT, System
+from testbed.network.config import NetworkConfig
 
 T = TypeVar("T")
 

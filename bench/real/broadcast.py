@@ -12,12 +12,12 @@ from bench.harness import options
 from bench.harness.charts import draw_lines
 from bench.harness.cluster import ProcessCluster
 from bench.harness.loopback import supported_scenarios
-from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
 from bench.harness.results import format_finite, markdown_table, save_results
 from bench.harness.stats import group_by, percentile
 from bench.harness.systems import System
 from bench.harness.workload import WorkloadResult, run_workload, warm_up
+from testbed.network.config import NetworkConfig
 
 SETTLE_TIME = 5.0
 MESSAGE_COUNT = 40

@@ -21,8 +21,6 @@ from bench.harness.charts import draw_bars
 from bench.harness.cluster import ProcessCluster
 from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
-from bench.harness.namespaces import NamespaceHost
-from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
 from bench.harness.results import (
     format_finite,
@@ -33,6 +31,8 @@ from bench.harness.results import (
 from bench.harness.saturation import saturated
 from bench.harness.stats import group_by
 from bench.harness.systems import System
+from testbed.network.config import NetworkConfig
+from testbed.network.namespaces import NamespaceHost
 
 FAULTS = ("killed", "vanished", "frozen", "rejected", "fenced", "saturated")
 DEFAULT_FAULTS = ("killed", "vanished", "frozen", "rejected")

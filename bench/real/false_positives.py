@@ -20,7 +20,6 @@ from bench.harness.charts import draw_bars
 from bench.harness.cluster import ProcessCluster, StatusChange, ip_addresses
 from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
-from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
 from bench.harness.results import (
     format_finite,
@@ -30,6 +29,7 @@ from bench.harness.results import (
 )
 from bench.harness.stats import group_by
 from bench.harness.systems import System
+from testbed.network.config import NetworkConfig
 
 SETTLE_TIME = 5.0
 

@@ -15,7 +15,6 @@ from bench.harness import options
 from bench.harness.charts import new_figure, save_figure
 from bench.harness.cluster import ProcessCluster, ip_addresses
 from bench.harness.members import Member
-from bench.harness.network_config import NetworkConfig
 from bench.harness.progress import ProgressBar
 from bench.harness.results import (
     format_finite,
@@ -26,6 +25,7 @@ from bench.harness.results import (
 from bench.harness.stats import group_by
 from bench.harness.systems import GOSSIPCHAT, SERF, System
 from bench.harness.workload import NO_RATE_LIMIT
+from testbed.network.config import NetworkConfig
 from testbed.simulator.experiments import PARTITION_SHAPES, choose_sides
 
 MESSAGES_PER_SIDE = 20

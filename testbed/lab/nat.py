@@ -18,8 +18,8 @@ from testbed.lab.namespaces import (
     ip,
     namespaces_unavailable_reason,
 )
-from testbed.lab.routers import HOME_NETWORK, Router
 from testbed.lab.serf import SerfAgent
+from testbed.network.routers import HOME_NETWORK, Router
 
 PUBLIC_NETWORK = "203.0.113"
 """Reserved for documentation (RFC 5737). Nodes treat these addresses as public."""

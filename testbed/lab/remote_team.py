@@ -13,7 +13,7 @@ from testbed.lab.nat import (
     PROXY_USER,
     NatLab,
 )
-from testbed.lab.routers import Router
+from testbed.network.routers import Router
 
 QUERY_HANDLER = "--event-handler=query:who=echo here"
 

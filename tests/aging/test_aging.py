@@ -12,11 +12,11 @@ from pathlib import Path
 
 import pytest
 
+from testbed.aging.ledger import Ledger
+from testbed.aging.real_nodes import new_fast_directory, read_everything, start_nodes
+from testbed.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.invites import invite
-from tests.aging.ledger import Ledger
-from tests.aging.real_nodes import new_fast_directory, read_everything, start_nodes
-from tests.aging.team import DAYS_PER_YEAR, AgingTeam, Habits
 from tests.compat.contents import download
 
 pytestmark = pytest.mark.processes

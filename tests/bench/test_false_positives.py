@@ -6,11 +6,11 @@ import pytest
 
 from bench.false_positives import Job, scenarios_to_chart
 from bench.harness.cluster import ProcessCluster, StatusChange
-from bench.harness.interfaces import delay_unavailable_reason
-from bench.harness.namespaces import namespaces_unavailable_reason
-from bench.harness.network_config import NetworkConfig
 from bench.harness.systems import GOSSIPCHAT
 from bench.real.false_positives import Tally, count_reports, measure
+from testbed.network.config import NetworkConfig
+from testbed.network.interfaces import delay_unavailable_reason
+from testbed.network.namespaces import namespaces_unavailable_reason
 from testbed.simulator.experiments import Alarms
 
 

@@ -9,8 +9,8 @@ from bench.harness.loopback import (
     should_use_loopback,
     supported_scenarios,
 )
-from bench.harness.namespaces import SKIPPED_EXIT_STATUS
-from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
+from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
+from testbed.network.namespaces import SKIPPED_EXIT_STATUS
 
 LOOPBACK = NetworkConfig(loopback=True)
 

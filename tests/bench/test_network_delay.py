@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from bench.harness.cleanup import NAMESPACE_DIR
-from bench.harness.delay_relay import MAX_QUEUED_FRAMES, DelayModel, Direction, Relay
-from bench.harness.interfaces import delay_unavailable_reason
-from bench.harness.namespaces import NamespaceNetwork
-from bench.harness.network_config import NetworkConfig
 from testbed.lab.namespaces import namespaces_unavailable_reason
+from testbed.network.cleanup import NAMESPACE_DIR
+from testbed.network.config import NetworkConfig
+from testbed.network.delay_relay import MAX_QUEUED_FRAMES, DelayModel, Direction, Relay
+from testbed.network.interfaces import delay_unavailable_reason
+from testbed.network.namespaces import NamespaceNetwork
 
 DELAY_MS = 20.0
 JITTER_MS = 10.0

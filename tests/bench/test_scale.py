@@ -14,10 +14,10 @@ import pytest
 from bench import scale
 from bench.harness.cluster import ProcessCluster
 from bench.harness.members import Member
-from bench.harness.network_config import NetworkConfig
 from bench.harness.results import save_results
 from bench.harness.systems import GOSSIPCHAT, REPOSITORY_ROOT, System
 from bench.real.scale import ScaleResult, Trial, format_report
+from testbed.network.config import NetworkConfig
 
 
 def test_scale_report_marks_the_best_system_and_shows_timeouts_and_failed_runs() -> (

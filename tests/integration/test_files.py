@@ -14,8 +14,8 @@ from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId
+from testbed.attachments import read_file, send_file, stored_files
 from testbed.team_builder import TeamBuilder
-from tests.attachments import read_file, send_file, stored_files
 from tests.integration.nodes import LOBBY, NodeTestCase, say, wait_until_all_alive
 from tests.integration.support import wait_until
 

@@ -18,13 +18,13 @@ from gossipchat.wire.memberlist import OUR_VSN, Alive, UserMessage, encode
 from gossipchat.wire.packets import COMPOUND, join_parts
 from gossipchat.wire.serf import UserEventMessage, encode_serf
 from testbed.lab import Lab, MemberProcess
+from testbed.lab.fake_member import EMPTY_TAGS, FakeMember, encoded_ping
 from testbed.lab.serf import (
     SerfAgent,
     random_key,
     start_agent_and_node,
     wait_until_converged,
 )
-from tests.interop.fake_member import EMPTY_TAGS, FakeMember, encoded_ping
 from tests.unit.wire.builders import compressed_message
 
 pytestmark = pytest.mark.processes

@@ -8,6 +8,7 @@ import pytest
 
 from gossipchat.wire.memberlist import PushPull
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.fake_member import FakeMember
 from testbed.lab.serf import (
     PUSH_PULL_TIMEOUT,
     SerfAgent,
@@ -15,7 +16,6 @@ from testbed.lab.serf import (
     start_agent_and_node,
     wait_until_converged,
 )
-from tests.interop.fake_member import FakeMember
 
 pytestmark = pytest.mark.processes
 

@@ -27,7 +27,7 @@ from gossipchat.wire.memberlist import OUR_VSN, Ack, NodeState, Ping, PushPull
 from gossipchat.wire.serf import encode_tags
 from gossipchat.wire.streams import encode_stream
 from testbed.lab import NodeProcess
-from tests.interop.fake_member import FakeMember
+from testbed.lab.fake_member import FakeMember
 
 FEEDS_PER_LINK = 8_192
 """

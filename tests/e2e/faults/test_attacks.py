@@ -14,6 +14,7 @@ from gossipchat.types import Address, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Ack, Ping
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.fake_member import FakeMember
 from tests.e2e.faults.attackers import (
     SybilMembers,
     connect_during_flood,
@@ -21,7 +22,6 @@ from tests.e2e.faults.attackers import (
     in_background,
 )
 from tests.e2e.faults.malformed_input import datagrams, streams
-from tests.interop.fake_member import FakeMember
 
 pytestmark = pytest.mark.processes
 

@@ -8,9 +8,9 @@ import pytest
 from gossipchat.types import NodeName
 from gossipchat.wire.memberlist import Dead
 from testbed.lab import Lab, NodeProcess
+from testbed.lab.fake_member import FakeMember
 from testbed.lab.serf import SerfAgent, random_key
 from tests.e2e.usage.test_library import Program
-from tests.interop.fake_member import FakeMember
 
 pytestmark = pytest.mark.processes
 

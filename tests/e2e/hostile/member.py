@@ -12,10 +12,10 @@ from gossipchat.wire.memberlist import OUR_VSN, Ack, Ping
 from gossipchat.wire.packets import PacketCodec
 from gossipchat.wire.serf import encode_tags
 from testbed.lab import NodeProcess
+from testbed.lab.fake_member import FakeMember
 from tests.e2e.hostile import frames as hostile_frames
 from tests.e2e.hostile.entries import Attacker, Target
 from tests.e2e.hostile.link import LinkClosedError, RawLink
-from tests.interop.fake_member import FakeMember
 
 PACKETS_PER_TYPE = 10
 """Number of datagrams and Serf messages of each type that each identity sends."""

@@ -17,8 +17,8 @@ from gossipchat.wire.keyring import KeyRing
 from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, encode
 from gossipchat.wire.serf import encode_tags
 from testbed.lab import NodeProcess
+from testbed.lab.fake_member import FakeMember
 from tests.e2e.hostile.link import LinkClosedError, RawLink
-from tests.interop.fake_member import FakeMember
 
 
 class RemovedDevice(FakeMember):

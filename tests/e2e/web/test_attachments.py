@@ -11,10 +11,10 @@ from PIL import Image
 from selenium.webdriver.common.by import By
 from selenium.webdriver.common.keys import Keys
 
+from testbed.attachments import PLACE, photo
 from testbed.lab import Lab, NodeProcess
 from testbed.lab.browser import WEB_UI_OPTIONS, Browser, open_browsers
 from testbed.lab.controls import click, control
-from tests.attachments import PLACE, photo
 from tests.e2e.web.chat_page import (
     draft,
     focused_label,

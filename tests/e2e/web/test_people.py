@@ -18,8 +18,8 @@ from testbed.lab.controls import (
     has_control,
     text_of,
 )
+from testbed.lab.fake_member import FakeMember
 from testbed.team_builder import TeamBuilder
-from tests.interop.fake_member import FakeMember
 
 pytestmark = [pytest.mark.processes, pytest.mark.xdist_group("browser")]
 

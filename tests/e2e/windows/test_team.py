@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from testbed.attachments import PLACE, photo
 from testbed.lab import NodeProcess
 from testbed.lab.browser import Browser, open_browsers
 from testbed.lab.irc import connect_as_owner
 from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.wine import GOSSIPCHAT, WindowsHost, WindowsNode
 from testbed.team_builder import TeamBuilder
-from tests.attachments import PLACE, photo
 from tests.e2e.web.test_attachments import choose, wait_for_images
 
 pytestmark = [pytest.mark.processes, pytest.mark.minute]

@@ -30,7 +30,7 @@ from gossipchat.node.attachments.file_service import (
 from gossipchat.node.attachments.uploads import IDLE_TIMEOUT, Upload
 from gossipchat.store.config import StoreConfig
 from gossipchat.types import EntryId, RoomName
-from tests.attachments import photo, read_file, send_file, stored_files
+from testbed.attachments import photo, read_file, send_file, stored_files
 from tests.unit.node.builders import outcome
 from tests.unit.node.devices import Device, Devices, result_of
 

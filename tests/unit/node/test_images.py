@@ -13,7 +13,7 @@ from gossipchat.chat.model.conversation import PublicRoom
 from gossipchat.errors import RefusedError
 from gossipchat.node.attachments.image_metadata import without_metadata
 from gossipchat.types import EntryId, RoomName
-from tests.attachments import (
+from testbed.attachments import (
     BLUE,
     PLACE,
     PROFILE,

@@ -30,9 +30,9 @@ from gossipchat.replication.machine import Replication
 from gossipchat.store import database
 from gossipchat.store.hiding import MAX_ROWS_PER_STEP, read_restricted_devices
 from gossipchat.wire.frames import Batches, Digest, Want
+from testbed.inline import InlineStore
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG
-from tests.inline_chat import InlineStore
 from tests.inline_team import InlineTeam, TeamNode, forge, forge_entry
 from tests.unit.api.builders import items
 from tests.unit.frontends.irc.builders import Server

@@ -23,7 +23,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_ORDER_KEY, Entry
 from gossipchat.log.feed import Author
 from gossipchat.types import Reference, room_name
-from tests.attachments import send_file
+from testbed.attachments import send_file
 from tests.inline_team import InlineTeam
 
 WORD = "graffiti"

@@ -29,8 +29,8 @@ from gossipchat.identity.statements import NameStatement
 from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.messaging.person_view import PersonView
 from gossipchat.types import EntryId, NodeName, room_name
+from testbed.inline import InlineReactor
 from tests.fakes import FakeNode, key_of
-from tests.inline_chat import InlineReactor
 from tests.unit.api.builders import step_timer
 
 T = TypeVar("T")

@@ -8,7 +8,7 @@ from gossipchat.api.message_streams import PAGE_SIZE
 from gossipchat.chat.model.bodies import Emote, Say
 from gossipchat.frontends.irc.protocol import parse_tags
 from gossipchat.frontends.irc.rendering import REPLY_TAGS
-from tests.inline_chat import InlineStore
+from testbed.inline import InlineStore
 from tests.unit.frontends.irc.builders import (
     LOBBY,
     FakeClient,

@@ -43,13 +43,9 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
+from testbed.inline import InlineExecutor, InlineReactor, InlineStore, InlineTransport
 from testbed.simulator.encryption import encryption_key_for
 from tests.fakes import InlineMember, InlineStorage
-from tests.inline_chat import (
-    InlineExecutor,
-    InlineReactor,
-    InlineStore,
-)
 from tests.inline_team import LogPeer
 
 T = TypeVar("T")

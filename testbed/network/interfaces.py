@@ -12,8 +12,8 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from bench.harness.delay_relay import HOST_SIDE_SUFFIX, TUN_DEVICE
-from bench.harness.network_config import NetworkConfig
+from testbed.network.config import NetworkConfig
+from testbed.network.delay_relay import HOST_SIDE_SUFFIX, TUN_DEVICE
 
 HOST_INTERFACE = "eth0"
 """The name of the interface inside each host's namespace."""

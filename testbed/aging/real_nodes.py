@@ -5,9 +5,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from tempfile import mkdtemp
 
+from testbed.aging.devices import Device
+from testbed.aging.team import AgingTeam
 from testbed.lab import Lab, NodeProcess
-from tests.aging.devices import Device
-from tests.aging.team import AgingTeam
 
 PAGE_SIZE = 1000
 

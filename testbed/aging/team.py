@@ -35,17 +35,17 @@ from gossipchat.log.chains import TipsByDevice
 from gossipchat.team import events as team_events
 from gossipchat.team.machine import TeamMachine
 from gossipchat.types import AuthorKey, EntryId, RoomName
-from testbed.team_builder import TeamBuilder
-from tests.aging.devices import (
+from testbed.aging.devices import (
     LINGER_SECONDS,
     Device,
     Network,
     RunningDevice,
     restart_offline,
 )
-from tests.aging.ledger import Ledger, PrivateRoomRecord
-from tests.attachments import send_file
-from tests.inline_chat import InlineExecutor
+from testbed.aging.ledger import Ledger, PrivateRoomRecord
+from testbed.attachments import send_file
+from testbed.inline import InlineExecutor
+from testbed.team_builder import TeamBuilder
 
 DAYS_PER_YEAR = 250
 """Working days."""

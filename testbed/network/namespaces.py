@@ -21,23 +21,23 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Self
 
-from bench.harness.cleanup import (
+from testbed.network.cleanup import (
     NAMESPACE_DIR,
     exit_on_termination_signals,
     new_network_name,
     remove_leftovers,
     remove_namespace,
 )
-from bench.harness.hosts import Host, Usage
-from bench.harness.interfaces import (
+from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
+from testbed.network.hosts import Host, Usage
+from testbed.network.interfaces import (
     HOST_INTERFACE,
     InterfacePairs,
     delay_unavailable_reason,
     ip,
 )
-from bench.harness.network_config import DEFAULT_NETWORK, NetworkConfig
-from bench.harness.packet_filter import PacketFilter, nft
-from testbed.lab.routers import Router
+from testbed.network.packet_filter import PacketFilter, nft
+from testbed.network.routers import Router
 
 SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
 """The exit status of a benchmark that cannot run any of the requested scenarios."""

@@ -1,0 +1,1 @@
+"""Virtual networks of Linux namespaces, with partitions, loss, delay and NAT."""
