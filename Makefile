@@ -115,7 +115,6 @@ chaos: .venv/tested
 
 bench: export BENCH_RESULTS := bench/results/short
 bench: .venv/benched
-	$(BENCH)/reactor_stalls.py --seconds 2
 	$(BENCH)/message_path.py
 	$(BENCH)/newcomer.py
 	$(BENCH)/long_history.py
@@ -123,7 +122,6 @@ bench: .venv/benched
 	$(BENCH)/crash_detection.py --sizes 16
 	$(BENCH)/false_positives.py --members 16 --seeds 1 --seconds 33
 	$(BENCH)/scale.py --sizes 16,64
-	$(BENCH)/broadcast.py --sizes 16 --seeds 2
 	$(BENCH)/large_list.py --seconds 10
 	$(REAL)/scale.py --real --members 16 $(SERF) --with kinship
 	$(REAL)/throughput.py --seconds 6 --single-seconds 10 --rates 100,300

@@ -23,8 +23,7 @@ EXPECTED_ERRORS = {
     "false_positives --jitter 2": "--jitter requires --real",
     "false_positives --satellite one": "--satellite requires --real",
     "false_positives --real --satellite all --delay 5": "--satellite cannot be used",
-    "broadcast --losses 150": "--losses: 150 must be between 0 and 90",
-    "broadcast --real --delay 1 --jitter 2": "--jitter must not exceed --delay",
+    "crash_detection --real --delay 1 --jitter 2": "--jitter must not exceed --delay",
     "scale --gradual": "--gradual requires --real",
     "scale --real --gradual --loopback": "--gradual needs network namespaces",
     "scale --members 4,8": "--members requires --real",
@@ -39,7 +38,7 @@ EXPECTED_ERRORS = {
     "message_path --history 100": "--history: 100 must be at least 20000",
     "removal --members 4": "--members: 4 must be at least 8",
     "files --mib 64": "--mib: 64 must be between 101 and 4096",
-    "startup --with serf": "'serf' is not a gossipchat checkout with a .venv",
+    "long_history --with serf": "'serf' is not a gossipchat checkout with a .venv",
 }
 
 
