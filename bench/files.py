@@ -30,15 +30,15 @@ from datetime import datetime
 from pathlib import Path
 
 from bench.harness import options
+from bench.harness.loopback import SKIPPED_EXIT_STATUS
 from bench.harness.results import markdown_table, save_results
 from bench.harness.stats import percentile
 from gossipchat.client.files import upload_file
 from testbed.lab import NodeProcess, pause
-from testbed.lab.namespaces import INTERFACE
 from testbed.lab.nat import NatLab, nat_unavailable_reason
 from testbed.lab.remote_team import count_reports, deliver
 from testbed.network.cleanup import exit_on_termination_signals
-from testbed.network.namespaces import SKIPPED_EXIT_STATUS
+from testbed.network.interfaces import HOST_INTERFACE
 
 MIB = 1 << 20
 
@@ -141,7 +141,7 @@ def measure_uplink(lab: NatLab, args: Namespace) -> tuple[str, Results]:
     nodes = [sender, *receivers]
     lab.wait_for_all_alive(nodes)
     shaping = f"tbf rate {args.mbit}mbit burst 4kb latency {args.queue}s"
-    command = f"tc qdisc add dev {INTERFACE} root {shaping}"
+    command = f"tc qdisc add dev {HOST_INTERFACE} root {shaping}"
     subprocess.run([*lab.command_prefix("router"), *command.split()], check=True)
     # Nobody completes the file in time, so the receivers cannot help each other.
     capacity = args.mbit * 1e6 / 8 * args.seconds

@@ -42,6 +42,7 @@ from functools import partial
 from threading import Barrier
 
 from bench.harness import options
+from bench.harness.loopback import SKIPPED_EXIT_STATUS
 from bench.harness.results import markdown_table, save_results
 from testbed.lab import NodeProcess, pause
 from testbed.lab.nat import NatLab, nat_unavailable_reason
@@ -56,7 +57,6 @@ from testbed.lab.remote_team import (
     wait_for_message,
 )
 from testbed.network.cleanup import exit_on_termination_signals
-from testbed.network.namespaces import SKIPPED_EXIT_STATUS
 
 SETTLE_TIME = 5.0
 """Seconds for which a cluster is left alone before and after a fault."""

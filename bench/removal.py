@@ -24,15 +24,16 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping, Sequence
 
 from bench.harness import options
+from bench.harness.loopback import SKIPPED_EXIT_STATUS
 from bench.harness.results import format_finite, markdown_table, save_results
 from gossipchat.team.keys import OLD_KEY_LIFETIME
 from testbed.lab import NodeProcess, pause
-from testbed.lab.namespaces import NamespaceLab, namespaces_unavailable_reason
+from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.output import Row
 from testbed.lab.remote_team import count_reports
 from testbed.lab.teams import key_of, remove, wait_for_common_key
 from testbed.network.cleanup import exit_on_termination_signals
-from testbed.network.namespaces import SKIPPED_EXIT_STATUS
+from testbed.network.namespaces import namespaces_unavailable_reason
 from testbed.team_builder import TeamBuilder
 
 SETTLE_TIME = 5.0

@@ -11,17 +11,22 @@ from concurrent.futures import Executor, Future
 from functools import partial
 from math import inf
 from queue import SimpleQueue
-from typing import Any
+from typing import Any, cast
 
 from twisted.internet.defer import Deferred, execute
 from twisted.internet.task import Clock
 
+from gossipchat import effects
+from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.core.events import Effect, Event
 from gossipchat.chat.machine import Chat
 from gossipchat.effects import BatchesArrived, Moment, Publish, RegisterChanged
 from gossipchat.errors import UsageError
+from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Feed, Segment
+from gossipchat.peer import CHAT, REPLICATION, ROSTER_FOLLOWERS, ROUTES
+from gossipchat.replication.machine import Replication
 from gossipchat.store.store import Store
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import SendDatagram
@@ -197,3 +202,54 @@ class ChatOnlyPeer:
 
     def name_of(self, key: AuthorKey) -> None:
         return None
+
+
+class LogPeer:
+    """A reduced ``Peer`` that runs only the replication and chat state machines."""
+
+    team = None
+
+    def __init__(
+        self, replication: Replication, chat: Chat, wall_ms: Callable[[], int]
+    ) -> None:
+        self.replication = replication
+        self.chat = chat
+        self._wall_ms = wall_ms
+
+    def handle(self, event: Any, moment: effects.Moment) -> list[Any]:
+        moment = effects.Moment(moment.now, self._wall_ms())
+        if isinstance(event, effects.TimerFired):
+            machine, key = cast(tuple[str, Any], event.key)
+            return self._deliver(effects.TimerFired(key), moment, machine)
+        if isinstance(event, effects.Started):
+            return self._deliver(event, moment, REPLICATION, CHAT)
+        if isinstance(event, RosterChanged):
+            followers = [
+                name for name in ROSTER_FOLLOWERS if name in (CHAT, REPLICATION)
+            ]
+            return self._deliver(event, moment, *followers)
+        is_for_chat = isinstance(event, chat_events.Event)
+        return self._deliver(event, moment, CHAT if is_for_chat else REPLICATION)
+
+    def name_of(self, key: AuthorKey) -> None:
+        return None
+
+    def _deliver(self, event: Any, moment: effects.Moment, *machines: str) -> list[Any]:
+        result: list[Any] = []
+        produced: Sequence[Any]
+        for machine in machines:
+            if machine == CHAT:
+                produced = self.chat.handle(event, moment)
+            else:
+                produced = self.replication.handle(event, moment.now)
+            for effect in produced:
+                if type(effect) in ROUTES:
+                    result += self._deliver(effect, moment, ROUTES[type(effect)])
+                elif isinstance(effect, effects.StartTimer):
+                    key = (machine, effect.key)
+                    result.append(effects.StartTimer(key, effect.delay))
+                elif isinstance(effect, effects.Rename):
+                    result += [effect, *self._deliver(effect, moment, CHAT)]
+                else:
+                    result.append(effect)
+        return result

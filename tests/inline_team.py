@@ -9,16 +9,15 @@ from __future__ import annotations
 
 import os
 from collections import Counter, deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from itertools import combinations, count
 from random import Random
-from typing import Any, cast
+from typing import Any
 
 from msgspec import msgpack
 
 from gossipchat import effects
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
@@ -28,7 +27,6 @@ from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
-from gossipchat.peer import CHAT, REPLICATION, ROUTES
 from gossipchat.replication.config import ReplicationConfig
 from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
@@ -37,6 +35,7 @@ from gossipchat.store.startup import StoredState
 from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
+from testbed.inline import LogPeer
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
@@ -50,55 +49,6 @@ MAX_FRAMES_PER_TICK = 20_000
 
 STRANGER = AuthorKey(b"s" * 32)
 """The peer that ``InlineTeam.inject`` sends from."""
-
-
-class LogPeer:
-    """A reduced ``Peer`` that runs only the replication and chat state machines."""
-
-    team = None
-
-    def __init__(self, replication: Replication, chat: Chat, node: TeamNode) -> None:
-        self.replication = replication
-        self.chat = chat
-        self._node = node
-
-    def handle(self, event: Any, moment: effects.Moment) -> list[Any]:
-        moment = effects.Moment(moment.now, self._node.wall_ms)
-        if isinstance(event, effects.TimerFired):
-            machine, key = cast(tuple[str, Any], event.key)
-            return self._deliver(effects.TimerFired(key), moment, machine)
-        if isinstance(event, effects.Started):
-            return self._deliver(event, moment, REPLICATION, CHAT)
-        if isinstance(event, RosterChanged):
-            followers = [
-                name for name in ROSTER_FOLLOWERS if name in (CHAT, REPLICATION)
-            ]
-            return self._deliver(event, moment, *followers)
-        is_for_chat = isinstance(event, chat_events.Event)
-        return self._deliver(event, moment, CHAT if is_for_chat else REPLICATION)
-
-    def name_of(self, key: AuthorKey) -> None:
-        return None
-
-    def _deliver(self, event: Any, moment: effects.Moment, *machines: str) -> list[Any]:
-        result: list[Any] = []
-        produced: Sequence[Any]
-        for machine in machines:
-            if machine == CHAT:
-                produced = self.chat.handle(event, moment)
-            else:
-                produced = self.replication.handle(event, moment.now)
-            for effect in produced:
-                if type(effect) in ROUTES:
-                    result += self._deliver(effect, moment, ROUTES[type(effect)])
-                elif isinstance(effect, effects.StartTimer):
-                    key = (machine, effect.key)
-                    result.append(effects.StartTimer(key, effect.delay))
-                elif isinstance(effect, effects.Rename):
-                    result += [effect, *self._deliver(effect, moment, CHAT)]
-                else:
-                    result.append(effect)
-        return result
 
 
 class TeamNode(FakeNode):
@@ -187,7 +137,7 @@ class TeamNode(FakeNode):
             person=team.builder.person(self.name),
         )
         chat.people.name_owner(self._nick or "default", is_default=self._nick is None)
-        return LogPeer(replication, chat, self)
+        return LogPeer(replication, chat, lambda: self.wall_ms)
 
 
 class InlineTeam:

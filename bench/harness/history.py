@@ -9,8 +9,8 @@ WRITE_HISTORY_SCRIPT = """
 import pathlib, sys
 try:
     from testbed.lab.history import write_history
-except ModuleNotFoundError:  # Commit e9a3bb0 and earlier.
-    from tests.processes.lab.past import write_past as write_history
+except ModuleNotFoundError:  # 1.0.0rc1
+    from tests.e2e.harness.history import write_history
 write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 """
 """Runs in each version's checkout, so that each writes a database in its own format."""
@@ -18,7 +18,10 @@ write_history(pathlib.Path(sys.argv[1]), int(sys.argv[2]))
 WRITE_TEAM_SCRIPT = """
 import pathlib, runpy, sys
 from gossipchat.log.feed import Author
-from testbed.team_builder import TeamBuilder
+try:
+    from testbed.team_builder import TeamBuilder
+except ModuleNotFoundError:  # 1.0.0rc1
+    from tests.teams import TeamBuilder
 
 generator = runpy.run_path(sys.argv[1])
 member_dir, newcomer_dir = map(pathlib.Path, sys.argv[2:4])

@@ -6,6 +6,7 @@ frozen, but there is no delay, packet loss, partitioning or traffic counting. Sc
 that need those features are skipped with a notice.
 """
 
+import os
 import shutil
 import socket
 import sys
@@ -20,13 +21,17 @@ from testbed.network.cleanup import (
 )
 from testbed.network.config import LOOPBACK_NOTICE, NetworkConfig
 from testbed.network.hosts import Host
+from testbed.network.interfaces import delay_unavailable_reason
 from testbed.network.namespaces import (
-    SKIPPED_EXIT_STATUS,
     NamespaceNetwork,
+    enlarge_arp_table,
     namespaces_unavailable_reason,
 )
 
 T = TypeVar("T")
+
+SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
+"""The exit status of a benchmark that cannot run any of the requested scenarios."""
 
 
 class LoopbackHost(Host):
@@ -85,8 +90,22 @@ class LoopbackNetwork:
 
 
 def create_network(config: NetworkConfig) -> NamespaceNetwork | LoopbackNetwork:
-    """Return a network of the configured kind, to be used as a context manager."""
-    return LoopbackNetwork() if config.loopback else NamespaceNetwork(config)
+    """
+    Return a network of the configured kind, to be used as a context manager.
+
+    The program exits if this system cannot provide that kind of network.
+    """
+    if config.loopback:
+        return LoopbackNetwork()
+    if reason := namespaces_unavailable_reason():
+        message = f"skipped: this benchmark requires network namespaces ({reason})"
+        print(message, file=sys.stderr)
+        sys.exit(SKIPPED_EXIT_STATUS)
+    if config.delay_ms and (reason := delay_unavailable_reason()):
+        sys.exit(f"--delay requires TAP devices: {reason}")
+    exit_on_termination_signals()
+    enlarge_arp_table()
+    return NamespaceNetwork(config)
 
 
 def should_use_loopback(*, requested: bool) -> bool:

@@ -11,6 +11,7 @@ from bench.harness.connections import (
     SerfConnection,
 )
 from bench.harness.systems import KINSHIP, SERF, System
+from testbed.lab.serf import agent_command
 from testbed.network.hosts import Host
 
 GOSSIP_PORT = 7946
@@ -119,8 +120,8 @@ class Member:
         return command
 
     def _serf_command(self, seed: str | None) -> list[str]:
-        command = ["serf", "agent", f"-node={self.name}", f"-bind={self.address}"]
-        command += [f"-rpc-addr={self.rpc_address}", f"-profile={PROFILE}"]
+        command = list(agent_command(self.name, self.address, self.rpc_address))
+        command.append(f"-profile={PROFILE}")
         if seed:
             command += [f"-retry-join={seed}", "-retry-interval=1s"]
         return command

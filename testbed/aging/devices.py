@@ -43,10 +43,15 @@ from gossipchat.store.local_feed import renew_marker
 from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
-from testbed.inline import InlineExecutor, InlineReactor, InlineStore, InlineTransport
+from testbed.inline import (
+    InlineExecutor,
+    InlineReactor,
+    InlineStore,
+    InlineTransport,
+    LogPeer,
+)
 from testbed.simulator.encryption import encryption_key_for
 from tests.fakes import InlineMember, InlineStorage
-from tests.inline_team import LogPeer
 
 T = TypeVar("T")
 
@@ -196,7 +201,7 @@ class RunningDevice(ChatNode):
             person=device.person,
         )
         chat.people.name_owner(device.nick, is_default=True)
-        return _PeerWithoutTransfers(replication, chat, cast(Any, self))
+        return _PeerWithoutTransfers(replication, chat, lambda: self.wall_ms)
 
 
 class Network:

@@ -1,15 +1,16 @@
 """
-The harness for end-to-end tests, which run real node processes.
+The harness that runs real node processes, for tests and benchmarks.
 
 This package exports the most commonly used names. Import the rest from these modules:
 
 - ``browser``: drives the web UI.
 - ``disks``: mounts small disks and fills them.
+- ``fake_member``: speaks memberlist's protocol by hand.
 - ``history``: generates a large message history.
 - ``irc``: a minimal IRC client.
 - ``irc_clients``: runs third-party IRC clients.
 - ``namespaces``: runs nodes in network namespaces that can be partitioned.
-- ``nat``: puts those namespaces behind the home routers of ``routers``.
+- ``nat``: puts those namespaces behind home routers.
 - ``processes``: inspects processes and skews their clocks.
 - ``serf``: runs Serf agents.
 - ``terminal``: drives programs through a pty or tmux.

@@ -47,6 +47,17 @@ CHROMIUM_ARGUMENTS = (
     "--window-size=1280,800",
     "--ignore-certificate-errors",  # The web UI's certificate is self-signed.
     "--force-prefers-reduced-motion",  # Contrast cannot be measured during a fade.
+    # Without the next options, half of the time that Chromium takes to start goes into
+    # its own toolbar and into services that no page uses.
+    "--disable-features=InitialWebUI,WebUIReloadButton,WebUIOmniboxPopup,"
+    "WebUIOmniboxAimPopup,WebUIOmniboxFullPopup,PreloadTopChromeWebUI,"
+    "SpareRendererForSitePerProcess,OptimizationHints,Translate,"
+    "AutofillServerCommunication",
+    "--disable-component-extensions-with-background-pages",
+    "--disable-component-update",
+    "--disable-extensions",
+    "--disable-field-trial-config",
+    "--disable-software-rasterizer",
 )
 
 SKIP_WELCOME = """

@@ -16,7 +16,6 @@ from typing import NamedTuple
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec import msgpack
-from msgspec.structs import replace
 
 from gossipchat.chat.core.decoding import build_message
 from gossipchat.chat.core.events import Persist, Persisted, StoredBatch
@@ -31,7 +30,6 @@ from gossipchat.log.entry import DELETION_KEY_BYTES, SALT_BYTES, Entry, lock_of
 from gossipchat.log.feed import Author
 from gossipchat.store.store import Store
 from gossipchat.types import Reference, RoomName, batched
-from tests.unit.store import builders
 
 AUTHORS = 20
 ROOMS = ("#lobby", "#ops", "#garden", "#music", "#kitchen")
@@ -152,21 +150,36 @@ def stored_batch(
     author: Author, numbers: range, room: RoomName, began_ms: int
 ) -> StoredBatch:
     """Build a signed batch, ready to be stored, with one message for each number."""
-    entries = [
-        builders.make_entry(
-            TEXT.format(number),
-            room=room,
-            wall_ms=began_ms + number * SECOND_MS,
-            order_key=(began_ms + number * SECOND_MS) << 16,
-        )
+    payloads = [
+        MessagePayload(body=Say(text=TEXT.format(number)), room=room)
         for number in numbers
     ]
-    # Real messages can be deleted, which makes them more expensive to store.
-    erasable = [
-        replace(entry, lock=lock_of(number.to_bytes(8)), salt=bytes(SALT_BYTES))
-        for number, entry in zip(numbers, entries, strict=True)
+    entries = [
+        Entry(
+            order_key=(began_ms + number * SECOND_MS) << 16,
+            wall_ms=began_ms + number * SECOND_MS,
+            kind=EntryKind.MESSAGE,
+            body=msgpack.encode(payload),
+            # Real messages can be deleted, which makes them more expensive to store.
+            lock=lock_of(number.to_bytes(8)),
+            salt=bytes(SALT_BYTES),
+        )
+        for number, payload in zip(numbers, payloads, strict=True)
     ]
-    return builders.stored_batch(author.compose(erasable))
+    batch = author.compose(entries)
+    messages = tuple(
+        build_message(
+            batch.feed.entry(seq),
+            entry,
+            payload,
+            conversation=PublicRoom(room),
+            sender=person_id(batch.feed.author, OWNER),
+        )
+        for seq, (entry, payload) in enumerate(
+            zip(entries, payloads, strict=True), start=batch.first
+        )
+    )
+    return StoredBatch(batch=batch, messages=messages)
 
 
 class _Typist:

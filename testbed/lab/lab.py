@@ -21,7 +21,8 @@ from pathlib import Path
 from random import SystemRandom
 from typing import IO
 
-from testbed.lab.node import MemberProcess, NodeProcess
+from testbed.lab.forking import ForkedProcess
+from testbed.lab.node import TWISTD_FOREGROUND, MemberProcess, NodeProcess, Process
 from testbed.lab.output import CommandResult
 from testbed.lab.processes import (
     BIN,
@@ -38,6 +39,8 @@ from testbed.lab.waiting import (
     pause,
     wait_until,
 )
+from testbed.network.cleanup import NAMESPACE_DIR
+from testbed.network.namespaces import connect_in
 from testbed.team_builder import TeamBuilder
 
 TRACEBACK = re.compile(r"Traceback|Unhandled")
@@ -53,6 +56,11 @@ CONNECT_TIMEOUT = 20.0
 class Lab:
     """
     A group of test processes with a private temporary directory and loopback address.
+
+    Attributes:
+        forks_nodes: Whether nodes are forked from an interpreter that has already
+            imported their code, where that is possible. This saves a second each, but
+            distorts a node's start time and memory, and hides what it imports.
     """
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
@@ -63,11 +71,14 @@ class Lab:
         self.record_timing = record_timing
         self.command_prefixes: dict[str, tuple[str, ...]] = {}
         """Arguments to prepend to a node's command, keyed by node name."""
-        self._processes: list[subprocess.Popen[bytes]] = []
+        self.forks_nodes = False
+        self._processes: list[Process] = []
         self._config_count = 0
 
     def connect_locally(self, name: str, port: int) -> socket.socket:
         """Open a TCP connection to a loopback port on the named node's host."""
+        if namespace := self.namespace_of(name):
+            return connect_in(namespace, port, CONNECT_TIMEOUT)
         return socket.create_connection(("127.0.0.1", port), CONNECT_TIMEOUT)
 
     def start(
@@ -119,9 +130,15 @@ class Lab:
         """Return the IP address that the named node listens on."""
         return self.host
 
+    def namespace_of(self, name: str) -> str | None:
+        """Return the network namespace that the named node runs in, if it has one."""
+        return None
+
     def command_prefix(self, name: str) -> tuple[str, ...]:
-        """Return the arguments to prepend to the command that starts the named node."""
-        return self.command_prefixes.get(name, ())
+        """Return the arguments to prepend to a command for the named node's host."""
+        namespace = self.namespace_of(name)
+        netns_exec = ("ip", "netns", "exec", namespace) if namespace else ()
+        return (*netns_exec, *self.command_prefixes.get(name, ()))
 
     def config_option(self, text: str) -> tuple[str, str]:
         """Write TOML settings to a file and return the ``--config`` option for it."""
@@ -252,6 +269,29 @@ class Lab:
             cwd=self.home,
             env=self.environment(),
             start_new_session=True,
+        )
+        self._processes.append(process)
+        return process
+
+    def spawn_member(
+        self, name: str, command: tuple[str, ...], output: IO[bytes]
+    ) -> Process:
+        """Start the named member's process on its host."""
+        can_fork = (
+            command[: len(TWISTD_FOREGROUND)] == TWISTD_FOREGROUND
+            and not self.command_prefixes.get(name)
+            # Such a node must work without the modules that the server has imported.
+            and "--no-chat" not in command
+        )
+        if not (self.forks_nodes and can_fork):
+            return self.spawn(*self.command_prefix(name), *command, output=output)
+        namespace = self.namespace_of(name)
+        process = ForkedProcess(
+            [find_program(command[0]), *command[1:]],
+            output=output,
+            directory=self.home,
+            environment=self.environment(),
+            namespace=NAMESPACE_DIR / namespace if namespace else None,
         )
         self._processes.append(process)
         return process

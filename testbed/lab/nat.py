@@ -12,13 +12,15 @@ import pytest
 
 from gossipchat.types import DEFAULT_PORT
 from testbed.lab import NO_FRONTENDS, MemberProcess, NodeProcess
-from testbed.lab.namespaces import (
-    INTERFACE,
-    NamespaceLab,
-    ip,
+from testbed.lab.namespaces import NamespaceLab
+from testbed.lab.serf import SerfAgent
+from testbed.network.interfaces import HOST_INTERFACE, ip
+from testbed.network.namespaces import (
+    BRIDGE,
+    NamespaceHost,
     namespaces_unavailable_reason,
 )
-from testbed.lab.serf import SerfAgent
+from testbed.network.packet_filter import nft
 from testbed.network.routers import HOME_NETWORK, Router
 
 PUBLIC_NETWORK = "203.0.113"
@@ -36,8 +38,8 @@ PROXY_USER = "employee"
 PROXY_PASSWORD = "correct-horse"
 
 
-def nat_unavailable_reason() -> str:
-    """Return why a ``NatLab`` cannot be used, or an empty string if it can."""
+def nat_unavailable_reason() -> str | None:
+    """Return why a ``NatLab`` cannot be used, or None if it can."""
     if shutil.which("conntrack") is None:
         return "not installed: conntrack"
     return namespaces_unavailable_reason()
@@ -49,26 +51,31 @@ class NatLab(NamespaceLab):
     """
 
     def __init__(self, record_timing: Callable[[str, float], None]) -> None:
-        super().__init__(record_timing, network=PUBLIC_NETWORK)
-        ip("-n", self._bridge, "address", "add", f"{GATEWAY}/24", "dev", "bridge0")
-        self._private_hosts: dict[str, str] = {}
+        super().__init__(record_timing, subnet=PUBLIC_NETWORK)
+        ip("-n", self.network.name, "address", "add", f"{GATEWAY}/24", "dev", BRIDGE)
+        self._private_addresses: dict[str, str] = {}
+        self._private_namespaces: dict[str, str] = {}
 
     def add_router(self, name: str, network: str = HOME_NETWORK) -> Router:
         """Create a router with a public address, which ``host_of(name)`` returns."""
-        self.host_of(name)
-        return Router(self._namespace(name), INTERFACE, network)
+        return Router(self.namespace_of(name), HOST_INTERFACE, network)
 
     def place(self, name: str, router: Router) -> None:
         """Create the named host behind a router, or move it there if it exists."""
-        if name in self._hosts or name in self._private_hosts:
-            ip("-n", self._namespace(name), "link", "delete", INTERFACE)
+        if name in self._hosts or name in self._private_namespaces:
+            ip("-n", self.namespace_of(name), "link", "delete", HOST_INTERFACE)
         else:
-            self._create_namespace(name)
-        self._private_hosts[name] = router.attach(self._namespace(name), INTERFACE)
+            self._private_namespaces[name] = self.network.add_namespace()
+        address = router.attach(self.namespace_of(name), HOST_INTERFACE)
+        self._private_addresses[name] = address
 
     def host_of(self, name: str) -> str:
         """Return the named host's own IP address, creating a public host if needed."""
-        return self._private_hosts.get(name) or super().host_of(name)
+        return self._private_addresses.get(name) or super().host_of(name)
+
+    def namespace_of(self, name: str) -> str:
+        """Return the named host's namespace, creating a public host if needed."""
+        return self._private_namespaces.get(name) or super().namespace_of(name)
 
     def launch(
         self,
@@ -131,12 +138,13 @@ class NatLab(NamespaceLab):
             for hook in ("input", "output")
         ]
         script = "\n".join(["table inet silence {", *chains, "}"])
-        ip("netns", "exec", self._namespace(name), "nft", script)
+        nft(self.namespace_of(name), script)
 
     def unsilence(self, name: str) -> None:
         """Let a host's traffic through again after ``silence`` has blocked it."""
-        ip("netns", "exec", self._namespace(name), "nft", "delete table inet silence")
+        nft(self.namespace_of(name), "delete table inet silence")
 
-    def _create_host(self, name: str) -> None:
-        super()._create_host(name)
-        ip("-n", self._namespace(name), "route", "add", "default", "via", GATEWAY)
+    def _create_host(self) -> NamespaceHost:
+        host = super()._create_host()
+        ip("-n", host.name, "route", "add", "default", "via", GATEWAY)
+        return host

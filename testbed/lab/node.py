@@ -2,13 +2,15 @@
 
 import re
 import signal
+import subprocess
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from testbed.lab.api import JsonClient
+from testbed.lab.forking import ForkedProcess
 from testbed.lab.in_process import run_in_process
 from testbed.lab.output import CommandResult, Follower, Row
 from testbed.lab.waiting import COMMAND_TIMEOUT, DEFAULT_TIMEOUT, wait_until
@@ -22,6 +24,8 @@ LOCAL_MESSAGE_FIELDS = ("n", "arrived", "late", "gap", "is_own", "is_mention")
 """The fields of a message that differ from node to node."""
 
 TWISTD_FOREGROUND = ("twistd", "-n", "--pidfile=", "gossipchat")
+
+Process: TypeAlias = "subprocess.Popen[bytes] | ForkedProcess"
 
 
 class MemberProcess(ABC):
@@ -52,8 +56,7 @@ class MemberProcess(ABC):
         """Start the process without waiting for it to come up."""
         with self.log.open("ab") as log:
             self._log_start = log.tell()
-            command = (*self.lab.command_prefix(self.name), *self.command())
-            self.process = self.lab.spawn(*command, output=log)
+            self.process = self.lab.spawn_member(self.name, self.command(), log)
 
     def wait_until_up(self) -> None:
         wait_until(self.is_up, f"{self.name} is up", DEFAULT_TIMEOUT)
@@ -104,7 +107,7 @@ class MemberProcess(ABC):
         self.lab.wait_for(
             lambda: self.process.poll() is not None, f"{self.name} has exited"
         )
-        return self.process.returncode
+        return self.process.wait()
 
     def log_lines(self, pattern: str = "") -> list[str]:
         """

@@ -67,8 +67,8 @@ class SerfAgent(MemberProcess):
         self.start()
 
     def command(self) -> tuple[str, ...]:
-        flags = f"-node={self.name}", f"-bind={self.address}", f"-rpc-addr={self.rpc}"
-        return ("serf", "agent", *flags, "-log-level=debug", *self._options)
+        command = agent_command(self.name, self.address, self.rpc)
+        return (*command, "-log-level=debug", *self._options)
 
     def is_up(self) -> bool:
         return self.status_of(self.name) == "alive"
@@ -118,6 +118,12 @@ class SerfAgent(MemberProcess):
         terms = [term for node in nodes for term in (node.name, node.address)]
         pattern = "|".join(map(re.escape, terms))
         return [line for line in self.warnings() if re.search(pattern, line)]
+
+
+def agent_command(name: str, address: str, rpc_address: str) -> tuple[str, ...]:
+    """Return the command that starts an agent. Further options may be appended."""
+    flags = (f"-node={name}", f"-bind={address}", f"-rpc-addr={rpc_address}")
+    return ("serf", "agent", *flags)
 
 
 def start_agent_and_node(

@@ -1,8 +1,8 @@
 """
-Clean up the namespaces, processes and directories that benchmarks create.
+Clean up the namespaces, processes and directories that tests and benchmarks create.
 
-Every namespace and directory has the ID of the benchmark process in its name. If that
-process is killed before it can clean up, the next benchmark removes the leftovers.
+Every namespace and directory has the ID of the process that created it in its name. If
+that process is killed before it can clean up, the next one removes the leftovers.
 """
 
 import os
@@ -21,7 +21,7 @@ TEMP_DIR = Path("/tmp")
 
 NAMESPACE_DIR = Path("/run/netns")
 
-_NAMESPACE_PATTERN = re.compile(r"gcbench(?P<pid>[0-9a-f]+)n\d+(-\d+r?)?")
+_NAMESPACE_PATTERN = re.compile(r"gclab(?P<pid>[0-9a-f]+)n\d+(-.+)?")
 _WORK_DIR_PATTERN = re.compile(r"gcb-(?P<pid>[0-9a-f]+)-.*")
 
 _network_numbers = count()
@@ -29,7 +29,7 @@ _network_numbers = count()
 
 def new_network_name() -> str:
     """Return a unique network name, which is also used as a prefix for host names."""
-    return f"gcbench{os.getpid():x}n{next(_network_numbers)}"
+    return f"gclab{os.getpid():x}n{next(_network_numbers)}"
 
 
 def new_work_dir() -> Path:
@@ -50,8 +50,8 @@ def exit_on_termination_signals() -> None:
 
 
 def remove_leftovers() -> None:
-    """Remove the namespaces and directories left behind by earlier benchmarks."""
-    for namespace in sorted(NAMESPACE_DIR.glob("gcbench*")):
+    """Remove the namespaces and directories left behind by processes that died."""
+    for namespace in sorted(NAMESPACE_DIR.glob("gclab*")):
         if _is_orphaned(namespace.name, _NAMESPACE_PATTERN):
             remove_namespace(namespace.name)
     for directory in TEMP_DIR.glob("gcb-*"):

@@ -1,4 +1,4 @@
-"""The kind of network that connects the members in a real-process benchmark."""
+"""The kind of network that connects the members of a test or a benchmark."""
 
 from dataclasses import dataclass
 

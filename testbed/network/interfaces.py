@@ -15,7 +15,7 @@ from pathlib import Path
 from testbed.network.config import NetworkConfig
 from testbed.network.delay_relay import HOST_SIDE_SUFFIX, TUN_DEVICE
 
-HOST_INTERFACE = "eth0"
+HOST_INTERFACE = "card0"
 """The name of the interface inside each host's namespace."""
 
 RELAY_SCRIPT = Path(__file__).with_name("delay_relay.py")
@@ -101,6 +101,8 @@ def delay_unavailable_reason() -> str | None:
     return None
 
 
-def ip(*args: str) -> None:
-    """Run the ``ip`` command, and raise ``CalledProcessError`` if it fails."""
-    subprocess.run(["ip", *args], check=True, capture_output=True)
+def ip(*args: str) -> str:
+    """Run ``ip`` and return its output, or raise ``CalledProcessError`` if it fails."""
+    return subprocess.run(
+        ["ip", *args], check=True, capture_output=True
+    ).stdout.decode()

@@ -9,21 +9,21 @@ This requires root, ``ip``, ``nft`` and a kernel with veth support.
 """
 
 import ctypes
+import json
 import os
 import shutil
 import socket
 import subprocess
-import sys
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import replace
+from functools import cache
 from pathlib import Path
 from typing import Self
 
 from testbed.network.cleanup import (
     NAMESPACE_DIR,
-    exit_on_termination_signals,
     new_network_name,
     remove_leftovers,
     remove_namespace,
@@ -33,20 +33,21 @@ from testbed.network.hosts import Host, Usage
 from testbed.network.interfaces import (
     HOST_INTERFACE,
     InterfacePairs,
-    delay_unavailable_reason,
     ip,
 )
 from testbed.network.packet_filter import PacketFilter, nft
 from testbed.network.routers import Router
-
-SKIPPED_EXIT_STATUS = int(os.environ.get("BENCH_SKIPPED_STATUS", "1"))
-"""The exit status of a benchmark that cannot run any of the requested scenarios."""
 
 ARP_TABLE_SIZE = 16_384
 """All namespaces share one ARP table. A cluster of 64 hosts needs four times the
 default limit of 1,024 entries."""
 
 CLONE_NEWNET = 0x40000000
+
+BRIDGE = "bridge0"
+
+DEFAULT_SUBNET = "10.77.0"
+"""The first three bytes of the first 250 hosts' addresses."""
 
 
 class NamespaceHost(Host):
@@ -63,28 +64,28 @@ class NamespaceHost(Host):
         index: int,
         pairs: InterfacePairs,
         *,
+        ip_address: str,
         behind_nat: bool = False,
     ) -> None:
         name = f"{network_name}-{index}"
         super().__init__(
             name=name,
-            ip_address=f"10.77.{index // 250}.{index % 250 + 1}",
+            ip_address=ip_address,
             local_address="127.0.0.1",
             command_prefix=("ip", "netns", "exec", name),
         )
         self._bridge_namespace = network_name
         # Interface names are limited to 15 characters.
-        self._bridge_port = f"{network_name[-8:]}.{index}"
+        self.bridge_port = f"{network_name[-8:]}.{index}"
         self._has_firewall = False
 
         # The edge is the namespace that is connected to the bridge.
         edge = f"{name}r" if behind_nat else name
         self._namespaces = {name, edge}
         for namespace in self._namespaces:
-            ip("netns", "add", namespace)
-            ip("-n", namespace, "link", "set", "lo", "up")
-        pairs.create(self._bridge_port, edge, index)
-        self._configure_bridge_port("master", "bridge0", "up")
+            create_namespace(namespace)
+        pairs.create(self.bridge_port, edge, index)
+        self._configure_bridge_port("master", BRIDGE, "up")
         self._edge = edge
         self._mac_address = "02:00:" + socket.inet_aton(self.ip_address).hex(":")
         ip(
@@ -104,10 +105,7 @@ class NamespaceHost(Host):
 
     def connect(self, port: int) -> socket.socket:
         """Open a TCP connection to a port on the namespace's loopback interface."""
-        # A socket stays in the namespace of the thread that created it, so a
-        # short-lived thread can enter the namespace on our behalf.
-        with ThreadPoolExecutor(max_workers=1) as executor:
-            sock = executor.submit(self._enter_and_connect, port).result()
+        sock = connect_in(self.name, port, timeout=5)
         sock.settimeout(None)
         return sock
 
@@ -168,14 +166,7 @@ class NamespaceHost(Host):
             remove_namespace(namespace)
 
     def _configure_bridge_port(self, *settings: str) -> None:
-        ip("-n", self._bridge_namespace, "link", "set", self._bridge_port, *settings)
-
-    def _enter_and_connect(self, port: int) -> socket.socket:
-        libc = ctypes.CDLL(None, use_errno=True)
-        with (NAMESPACE_DIR / self.name).open("rb") as namespace:
-            if libc.setns(namespace.fileno(), CLONE_NEWNET) != 0:
-                raise OSError(ctypes.get_errno(), "setns failed")
-        return socket.create_connection((self.local_address, port), timeout=5)
+        ip("-n", self._bridge_namespace, "link", "set", self.bridge_port, *settings)
 
     def _interface_counters(self) -> list[int]:
         """Return the interface's row of ``/proc/net/dev``."""
@@ -191,50 +182,67 @@ class NamespaceHost(Host):
 
 
 class NamespaceNetwork:
-    """A bridge and its hosts, which exist for the duration of a ``with`` block."""
+    """
+    A bridge and its hosts, which exist for the duration of a ``with`` block.
+
+    Args:
+        config: The delay, the loss and which hosts are behind NAT.
+        subnet: The first three bytes of the first 250 hosts' addresses.
+    """
 
     counts_traffic = True
 
-    def __init__(self, config: NetworkConfig = DEFAULT_NETWORK) -> None:
-        if config.delay_ms and (reason := delay_unavailable_reason()):
-            sys.exit(f"--delay requires TAP devices: {reason}")
+    def __init__(
+        self, config: NetworkConfig = DEFAULT_NETWORK, subnet: str = DEFAULT_SUBNET
+    ) -> None:
         self.config = config
         self.name = new_network_name()
         self.interface_pairs = InterfacePairs(self.name, config)
         self.hosts: list[NamespaceHost] = []
+        self._subnet = subnet
+        self._other_namespaces: list[str] = []
 
     def __enter__(self) -> Self:
-        """Create the bridge, or exit the program if namespaces are unavailable."""
-        exit_on_termination_signals()
+        """Create the bridge."""
         remove_leftovers()
-        if reason := namespaces_unavailable_reason():
-            message = f"skipped: this benchmark requires network namespaces ({reason})"
-            print(message, file=sys.stderr)
-            sys.exit(SKIPPED_EXIT_STATUS)
-        ip("netns", "add", self.name)
-        ip("-n", self.name, "link", "add", "bridge0", "type", "bridge")
-        ip("-n", self.name, "link", "set", "bridge0", "up")
-        _enlarge_arp_table()
+        self.packet_filter = _create_bridge(self.name)
         self.interface_pairs.start()
-        self.packet_filter = PacketFilter(self.name)
         return self
 
     def __exit__(self, *exc_info: object) -> None:
-        """Remove the hosts and the bridge."""
+        """Remove the hosts and the bridge, and kill the processes on them."""
         # Removing a namespace takes many seconds while hundreds of members are busy.
         for host in self.hosts:
             host.request_kill()
         for host in self.hosts:
             host.close()
         self.interface_pairs.close()
-        remove_namespace(self.name)
+        for namespace in (*self._other_namespaces, self.name):
+            remove_namespace(namespace)
+
+    def add_namespace(self) -> str:
+        """Create a namespace that is not connected yet, and return its name."""
+        name = f"{self.name}-x{len(self._other_namespaces)}"
+        create_namespace(name)
+        self._other_namespaces.append(name)
+        return name
+
+    def bytes_sent(self) -> dict[str, int]:
+        """Return the bytes that each host has sent, including headers, by host name."""
+        ports = json.loads(ip("-n", self.name, "-s", "-j", "link"))
+        received = {port["ifname"]: port["stats64"]["rx"]["bytes"] for port in ports}
+        return {host.name: received[host.bridge_port] for host in self.hosts}
 
     def add_host(self) -> NamespaceHost:
         """Create a host and connect it to the bridge."""
         index = len(self.hosts)
-        behind_nat = self.config.is_behind_nat(index)
+        prefix, _, third_byte = self._subnet.rpartition(".")
         host = NamespaceHost(
-            self.name, index, self.interface_pairs, behind_nat=behind_nat
+            self.name,
+            index,
+            self.interface_pairs,
+            ip_address=f"{prefix}.{int(third_byte) + index // 250}.{index % 250 + 1}",
+            behind_nat=self.config.is_behind_nat(index),
         )
         loss = self.config.loss_percent / 100
         if loss and self.config.is_sole_slow_host(index):
@@ -249,18 +257,36 @@ class NamespaceNetwork:
 def namespaces_unavailable_reason() -> str | None:
     """Return why network namespaces cannot be used, or None if they can."""
     if os.geteuid() != 0:
-        return "not running as root; try tools/with-namespaces COMMAND"
-    for tool in ("ip", "nft", "unshare"):
+        return "not running as root; try tools/as-root COMMAND"
+    for tool in ("ip", "nft"):
         if not shutil.which(tool):
             return f"{tool} is not installed"
-    # In a container, even root may not be allowed to create a namespace.
-    attempt = subprocess.run(["unshare", "--net", "true"], capture_output=True)
-    if attempt.returncode != 0:
-        return "the kernel refused to create a network namespace"
-    return None
+    return _bridge_unavailable_reason()
 
 
-def _enlarge_arp_table() -> None:
+def create_namespace(name: str) -> None:
+    """Create a network namespace with a working loopback interface."""
+    ip("netns", "add", name)
+    ip("-n", name, "link", "set", "lo", "up")
+
+
+def connect_in(namespace: str, port: int, timeout: float) -> socket.socket:
+    """Open a TCP connection to a port on a namespace's loopback interface."""
+
+    def enter_and_connect() -> socket.socket:
+        libc = ctypes.CDLL(None, use_errno=True)
+        with (NAMESPACE_DIR / namespace).open("rb") as file:
+            if libc.setns(file.fileno(), CLONE_NEWNET) != 0:
+                raise OSError(ctypes.get_errno(), "setns failed")
+        return socket.create_connection(("127.0.0.1", port), timeout)
+
+    # A socket stays in the namespace of the thread that created it, so a short-lived
+    # thread can enter the namespace on our behalf.
+    with ThreadPoolExecutor(max_workers=1) as executor:
+        return executor.submit(enter_and_connect).result()
+
+
+def enlarge_arp_table() -> None:
     """
     Raise the system-wide limits of the ARP table. The change is not reverted.
 
@@ -275,3 +301,22 @@ def _enlarge_arp_table() -> None:
         if int(limit.read_text(encoding="ascii")) < ARP_TABLE_SIZE:
             with suppress(OSError):  # Some containers mount /proc/sys read-only.
                 limit.write_text(str(ARP_TABLE_SIZE), encoding="ascii")
+
+
+@cache
+def _bridge_unavailable_reason() -> str | None:
+    """In a container, even root may not be allowed to create a namespace."""
+    name = new_network_name()
+    try:
+        _create_bridge(name)
+    except subprocess.CalledProcessError as exc:
+        return f"cannot create a bridge: {exc.stderr.decode().strip()}"
+    finally:
+        remove_namespace(name)
+    return None
+
+
+def _create_bridge(namespace: str) -> PacketFilter:
+    ip("netns", "add", namespace)
+    ip("-n", namespace, "link", "add", BRIDGE, "up", "type", "bridge")
+    return PacketFilter(namespace)

@@ -6,10 +6,12 @@ router had failed. Dropping them in the sender's namespace would make its system
 return errors. This requires ``nft`` with support for the bridge family.
 """
 
-import subprocess
 from collections.abc import Sequence
+from itertools import permutations
 
-TABLE = "bridge bench"
+from testbed.network.interfaces import ip
+
+TABLE = "bridge gossipchat"
 CHAIN = f"{TABLE} faults"
 PERMANENT_CHAIN = f"{TABLE} links"
 
@@ -20,15 +22,17 @@ class PacketFilter:
     def __init__(self, bridge_namespace: str) -> None:
         self._namespace = bridge_namespace
         hook = "{ type filter hook forward priority 0; }"
-        nft(self._namespace, f"add table {TABLE}")
-        for chain in (CHAIN, PERMANENT_CHAIN):
-            nft(self._namespace, f"add chain {chain} {hook}")
+        chains = [f"add chain {chain} {hook}" for chain in (CHAIN, PERMANENT_CHAIN)]
+        nft(self._namespace, f"add table {TABLE}", *chains)
 
     def partition(self, groups: Sequence[Sequence[str]]) -> None:
         """Drop all packets between different groups of IP addresses."""
-        for group in groups:
-            others = [ip for other in groups if other is not group for ip in other]
-            self._drop(f"ip saddr {_nft_set(group)} ip daddr {_nft_set(others)}")
+        self._drop(
+            *(
+                f"ip saddr {_nft_set(source)} ip daddr {_nft_set(destination)}"
+                for source, destination in permutations(groups, 2)
+            )
+        )
 
     def drop_randomly(self, fraction: float, destinations: Sequence[str] = ()) -> None:
         """Drop a fraction of all IP packets, or of those sent to certain addresses."""
@@ -54,17 +58,14 @@ class PacketFilter:
         """
         nft(self._namespace, f"flush chain {CHAIN}")
 
-    def _drop(self, condition: str) -> None:
-        nft(self._namespace, f"add rule {CHAIN} {condition} drop")
+    def _drop(self, *conditions: str) -> None:
+        rules = [f"add rule {CHAIN} {condition} drop" for condition in conditions]
+        nft(self._namespace, *rules)
 
 
-def nft(namespace: str, command: str) -> None:
-    """Run an nft command in a namespace, and raise ``CalledProcessError`` on error."""
-    subprocess.run(
-        ["ip", "netns", "exec", namespace, "nft", command],
-        check=True,
-        capture_output=True,
-    )
+def nft(namespace: str, *commands: str) -> None:
+    """Run nft commands in a namespace, as one transaction."""
+    ip("netns", "exec", namespace, "nft", "; ".join(commands))
 
 
 def _at_random(fraction: float) -> str:

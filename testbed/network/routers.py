@@ -1,12 +1,8 @@
-"""
-A home router, made of a network namespace and the kernel's own NAT.
-
-The end-to-end tests and the benchmarks both use it. See ``nat`` for a complete lab.
-"""
+"""A home router, made of a network namespace and the kernel's own NAT."""
 
 from itertools import count
 
-from testbed.lab.namespaces import ip
+from testbed.network.interfaces import ip
 
 HOME_NETWORK = "192.168.1"
 """The first three bytes of the addresses that most home routers assign."""

@@ -5,12 +5,12 @@ from pathlib import Path
 import pytest
 
 from bench.harness.loopback import (
+    SKIPPED_EXIT_STATUS,
     LoopbackHost,
     should_use_loopback,
     supported_scenarios,
 )
 from testbed.network.config import DEFAULT_NETWORK, NetworkConfig
-from testbed.network.namespaces import SKIPPED_EXIT_STATUS
 
 LOOPBACK = NetworkConfig(loopback=True)
 

@@ -8,12 +8,11 @@ from random import Random
 
 import pytest
 
-from testbed.lab.namespaces import namespaces_unavailable_reason
 from testbed.network.cleanup import NAMESPACE_DIR
 from testbed.network.config import NetworkConfig
 from testbed.network.delay_relay import MAX_QUEUED_FRAMES, DelayModel, Direction, Relay
 from testbed.network.interfaces import delay_unavailable_reason
-from testbed.network.namespaces import NamespaceNetwork
+from testbed.network.namespaces import NamespaceNetwork, namespaces_unavailable_reason
 
 DELAY_MS = 20.0
 JITTER_MS = 10.0
@@ -69,7 +68,6 @@ print(json.dumps([round_trip(b"try%d" % number, 0.15) for number in range(2)]))
 
 
 @pytest.mark.processes
-@pytest.mark.usefixtures("restore_signal_handlers")
 def test_delayed_network_keeps_packets_in_order_and_can_be_partitioned(
     tmp_path: Path,
 ) -> None:

@@ -2,32 +2,37 @@
 Fixtures that run real node processes, and a hook that shows their logs on failure.
 """
 
+import sys
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, TypeVar
 
 import pytest
 
 from testbed.lab import Lab
-from testbed.lab.namespaces import NamespaceLab, namespaces_unavailable_reason
+from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.nat import NatLab, nat_unavailable_reason
+from testbed.network.namespaces import namespaces_unavailable_reason
+
+LabT = TypeVar("LabT", bound=Lab)
 
 
 @pytest.fixture
 def lab(request: pytest.FixtureRequest) -> Iterator[Lab]:
     """Provide a ``Lab`` of test processes, then stop them and check their logs."""
-    lab = Lab(noter(request))
+    lab = new_lab(Lab, request)
     yield lab
     assert_clean(lab)
 
 
 @pytest.fixture(scope="module")
-def shared() -> Iterator[Lab]:
+def shared(request: pytest.FixtureRequest) -> Iterator[Lab]:
     """
     Provide one lab for a module whose tests do not interfere with each other.
 
     Mark the module with ``xdist_group``, or every xdist worker starts a lab of its own.
     """
     lab = Lab(lambda description, value: None)
+    lab.forks_nodes = may_fork_nodes(request)
     yield lab
     assert_clean(lab)
 
@@ -37,7 +42,7 @@ def wired(request: pytest.FixtureRequest) -> Iterator[NamespaceLab]:
     """Provide a lab with one network namespace per node, for testing partitions."""
     if reason := namespaces_unavailable_reason():
         pytest.skip(reason)
-    lab = NamespaceLab(noter(request))
+    lab = new_lab(NamespaceLab, request)
     yield lab
     assert_clean(lab)
 
@@ -47,9 +52,22 @@ def internet(request: pytest.FixtureRequest) -> Iterator[NatLab]:
     """Provide a lab with public hosts and home routers, for testing NAT."""
     if reason := nat_unavailable_reason():
         pytest.skip(reason)
-    lab = NatLab(noter(request))
+    lab = new_lab(NatLab, request)
     yield lab
     assert_clean(lab)
+
+
+def new_lab(lab_type: type[LabT], request: pytest.FixtureRequest) -> LabT:
+    """Create a lab for one test."""
+    lab = lab_type(noter(request))
+    lab.forks_nodes = may_fork_nodes(request)
+    return lab
+
+
+def may_fork_nodes(request: pytest.FixtureRequest) -> bool:
+    """Return False for the tests whose nodes must start exactly as a user's do."""
+    markers = {marker.name for marker in request.node.iter_markers()}
+    return sys.platform == "linux" and markers.isdisjoint({"cold_start", "daily"})
 
 
 def assert_clean(lab: Lab) -> None:

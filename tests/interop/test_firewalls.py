@@ -6,13 +6,11 @@ from typing import Literal
 import pytest
 
 from testbed.lab import Lab, MemberProcess
-from testbed.lab.namespaces import (
-    ip,
-    namespaces_unavailable_reason,
-    random_namespace_name,
-)
 from testbed.lab.serf import SerfAgent, start_agent_and_node, wait_until_converged
-from tests.e2e.conftest import assert_clean, noter
+from testbed.network.cleanup import new_network_name, remove_namespace
+from testbed.network.namespaces import create_namespace, namespaces_unavailable_reason
+from testbed.network.packet_filter import nft
+from tests.e2e.conftest import assert_clean, new_lab
 
 pytestmark = pytest.mark.processes
 
@@ -33,11 +31,11 @@ class FirewallLab(Lab):
 
     namespace: str
 
-    def command_prefix(self, name: str) -> tuple[str, ...]:
-        return ("ip", "netns", "exec", self.namespace)
+    def namespace_of(self, name: str) -> str:
+        return self.namespace
 
     def nft(self, script: str) -> None:
-        ip("netns", "exec", self.namespace, "nft", script)
+        nft(self.namespace, script)
 
     def add_rule(self, rule: str) -> None:
         self.nft(f"add rule {CHAIN} {rule}")
@@ -84,15 +82,16 @@ def lab(request: pytest.FixtureRequest) -> Iterator[FirewallLab]:
     """Override the usual lab with one that has a firewall, initially without rules."""
     if reason := namespaces_unavailable_reason():
         pytest.skip(reason)
-    lab = FirewallLab(noter(request))
-    lab.namespace = random_namespace_name()
-    ip("netns", "add", lab.namespace)
-    ip("-n", lab.namespace, "link", "set", "lo", "up")
+    lab = new_lab(FirewallLab, request)
+    lab.namespace = new_network_name()
+    create_namespace(lab.namespace)
     input_hook = "{ type filter hook input priority 0; }"
     lab.nft(f"add table {TABLE}; add chain {CHAIN} {input_hook}")
     yield lab
-    ip("netns", "delete", lab.namespace)
-    assert_clean(lab)
+    try:
+        assert_clean(lab)
+    finally:
+        remove_namespace(lab.namespace)
 
 
 @pytest.mark.parametrize("relay_kind", ["agent", "node"])

@@ -97,7 +97,7 @@ def partition_and_heal(
     duplicates_before = count_duplicates(nodes)
 
     lab.heal()
-    bytes_before = sum(lab.bytes_sent().values())
+    bytes_before = sum(lab.network.bytes_sent().values())
     lab.wait_for(
         lambda: any(node.entries() > max_entries for node in nodes),
         "catch-up starts",
@@ -109,7 +109,7 @@ def partition_and_heal(
         lambda: min_entries(nodes) >= before + 2 * count, "all nodes converge", timeout
     )
 
-    wire_bytes = sum(lab.bytes_sent().values()) - bytes_before
+    wire_bytes = sum(lab.network.bytes_sent().values()) - bytes_before
     duplicates = count_duplicates(nodes) - duplicates_before
     lab.record_timing(f"duplicates among {2 * len(sizes)} missing batches", duplicates)
     lab.record_timing(

@@ -10,11 +10,12 @@ import pytest
 
 from testbed.lab import NO_FRONTENDS, Lab, child_pids
 from testbed.lab.invites import found_team, invite, start_alone
-from testbed.lab.namespaces import INTERFACE, NamespaceLab, ip
+from testbed.lab.namespaces import NamespaceLab
 from testbed.lab.nat import PROXY_PASSWORD, PROXY_PORT, PROXY_USER, NatLab
 from testbed.lab.output import CommandResult
 from testbed.lab.processes import find_program
 from testbed.lab.terminal import PtyProcess
+from testbed.network.interfaces import HOST_INTERFACE, ip
 
 pytestmark = pytest.mark.processes
 
@@ -110,7 +111,7 @@ def test_host_without_an_address_cannot_invite_until_it_has_one(
 ) -> None:
     anna = found_team(wired, "anna")
     anna.stop()
-    address = (f"{wired.host_of('anna')}/16", "dev", INTERFACE)
+    address = (f"{wired.host_of('anna')}/16", "dev", HOST_INTERFACE)
     in_namespace = (*wired.command_prefix("anna"), "ip", "address")
     ip(*in_namespace[1:], "delete", *address)
     anna.start()

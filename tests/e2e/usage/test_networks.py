@@ -9,7 +9,8 @@ from gossipchat.client.connection import connect
 from gossipchat.errors import NodeStartingError
 from testbed.lab import NO_FRONTENDS, NodeProcess
 from testbed.lab.invites import found_team, invite
-from testbed.lab.namespaces import INTERFACE, OPEN, NamespaceLab
+from testbed.lab.namespaces import OPEN, NamespaceLab
+from testbed.network.interfaces import HOST_INTERFACE
 
 pytestmark = pytest.mark.processes
 
@@ -22,7 +23,7 @@ def ip(wired: NamespaceLab, name: str, *args: str) -> None:
 def test_node_waits_until_its_listen_address_is_available(wired: NamespaceLab) -> None:
     """At boot, the node may start before the network is configured."""
     anna = NodeProcess(wired, "anna", (*NO_FRONTENDS, *OPEN))
-    address = (f"{wired.host_of('anna')}/16", "dev", INTERFACE)
+    address = (f"{wired.host_of('anna')}/16", "dev", HOST_INTERFACE)
     ip(wired, "anna", "address", "delete", *address)
     anna.launch()
     wired.wait_for(
@@ -37,7 +38,7 @@ def test_node_that_is_waiting_for_the_network_says_so_and_stops_on_sigterm(
     wired: NamespaceLab,
 ) -> None:
     anna = NodeProcess(wired, "anna", (*NO_FRONTENDS, *OPEN))
-    ip(wired, "anna", "address", "flush", "dev", INTERFACE)
+    ip(wired, "anna", "address", "flush", "dev", HOST_INTERFACE)
     anna.launch()
     wired.wait_for(lambda: "waiting for the network" in anna.output())
 
@@ -53,7 +54,7 @@ def test_invited_laptop_starts_offline_and_syncs_when_the_network_returns(
     ben = invite(anna, "ben")
     original_addresses = live_addresses(anna)
     ben.kill()
-    address = (f"{wired.host_of('ben')}/16", "dev", INTERFACE)
+    address = (f"{wired.host_of('ben')}/16", "dev", HOST_INTERFACE)
     ip(wired, "ben", "address", "delete", *address)
     ben.launch()
     ben.wait_until_up()
@@ -103,7 +104,7 @@ def test_member_is_discovered_on_an_interface_added_after_startup(
     """
     anna = wired.start_with_key("anna")
     wired.host_of("ben")
-    ip(wired, "ben", "link", "set", INTERFACE, "down")
+    ip(wired, "ben", "link", "set", HOST_INTERFACE, "down")
     peer = ("peer", "name", "extra1", "netns", str(anna.pid))
     ip(wired, "ben", "link", "add", "extra1", "type", "veth", *peer)
     for name, host in (("anna", "172.30.0.1"), ("ben", "172.30.0.2")):
@@ -120,9 +121,9 @@ def test_members_are_discovered_on_an_ipv6_only_network(wired: NamespaceLab) -> 
         pytest.skip("this kernel has no IPv6")
     for name in "ab":
         ipv4_address = f"{wired.host_of(name)}/16"
-        ip(wired, name, "address", "delete", ipv4_address, "dev", INTERFACE)
-        ip(wired, name, "address", "add", f"fd00::{name}/64", "dev", INTERFACE)
-        ip(wired, name, "-6", "route", "add", "default", "dev", INTERFACE)
+        ip(wired, name, "address", "delete", ipv4_address, "dev", HOST_INTERFACE)
+        ip(wired, name, "address", "add", f"fd00::{name}/64", "dev", HOST_INTERFACE)
+        ip(wired, name, "-6", "route", "add", "default", "dev", HOST_INTERFACE)
     nodes = [wired.start_with_key(name, listen="[::]:7946") for name in "ab"]
     wired.wait_for_all_alive(nodes)
     assert live_addresses(nodes[0]) == {"a": "[fd00::a]:7946", "b": "[fd00::b]:7946"}
@@ -141,8 +142,16 @@ def test_nodes_adopt_new_addresses_or_warn_when_the_lan_is_renumbered(
     wired.wait_for_all_alive([anna, ben, cleo])
     for number, name in enumerate(("anna", "ben", "cleo"), 1):
         old_address = f"{wired.host_of(name)}/16"
-        ip(wired, name, "address", "delete", old_address, "dev", INTERFACE)
-        ip(wired, name, "address", "add", f"172.30.0.{number}/24", "dev", INTERFACE)
+        ip(wired, name, "address", "delete", old_address, "dev", HOST_INTERFACE)
+        ip(
+            wired,
+            name,
+            "address",
+            "add",
+            f"172.30.0.{number}/24",
+            "dev",
+            HOST_INTERFACE,
+        )
     new_addresses = {"anna": "172.30.0.1:7946", "ben": "172.30.0.2:7946"}
     wired.wait_for_each(
         [anna, ben],
@@ -154,7 +163,15 @@ def test_nodes_adopt_new_addresses_or_warn_when_the_lan_is_renumbered(
     wired.wait_for(
         lambda: warning in str(cleo.run_json("status")), "cleo shows the warning"
     )
-    ip(wired, "cleo", "address", "add", f"{wired.host_of('cleo')}/16", "dev", INTERFACE)
+    ip(
+        wired,
+        "cleo",
+        "address",
+        "add",
+        f"{wired.host_of('cleo')}/16",
+        "dev",
+        HOST_INTERFACE,
+    )
     wired.wait_for(
         lambda: warning not in str(cleo.run_json("status")), "the warning is cleared"
     )

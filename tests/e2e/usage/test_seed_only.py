@@ -15,8 +15,9 @@ from contextlib import suppress
 import pytest
 
 from testbed.lab import TRACEBACK, UP_LINE, CommandResult, Row, is_running
-from testbed.lab.namespaces import INTERFACE, OPEN, NamespaceLab
+from testbed.lab.namespaces import OPEN, NamespaceLab
 from testbed.lab.serf import SerfAgent, random_key
+from testbed.network.interfaces import HOST_INTERFACE
 
 pytestmark = pytest.mark.processes
 
@@ -214,7 +215,7 @@ def test_seed_can_be_a_host_name_even_if_it_does_not_resolve_yet(
     """
     seed = wired.start("seed", *OPEN)
     seed_ip, port = seed.socket_address
-    laptop.run(f"ip address add fd00::2/64 dev {INTERFACE} nodad")
+    laptop.run(f"ip address add fd00::2/64 dev {HOST_INTERFACE} nodad")
     laptop.add_second_network("192.0.2.99")
     hosts = f"fd00::1 seed.test\n{seed_ip} seed.test\n"
     address = f"{laptop.ip}:7946"

@@ -1,0 +1,111 @@
+"""
+Fork nodes from an interpreter that has already imported their code.
+
+Importing takes about a second of CPU time, which is most of what a node costs in a
+typical test. ``forking`` runs this file as a script, with a socket as its standard
+input. Each request carries two file descriptors: the node's log, and a pipe on which
+the node's process ID and, later, its exit status are reported.
+
+A forked node runs twistd from the top level of this script, so it shuts down, runs its
+exit handlers and restarts itself like any other.
+"""
+
+import ctypes
+import gc
+import importlib
+import json
+import os
+import pkgutil
+import signal
+import socket
+import sys
+from typing import Any
+
+PRELOADED_PACKAGES = ("gossipchat.node", "gossipchat.api", "gossipchat.frontends")
+PRELOADED_MODULES = (
+    "gossipchat.tap",
+    "twisted.internet.epollreactor",
+    "twisted.scripts.twistd",
+)
+
+MAX_REQUEST_BYTES = 1 << 16
+
+
+def main() -> None:
+    """Serve requests until the socket is closed, and run twistd in each child."""
+    preload()
+    request = serve(socket.socket(fileno=os.dup(0)))
+    if request is None:
+        return
+    sys.argv[:] = request["argv"]
+    sys.orig_argv[:] = [sys.executable, *sys.argv]
+    importlib.import_module("twisted.scripts.twistd").run()
+
+
+def preload() -> None:
+    """Import everything that a node is likely to need."""
+    for name in PRELOADED_MODULES:
+        importlib.import_module(name)
+    for name in PRELOADED_PACKAGES:
+        package = importlib.import_module(name)
+        for module in pkgutil.walk_packages(package.__path__, f"{name}."):
+            importlib.import_module(module.name)
+    assert "twisted.internet.reactor" not in sys.modules, "nodes would share a reactor"
+    # A garbage collection in a child would otherwise copy most of the memory.
+    gc.freeze()
+
+
+def serve(requests: socket.socket) -> dict[str, Any] | None:
+    """Return the request in each forked node, and None when the server should exit."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # Let the kernel reap the children.
+    with requests:
+        while True:
+            encoded, descriptors, _, _ = socket.recv_fds(requests, MAX_REQUEST_BYTES, 2)
+            if not encoded:
+                return None
+            if os.fork() == 0:
+                break
+            for descriptor in descriptors:
+                os.close(descriptor)
+
+    request: dict[str, Any] = json.loads(encoded)
+    log, reports = descriptors
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    if pid := os.fork():
+        report_exit(pid, reports)
+    enter_surroundings(request, log)
+    # Tests may use the ID to find the node's namespace, so report it only now.
+    os.write(reports, b"%d\n" % os.getpid())
+    os.close(reports)
+    return request
+
+
+def report_exit(pid: int, reports: int) -> None:
+    """Wait for a node, report its exit status, and end this process."""
+    try:
+        _, status = os.waitpid(pid, 0)
+        os.write(reports, b"%d\n" % os.waitstatus_to_exitcode(status))
+    finally:
+        os._exit(0)
+
+
+def enter_surroundings(request: dict[str, Any], log: int) -> None:
+    """Give this process the files, environment and network of a newly started node."""
+    os.setsid()
+    null = os.open(os.devnull, os.O_RDONLY)
+    for source, target in ((null, 0), (log, 1), (log, 2)):
+        os.dup2(source, target)
+    os.close(null)
+    os.close(log)
+    os.chdir(request["directory"])
+    os.environ.clear()
+    os.environ.update(request["environment"])
+    if request["namespace"]:
+        libc = ctypes.CDLL(None, use_errno=True)
+        with open(request["namespace"], "rb") as namespace:
+            if libc.setns(namespace.fileno(), 0) != 0:
+                raise OSError(ctypes.get_errno(), "setns failed")
+
+
+if __name__ == "__main__":
+    main()
