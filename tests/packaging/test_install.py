@@ -175,7 +175,8 @@ def test_editable_install_provides_working_commands(sandbox: Sandbox) -> None:
     sandbox.assert_commands_work()
 
 
+@pytest.mark.soak
 def test_install_from_source_tree_provides_working_commands(sandbox: Sandbox) -> None:
-    """This is the equivalent of running ``pip install .`` in a checkout."""
+    """This is ``pip install .``. CI covers the same steps by installing the sdist."""
     sandbox.install(sandbox.source_dir)
     sandbox.assert_commands_work()

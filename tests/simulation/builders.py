@@ -2,7 +2,7 @@
 Helpers for building simulated clusters and inspecting what happened in them.
 
 Most tests run with only a few seeds, because ``scenarios/test_scenarios.py`` already
-covers a hundred. Set ``GOSSIPCHAT_SEED=17`` to run a single seed, or
+covers many. Set ``GOSSIPCHAT_SEED=17`` to run a single seed, or
 ``GOSSIPCHAT_SEEDS=200`` to run seeds 0 to 199.
 """
 
@@ -23,32 +23,27 @@ DEAD = Status.DEAD
 LEFT = Status.LEFT
 
 
-def seeds(
-    default_count: int, *, in_main_suite: int | None = None
-) -> pytest.MarkDecorator:
+def seeds(count: int, *, in_ci: int | None = None) -> pytest.MarkDecorator:
     """
     Parametrize a test with the first few random seeds.
 
-    The environment can select different seeds.
+    ``make test`` runs the first seed, and ``make test-full`` runs the others. The
+    environment can select different seeds.
 
     Args:
-        default_count: The number of seeds.
-        in_main_suite: How many of them ``make test`` runs, if not all. The others are
-            left to ``make test-full``.
+        count: The number of seeds.
+        in_ci: How many of them CI runs, if not all. The rest are left to ``make soak``.
     """
     single_seed = os.environ.get("GOSSIPCHAT_SEED")
     if single_seed:
         return pytest.mark.parametrize("seed", [int(single_seed)])
-    count = os.environ.get("GOSSIPCHAT_SEEDS")
-    if count:
-        return pytest.mark.parametrize("seed", range(int(count)))
-    if in_main_suite is None:
-        in_main_suite = default_count
-    remaining = [
-        pytest.param(seed, marks=pytest.mark.full)
-        for seed in range(in_main_suite, default_count)
-    ]
-    return pytest.mark.parametrize("seed", [*range(in_main_suite), *remaining])
+    other_count = os.environ.get("GOSSIPCHAT_SEEDS")
+    if other_count:
+        return pytest.mark.parametrize("seed", range(int(other_count)))
+    in_ci = in_ci or count
+    full = [pytest.param(seed, marks=pytest.mark.full) for seed in range(1, in_ci)]
+    soak = [pytest.param(seed, marks=pytest.mark.soak) for seed in range(in_ci, count)]
+    return pytest.mark.parametrize("seed", [0, *full, *soak])
 
 
 def start_cluster(

@@ -130,6 +130,7 @@ def test_private_file_can_be_downloaded_only_by_people_in_its_conversation(
     assert http(own_link)[0].status == 404
 
 
+@pytest.mark.cold_start
 def test_file_commands_handle_hostile_names_cancellation_and_an_unavailable_file(
     lab: Lab,
 ) -> None:

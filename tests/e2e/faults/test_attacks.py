@@ -13,7 +13,7 @@ from gossipchat.errors import DecodeError
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.keyring import KeyRing, format_key
 from gossipchat.wire.memberlist import Ack, Ping
-from testbed.lab import Lab, NodeProcess
+from testbed.lab import DEFAULT_TIMEOUT, Lab, NodeProcess
 from testbed.lab.fake_member import FakeMember
 from tests.e2e.faults.attackers import (
     SybilMembers,
@@ -23,7 +23,7 @@ from tests.e2e.faults.attackers import (
 )
 from tests.e2e.faults.malformed_input import datagrams, streams
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 KEY = bytes(range(32))
 
@@ -33,13 +33,13 @@ def ping_latency(attacker: FakeMember, node: NodeProcess, number: int) -> float:
     Return the seconds until the node acks a ping, resending it in case it is dropped.
     """
     started_at = time.monotonic()
-    while time.monotonic() - started_at < 10:
+    while time.monotonic() - started_at < DEFAULT_TIMEOUT:
         attacker.send_packet(node.address, Ping(number, NodeName(node.name)))
         with contextlib.suppress(DecodeError):
             for _, message in attacker.receive(0.1):
                 if isinstance(message, Ack) and message.seq_no == number:
                     return time.monotonic() - started_at
-    raise AssertionError("the node did not ack a ping within 10 s")
+    raise AssertionError("the node has stopped acking pings")
 
 
 def fuzz_node(lab: Lab, seed: int, bursts: int, key: bytes | None = None) -> float:

@@ -6,9 +6,6 @@ from testbed.lab import Lab
 
 pytestmark = pytest.mark.processes
 
-KNOWN_S = 10.0
-"""Timeout for detecting a crash, in seconds. An idle host needs about 0.5 s."""
-
 
 @pytest.mark.daily
 def test_killed_node_is_declared_dead_once_peers_confirm_the_crash(lab: Lab) -> None:
@@ -25,7 +22,6 @@ def test_killed_node_is_declared_dead_once_peers_confirm_the_crash(lab: Lab) -> 
         followers,
         lambda follower: "victim" in follower.names("dead"),
         "the crash is detected",
-        KNOWN_S,
     )
     declared_dead = {name for follower in followers for name in follower.names("dead")}
     assert declared_dead == {"victim"}

@@ -124,6 +124,7 @@ def test_file_crosses_two_nats_through_a_relay_that_stores_nothing(
     assert team.hub.counter("file_bytes.received") == 0
 
 
+@pytest.mark.cold_start
 def test_team_node_refuses_a_stranger_and_survives_a_flood_from_a_member(
     lab: Lab,
 ) -> None:

@@ -1,9 +1,9 @@
 """
 Tests that a member with modified software cannot exhaust a node or destroy its history.
 
-Anna's node has ``max_bytes`` set to 10 MB and is attacked directly. Ben's node has no
-limit on storage, so it keeps offering everything that Anna's node has deleted. An IRC
-client and ``tail --follow`` are attached to Anna's node throughout the attack.
+Anna's node has ``max_bytes`` set to a few MB and is attacked directly. Ben's node has
+no limit on storage, so it keeps offering everything that Anna's node has deleted. An
+IRC client and ``tail --follow`` are attached to Anna's node throughout the attack.
 """
 
 import os
@@ -14,6 +14,7 @@ from collections.abc import Callable, Container, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from math import ceil
 from pathlib import Path
+from typing import NamedTuple
 
 import pytest
 
@@ -35,8 +36,9 @@ from tests.e2e.hostile.entries import (
 )
 from tests.e2e.hostile.member import HostileMember
 
+pytestmark = pytest.mark.cold_start
+
 CLUSTER_KEY = bytes(range(32))
-IDENTITIES = 50
 
 HISTORY_LENGTH = 20
 """Number of messages that each honest user sends just before the attack. In a
@@ -46,14 +48,23 @@ safe only while it is smaller than each attacker's."""
 LAST_MESSAGE = "after the attack"
 
 MB = 1_000_000
-MAX_BYTES = 10 * MB
-DIRECTORY_LIMIT = 15 * MB
 MEMORY_LIMIT = 200 * MB
 
 PRIVATE_ROOM = "&family"
 MODERATED_ROOM = "#ops"
 
 Flood = Callable[[Attacker], Iterator[Batch]]
+
+
+class Scale(NamedTuple):
+    """The number of attackers, and the storage that they have to fill."""
+
+    identities: int
+    max_bytes: int
+
+
+FULL_SCALE = Scale(identities=50, max_bytes=10 * MB)
+SMALL_SCALE = Scale(identities=12, max_bytes=4 * MB)
 
 
 def test_flood_generator_exists_for_every_kind_of_log_entry() -> None:
@@ -65,6 +76,11 @@ def test_flood_generator_exists_for_every_kind_of_log_entry() -> None:
 
 @pytest.mark.processes
 @pytest.mark.minute
+def test_node_withstands_every_kind_of_entry_and_frame(lab: Lab) -> None:
+    run_attack(lab, every_kind(volume_per_kind=30_000), seed=1, scale=SMALL_SCALE)
+
+
+@pytest.mark.soak
 def test_node_withstands_every_kind_of_entry_and_frame_from_50_identities(
     lab: Lab,
 ) -> None:
@@ -137,15 +153,20 @@ def run_attack(
     flood: Flood,
     seed: int,
     *,
+    scale: Scale = FULL_SCALE,
     is_interleaved: bool = True,
     fills_storage: bool = True,
 ) -> None:
     """Attack Anna's node while the honest users chat, then check and restart it."""
-    team = HonestTeam(lab)
+    team = HonestTeam(lab, scale.max_bytes)
     anna = team.anna
     watchdog = Watchdog(anna)
     hostile = HostileMember(
-        anna, team.target(), cluster_key=CLUSTER_KEY, identities=IDENTITIES, seed=seed
+        anna,
+        team.target(),
+        cluster_key=CLUSTER_KEY,
+        identities=scale.identities,
+        seed=seed,
     )
     batches = schedule(hostile.attackers, flood, is_interleaved=is_interleaved)
     lab.record_timing("MB of batches sent", sum(map(len, batches)) / MB)
@@ -158,7 +179,7 @@ def run_attack(
         stack.enter_context(in_background(watchdog.run))
         hostile.join()
 
-        per_link = ceil(len(batches) / IDENTITIES)
+        per_link = ceil(len(batches) / scale.identities)
         for number, attacker in enumerate(hostile.attackers):
             start = number * per_link
             hostile.send_batches(attacker, batches[start : start + per_link])
@@ -185,7 +206,7 @@ def run_attack(
     check_memory(anna, "after the restart")
 
     lab.record_timing("largest data directory in MB", watchdog.largest_size / MB)
-    assert watchdog.largest_size < DIRECTORY_LIMIT
+    assert watchdog.largest_size < 1.5 * scale.max_bytes
 
 
 def check_limit_was_reached(node: NodeProcess) -> None:
@@ -213,10 +234,10 @@ def read_everything(node: NodeProcess) -> None:
 class HonestTeam:
     """Two honest users, with a record of everything that they have written."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: Lab, max_bytes: int) -> None:
         self._lab = lab
         lab.install_key(format_key(CLUSTER_KEY), "anna", "ben")
-        limit = lab.config_option(f"store.max_bytes = {MAX_BYTES}\nchat.say_rate = 0")
+        limit = lab.config_option(f"store.max_bytes = {max_bytes}\nchat.say_rate = 0")
         self.anna = lab.start(
             "anna", "--nick", "anna", *WITH_GUESTS, "--irc-guests", *limit
         )

@@ -18,7 +18,7 @@ from tests.e2e.faults.test_alerts import http_request
 from tests.e2e.hostile.link import LinkClosedError
 from tests.e2e.hostile.statements import HostileSigner
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 MANY_FEEDS = [(2**40 + epoch, 1) for epoch in range(1000)]
 """Enough (epoch, seq) feed positions to make a roster statement about 50 kB long."""

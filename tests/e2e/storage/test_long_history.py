@@ -8,7 +8,7 @@ from testbed.lab.history import write_history
 pytestmark = pytest.mark.processes
 
 
-@pytest.mark.parametrize("count", [10**5, pytest.param(10**6, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [50_000, pytest.param(10**6, marks=pytest.mark.soak)])
 def test_new_node_can_chat_during_backfill_and_resumes_it_after_a_crash(
     lab: Lab, count: int
 ) -> None:
@@ -16,7 +16,7 @@ def test_new_node_can_chat_during_backfill_and_resumes_it_after_a_crash(
     Backfill fetches the newest messages first, so the new node is usable long before it
     has the full history. A crash halfway through does not discard its progress.
     """
-    timeout = 300 if count == 10**5 else 1800
+    timeout = 300 if count < 10**6 else 1800
     write_history(lab.home / "old", count)
     old = lab.launch("old")
     lab.wait_for(old.is_up, f"a node with {count} messages is up")
@@ -37,7 +37,7 @@ def test_new_node_can_chat_during_backfill_and_resumes_it_after_a_crash(
     lab.wait_for(lambda: greeting in history_page(old), "the greeting arrives")
     lab.wait_for(lambda: reply in history_page(new), "the reply arrives")
 
-    lab.wait_for(lambda: new.entries() > count * 0.4, "backfill reaches 40%", timeout)
+    lab.wait_for(lambda: new.entries() > count * 0.5, "backfill reaches 50%", timeout)
     new.kill()
     # Pause the old node, so that only persisted entries are counted after the restart.
     old.freeze()

@@ -16,7 +16,7 @@ from testbed.lab import CommandResult, Lab
 from testbed.lab.processes import is_running, open_fifo_for_writing
 from testbed.lab.serf import random_key
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 UNSYNCED_FILES = ("listen.json", "members.json")
 """Files that are written without waiting for the disk, as is each person's file."""

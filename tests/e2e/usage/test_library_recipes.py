@@ -6,7 +6,7 @@ import shutil
 import signal
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ import pytest
 
 from gossipchat import Change, ChangeKind, Cluster, Status, owner_of
 from testbed.lab import Lab
+from testbed.lab.processes import open_fifo_for_writing
 
 pytestmark = pytest.mark.processes
 
@@ -24,21 +25,23 @@ TIMEOUT = 120.0
 """Seconds to wait for a server. Several workers start at once on a busy host."""
 
 FLASK_APP_WITH_SLOW_REQUESTS = """
-import time
+import os
 from flask_app import app
 
 @app.get("/block")
 def block():
-    time.sleep(8)
+    with open("block.fifo") as pipe:
+        pipe.read()
     return {}
 
 @app.get("/spin")
 def spin():
-    deadline = time.monotonic() + 8
-    while time.monotonic() < deadline:
-        pass
+    open("spinning", "w").close()
+    while os.path.exists("spinning"):
+        sum(range(100_000))  # This holds the global interpreter lock.
     return {}
 """
+"""Each of these requests occupies its worker until the test releases it."""
 
 PROGRAM_THAT_WAITS_TO_BE_DECLARED_DEAD = """
 import sys
@@ -145,6 +148,24 @@ def site(lab: Lab) -> Iterator[Site]:
                 os.killpg(site.server_pid, signal.SIGKILL)
 
 
+@contextmanager
+def slow_requests(site: Site) -> Iterator[None]:
+    """Keep one worker blocked in a system call, and another one computing."""
+    lab = site.lab
+    fifo = lab.home / "block.fifo"
+    spinning = lab.home / "spinning"
+    os.mkfifo(fifo)
+    with ThreadPoolExecutor() as pool, ExitStack() as release:
+        responses = pool.map(site.get, ["/block", "/spin"])
+        release.callback(spinning.unlink, missing_ok=True)
+        release.enter_context(
+            lab.wait_for(lambda: open_fifo_for_writing(fifo), timeout=TIMEOUT)
+        )
+        lab.wait_for(spinning.exists, timeout=TIMEOUT)
+        yield
+    assert list(responses) == [[{}], [{}]]
+
+
 @pytest.mark.parametrize("preload", [False, True], ids=["plain", "preload"])
 def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
     lab: Lab, site: Site, preload: bool
@@ -157,10 +178,12 @@ def test_flask_workers_share_jobs_through_slow_requests_and_a_kill(
     )
     workers = site.wait_for_agreement(5)
 
-    # Spinning costs 8 s of CPU time, and does not depend on how the worker was forked.
-    paths = ["/block", "/spin"] if preload else ["/block"]
-    with ThreadPoolExecutor() as pool:
-        assert list(pool.map(site.get, paths)) == [[{}]] * len(paths)
+    with slow_requests(site):
+        lab.wait_for(
+            lambda: set(site.seed.reachability().result().acked) >= set(workers),
+            "the busy workers respond",
+            TIMEOUT,
+        )
     assert site.wait_for_agreement(5) == workers
     assert site.names(ChangeKind.FAILED) == []
 

@@ -6,7 +6,7 @@ import pytest
 
 from testbed.lab import Lab
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 
 @pytest.mark.parametrize("signum", [signal.SIGTERM, signal.SIGINT])

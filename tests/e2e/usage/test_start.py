@@ -12,7 +12,7 @@ import pytest
 from testbed.lab import Lab, NodeProcess
 from testbed.team_builder import TeamBuilder
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.cold_start]
 
 CHAT_MODULES = {
     "gossipchat.chat.machine",

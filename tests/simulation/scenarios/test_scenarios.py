@@ -170,17 +170,17 @@ def assert_no_violations(scenario: FaultScenario) -> None:
     assert not violations, "\n".join(map(str, violations))
 
 
-@seeds(100, in_main_suite=15)
+@seeds(100, in_ci=20)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
 
 
-@seeds(20, in_main_suite=3)
+@seeds(20, in_ci=5)
 def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(RestoreScenario(seed))
 
 
-@seeds(10, in_main_suite=2)
+@seeds(10, in_ci=4)
 def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(ClockScenario(seed))
 
@@ -189,27 +189,27 @@ def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
     assert_no_violations(RestoreScenario(52000000))
 
 
-@seeds(10, in_main_suite=2)
+@seeds(10, in_ci=4)
 def test_random_fault_scenario_with_nat_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed))
 
 
-@seeds(2, in_main_suite=1)
+@seeds(2)
 def test_random_faults_during_file_transfers_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FileScenario(seed))
 
 
-@seeds(8, in_main_suite=2)
+@seeds(8, in_ci=4)
 def test_random_roster_changes_and_faults_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(TeamScenario(seed))
 
 
-@seeds(3, in_main_suite=1)
+@seeds(3)
 def test_random_failures_of_one_relay_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(NatScenario(seed, script=RELAY_SCRIPT))
 
 
-@seeds(4, in_main_suite=1)
+@seeds(4)
 def test_random_pauses_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed, size=8, script=PAUSE_SCRIPT))
 

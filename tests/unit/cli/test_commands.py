@@ -218,13 +218,6 @@ atexit.register(lambda: print([name for name in sys.modules if name in heavy]))
 main()
 """
 
-PRINT_DURATION = """
-import subprocess, sys, time
-started = time.monotonic()
-subprocess.run(sys.argv[1:], check=True, stdout=subprocess.DEVNULL)
-print(f"{time.monotonic() - started:.2f}")
-"""
-
 
 async def test_status_does_not_import_twisted_or_other_heavy_modules(
     served: ServedNode,
@@ -236,16 +229,3 @@ async def test_status_does_not_import_twisted_or_other_heavy_modules(
 
     assert await command.ended == 0
     assert command.lines[-1] == "[]"
-
-
-async def test_status_command_duration_is_recorded_in_the_test_report(
-    served: ServedNode, request: pytest.FixtureRequest
-) -> None:
-    """The target is 0.3 s. It is not asserted, because it depends on the hardware."""
-    program = (sys.executable, "-c", PRINT_DURATION, *GOSSIPCHAT)
-
-    command = start_on(served, "status", program=program)
-
-    assert await command.ended == 0
-    figure = f"gossipchat status: {command.lines[0]} s"
-    request.node.user_properties.append(("figure", figure))

@@ -9,7 +9,6 @@ before it could exhaust a node's memory. tests/e2e/hostile floods real processes
 
 import gc
 import multiprocessing
-import os
 import sqlite3
 import tracemalloc
 from collections import deque
@@ -92,6 +91,9 @@ TOLERANCE = 1.2
 UNCOUNTED_BYTES = 64 * KIB
 """Growth that is allowed for small caches and for the resizing of dicts."""
 
+RNG = Random(1)
+"""Each measurement has a process of its own, and so always gets the same numbers."""
+
 Body = tuple[str, bytes]
 Flood = Callable[["Target", int], Iterator[object]]
 """Yields the events of a flood's nth step."""
@@ -116,7 +118,7 @@ class Target:
                 AuthorIntroduction(ME),
                 ChatConfig(),
                 chat.StoredChat(room_source=RoomRecords(self._database)),
-                os.urandom,
+                RNG.randbytes,
                 log=replication,
                 encryption_key=encryption_key_for(author.signing_key),
             ),
@@ -177,12 +179,16 @@ def wide(number: object, length: int) -> str:
     return f"{number}🙂".ljust(length, "x")
 
 
+def some_key() -> Ed25519PrivateKey:
+    return Ed25519PrivateKey.from_private_bytes(RNG.randbytes(32))
+
+
 def some_person() -> PersonId:
-    return PersonId(os.urandom(16).hex())
+    return PersonId(RNG.randbytes(16).hex())
 
 
 def some_target() -> Reference:
-    return Reference(EntryId(AuthorKey(os.urandom(32)), 1, 1), order_key=1)
+    return Reference(EntryId(AuthorKey(RNG.randbytes(32)), 1, 1), order_key=1)
 
 
 def mode_changes(text: str) -> bodies.ModeChanges:
@@ -233,7 +239,7 @@ def room_entries(body_kind: str, entry_kind: str = EntryKind.MESSAGE) -> Flood:
 def new_people(target: Target, step: int) -> Iterator[object]:
     """Announce the names of new people, and send a message from each of them."""
     for index in range(4):
-        account = AccountId(os.urandom(16).hex())
+        account = AccountId(RNG.randbytes(16).hex())
         statement = NameStatement(
             account=account,
             number=1,
@@ -250,14 +256,14 @@ def new_people(target: Target, step: int) -> Iterator[object]:
 
 
 def revocations(target: Target, step: int) -> Iterator[object]:
-    ids = tuple(os.urandom(32).hex() for _ in range(16))
+    ids = tuple(RNG.randbytes(32).hex() for _ in range(16))
     entry = (EntryKind.REVOCATION, msgpack.encode(Revocation(ids)))
     yield signed(target.writers[step % FLOODERS], entry)
 
 
 def new_feeds(target: Target, step: int) -> Iterator[object]:
     """Introduce new authors, each with a feed that has several gaps."""
-    writer = Author(Ed25519PrivateKey.generate(), epoch=step)
+    writer = Author(some_key(), epoch=step)
     introduction = {"name": wide(step, 512)}
     yield signed(writer, ("open", msgpack.encode(introduction)))
     for _ in range(4):
@@ -309,7 +315,7 @@ def private_rooms(*, invites_us: bool) -> Flood:
 
 def members_with_users(target: Target, step: int) -> Iterator[object]:
     """Announce a fake member that hosts several users, each of them in many rooms."""
-    key = Ed25519PrivateKey.generate()
+    key = some_key()
     name = NodeName(wide(step, 200))
     meta = encode_tags({IDENTITY_TAG: identity_tag(key, name, b"")})
     yield packet(alive(name, meta=meta, address=SOURCE))
@@ -331,7 +337,7 @@ def members_with_users(target: Target, step: int) -> Iterator[object]:
 def ordinary_members(target: Target, step: int) -> Iterator[object]:
     for index in range(4):
         name = NodeName(f"node-{step}-{index}")
-        tag = identity_tag(Ed25519PrivateKey.generate(), name, b"")
+        tag = identity_tag(some_key(), name, b"")
         yield packet(alive(name, meta=encode_tags({IDENTITY_TAG: tag}), address=SOURCE))
 
 
@@ -342,7 +348,7 @@ def members_with_tags(target: Target, step: int) -> Iterator[object]:
 
 def invented_inventory(target: Target, step: int) -> Iterator[object]:
     ranges = tuple((1000 + 4 * n, 1001 + 4 * n) for n in range(2))
-    feeds = (FeedId(AuthorKey(os.urandom(32)), step) for _ in range(16))
+    feeds = (FeedId(AuthorKey(RNG.randbytes(32)), step) for _ in range(16))
     have = Have(tuple(FeedRanges.of(feed, ranges) for feed in feeds))
     yield FrameReceived(LINK, decode_frame(encode_frame(have)[4:]))
 
@@ -372,7 +378,9 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
 def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(kind: str) -> None:
     # tracemalloc sees the whole process. In this one, that includes pytest's threads,
     # and caches whose size, and so whose next resize, depends on the earlier tests.
-    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as new_process:
+    context = multiprocessing.get_context("forkserver")
+    context.set_forkserver_preload([__name__])
+    with ProcessPoolExecutor(1, context) as new_process:
         real, counted = new_process.submit(measure_growth, kind).result()
 
     assert counted > 0
@@ -391,7 +399,9 @@ def measure_growth(kind: str) -> tuple[int, int]:
         return tracemalloc.get_traced_memory()[0], target.counted_bytes()
 
     tracemalloc.start()
-    # The first part fills the caches, which are limited by count.
+    # The first part fills the caches, which are limited by count. The second part
+    # doubles the tables, so it includes one resizing of each and the entries that share
+    # its cost.
     real_before, counted_before = run(range(140))
-    real_after, counted_after = run(range(140, 200))
+    real_after, counted_after = run(range(140, 280))
     return real_after - real_before, counted_after - counted_before

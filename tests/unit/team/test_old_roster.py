@@ -14,7 +14,8 @@ from gossipchat.wire.frames import MAX_EVIDENCE_BYTES, TeamFrame, encode_frame
 from testbed.team_builder import TeamBuilder
 from tests.unit.team.network import Device, TeamNetwork
 
-pytestmark = pytest.mark.full
+# One worker runs all of these, so that the team is built only once.
+pytestmark = [pytest.mark.full, pytest.mark.xdist_group("old-roster")]
 
 YEARS = 10
 STAFF = 200

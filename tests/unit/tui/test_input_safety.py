@@ -13,6 +13,7 @@ import re
 from typing import Any
 
 import msgspec
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -379,7 +380,7 @@ class PlainMachine(InputMachine):
             self.chat.disconnect()
 
 
-TestFullScreenInput: Any = FullScreenMachine.TestCase
+TestFullScreenInput: Any = pytest.mark.full(FullScreenMachine.TestCase)
 TestFullScreenInput.settings = settings(stateful_step_count=40, max_examples=50)
-TestPlainInput: Any = PlainMachine.TestCase
+TestPlainInput: Any = pytest.mark.full(PlainMachine.TestCase)
 TestPlainInput.settings = settings(stateful_step_count=40, max_examples=50)

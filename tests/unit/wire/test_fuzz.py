@@ -191,6 +191,7 @@ def resident_bytes() -> int:
 
 
 @pytest.mark.parametrize("seed", [SEED])
+@pytest.mark.full
 def test_decoders_raise_only_decode_error_and_do_not_leak_memory(seed: int) -> None:
     rng = Random(seed)
     rejected = 0

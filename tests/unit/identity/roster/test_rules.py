@@ -261,6 +261,7 @@ def test_malformed_role_assignment_is_rejected(
         team.forge(team.owner.device, replace(team.statements[-1].body, **fields))
 
 
+@pytest.mark.full
 def test_statement_flood_is_limited_and_cannot_displace_an_approved_invitation(
     team: FakeTeam,
 ) -> None:
