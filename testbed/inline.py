@@ -20,14 +20,20 @@ from gossipchat import effects
 from gossipchat.chat.core import events as chat_events
 from gossipchat.chat.core.events import Effect, Event
 from gossipchat.chat.machine import Chat
-from gossipchat.effects import BatchesArrived, Moment, Publish, RegisterChanged
+from gossipchat.effects import (
+    BatchesArrived,
+    Moment,
+    Publish,
+    RegisterChanged,
+    RosterChanged,
+)
 from gossipchat.errors import UsageError
-from gossipchat.identity.roster.events import RosterChanged
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Feed, Segment
-from gossipchat.peer import CHAT, REPLICATION, ROSTER_FOLLOWERS, ROUTES
+from gossipchat.peer import CHAT, REPLICATION, ROUTES
 from gossipchat.replication.machine import Replication
 from gossipchat.store.store import Store
+from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import AuthorKey, EntryId, FeedId
 from gossipchat.wire.datagrams import SendDatagram
 

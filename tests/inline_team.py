@@ -32,7 +32,6 @@ from gossipchat.replication.events import FrameReceived, LinkEnded, LinkOpened
 from gossipchat.replication.machine import Replication
 from gossipchat.store.cutoffs import rewind
 from gossipchat.store.startup import StoredState
-from gossipchat.team_peer import ROSTER_FOLLOWERS
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
 from testbed.inline import LogPeer

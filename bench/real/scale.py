@@ -24,7 +24,6 @@ from typing import Any
 from bench.harness import options
 from bench.harness.charts import draw_lines
 from bench.harness.cluster import ProcessCluster, ip_addresses
-from bench.harness.hosts import cpu_seconds
 from bench.harness.loopback import supported_scenarios
 from bench.harness.members import Member
 from bench.harness.results import markdown_table, save_results
@@ -33,7 +32,7 @@ from bench.harness.systems import System
 from bench.harness.workload import run_workload
 from bench.real.crash_detection import measure_fault
 from testbed.network.config import NetworkConfig
-from testbed.network.hosts import Usage
+from testbed.network.hosts import Usage, cpu_seconds
 from testbed.simulator.experiments import choose_sides
 
 DEFAULT_SIZES = [16, 64]

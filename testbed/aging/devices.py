@@ -47,7 +47,6 @@ from testbed.inline import (
     InlineExecutor,
     InlineReactor,
     InlineStore,
-    InlineTransport,
     LogPeer,
 )
 from testbed.simulator.encryption import encryption_key_for

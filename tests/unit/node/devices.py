@@ -30,11 +30,15 @@ from gossipchat.log.feed import REGISTERS, Author
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
-from testbed.inline import ChatOnlyPeer, CompleteLog, InlineStore, InlineTransport
+from testbed.inline import (
+    ChatOnlyPeer,
+    CompleteLog,
+    InlineExecutor,
+    InlineStore,
+)
 from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode, InlineStorage
-from tests.inline_chat import InlineExecutor
 
 T = TypeVar("T")
 
