@@ -3,15 +3,15 @@
 import { connect, onConnect, request } from "./api/client.js";
 import { firstSocket } from "./api/first-socket.js";
 import { loadCommands } from "./conversation/commands.js";
+import { restoreUploads } from "./conversation/files/uploads.js";
 import { followMessages, timelineOf } from "./conversation/messages.js";
 import { flushOutbox, restoreOutbox, sleep } from "./conversation/outbox.js";
-import { restoreUploads } from "./files/uploads.js";
 import { App } from "./shell/app.js";
 import { conversations, followConversations, LOBBY } from "./state/conversations.js";
 import { currentConversation, openConversation, showConversation } from "./state/navigation.js";
 import { self } from "./state/people.js";
 import { load } from "./state/storage.js";
-import { followTeam } from "./team/state.js";
+import { followTeam } from "./state/team.js";
 import { showBackgroundError } from "./ui/toast.js";
 import { html, render } from "./vendor/preact.js";
 

@@ -2,11 +2,11 @@
 
 import { list } from "../api/client.js";
 import { openHelp, openPeople } from "../lazy.js";
-import { openSearch } from "../shell/search.js";
 import { rememberConversation } from "../state/conversations.js";
 import { openNetworkPanel, showConversation, showMentions } from "../state/navigation.js";
 import { signal } from "../vendor/preact.js";
 import { draftOf } from "./draft.js";
+import { openSearch } from "./search.js";
 
 /** @import { CommandInfo, InputResult } from "../api/schema.js" */
 /** @import { Draft } from "./draft.js" */

@@ -1,7 +1,5 @@
 /** The message box, with its completions and notices. */
 
-import { AttachButton, AttachedFiles } from "../files/sending.js";
-import { sendFiles } from "../files/uploads.js";
 import { isTouchScreen } from "../state/navigation.js";
 import { people } from "../state/people.js";
 import { PersonName } from "../ui/avatar.js";
@@ -14,6 +12,8 @@ import { html, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
 import { complete } from "./completion.js";
 import { draftOf } from "./draft.js";
 import { EmojiButton } from "./emoji-picker.js";
+import { AttachButton, AttachedFiles } from "./files/sending.js";
+import { sendFiles } from "./files/uploads.js";
 import { focusComposer, offerComposer } from "./focus.js";
 import { jumpToLatest, timelineOf } from "./messages.js";
 import { sendDraft } from "./outbox.js";

@@ -1,7 +1,6 @@
 /** The scrolling list of a conversation's messages. */
 
 import { connectionState, greeting, request } from "../api/client.js";
-import { uploads } from "../files/uploads.js";
 import { feedOf } from "../network/receipts.js";
 import {
   isConversationVisible,
@@ -13,6 +12,7 @@ import { formatCount, formatDay, safeName } from "../ui/format.js";
 import { showBackgroundError } from "../ui/toast.js";
 import { html, useEffect, useLayoutEffect, useMemo, useRef, useState } from "../vendor/preact.js";
 import { canEdit } from "./composer.js";
+import { uploads } from "./files/uploads.js";
 import { focusComposer } from "./focus.js";
 import { MessageItem, PendingFileMessage, PendingMessage } from "./message.js";
 import { jumpToLatest, lastArrivalNumber, scrollRequest, timelineOf } from "./messages.js";

@@ -1,8 +1,6 @@
 /** One message in a conversation, with its quote, reactions and actions. */
 
 import { request } from "../api/client.js";
-import { Attachment } from "../files/attachment.js";
-import { PendingUpload } from "../files/sending.js";
 import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
 import { conversations } from "../state/conversations.js";
@@ -19,13 +17,15 @@ import { html, useComputed, useMemo, useState } from "../vendor/preact.js";
 import { canEdit } from "./composer.js";
 import { draftOf } from "./draft.js";
 import { EmojiButton } from "./emoji-picker.js";
+import { Attachment } from "./files/attachment.js";
+import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
 import { jumpToMessage } from "./messages.js";
 import { discard, newToken, retry, revise } from "./outbox.js";
 import { renderSpans, truncateSpans } from "./spans.js";
 
 /** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
-/** @import { Upload } from "../files/uploads.js" */
+/** @import { Upload } from "./files/uploads.js" */
 /** @import { OutboxEntry } from "./outbox.js" */
 
 const QUICK_REACTIONS = ["👍", "👀", "🎉"];

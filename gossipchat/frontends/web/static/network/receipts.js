@@ -4,7 +4,7 @@ import { follow, onConnect, request } from "../api/client.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { LiveMap } from "../state/live-map.js";
 import { people } from "../state/people.js";
-import { isTeam } from "../team/state.js";
+import { isTeam } from "../state/team.js";
 import { useEffect } from "../vendor/preact.js";
 import { connectedCount, devices } from "./state.js";
 

@@ -3,7 +3,7 @@
 import { follow, greeting, onConnect } from "../api/client.js";
 import { LiveMap } from "../state/live-map.js";
 import { people } from "../state/people.js";
-import { isTeam } from "../team/state.js";
+import { isTeam } from "../state/team.js";
 import { safeName } from "../ui/format.js";
 import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";

@@ -1,9 +1,8 @@
 /** The layout of the whole page. */
 
 import { connectionState, greeting, refusal } from "../api/client.js";
+import { DropTarget } from "../conversation/files/sending.js";
 import { offerComposer } from "../conversation/focus.js";
-import { ConversationView } from "../conversation/view.js";
-import { DropTarget } from "../files/sending.js";
 import { NetworkPanel, openPeople } from "../lazy.js";
 import {
   currentConversation,
@@ -19,6 +18,7 @@ import { safeName } from "../ui/format.js";
 import { Icon, Logo } from "../ui/icons.js";
 import { ToastHost } from "../ui/toast.js";
 import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
+import { ConversationView } from "./conversation-view.js";
 import { MentionsView } from "./mentions.js";
 import { unreadConversations } from "./sections.js";
 import { handleShortcut } from "./shortcuts.js";

@@ -2,11 +2,11 @@
 
 import { list } from "../api/client.js";
 import { jumpToMessage } from "../conversation/messages.js";
+import { MessageSummary, useMessageQuery } from "../conversation/results.js";
 import { StatusPill } from "../network/indicators.js";
 import { conversations } from "../state/conversations.js";
 import { html } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
-import { MessageSummary, useMessageQuery } from "./results.js";
 
 export function MentionsView() {
   const { messages, error, isLoading } = useMessageQuery("mentions", () => list("mentions"));

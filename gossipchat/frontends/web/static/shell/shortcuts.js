@@ -4,11 +4,11 @@ import { commands } from "../conversation/commands.js";
 import { draftOf } from "../conversation/draft.js";
 import { focusComposer } from "../conversation/focus.js";
 import { jumpToLatest } from "../conversation/messages.js";
+import { openSearch } from "../conversation/search.js";
 import { openHelp } from "../lazy.js";
 import { currentConversation, showConversation } from "../state/navigation.js";
 import { openDialogs } from "../ui/dialog.js";
 import { isComposing } from "../ui/text-field.js";
-import { openSearch } from "./search.js";
 import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
 
 /** @param {KeyboardEvent} event */

@@ -5,6 +5,7 @@ import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/focus.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
+import { openNewMessage, openSearch } from "../conversation/search.js";
 import { openCreateRoom, openHelp, openPeople, openPreferences, openRoomBrowser } from "../lazy.js";
 import { presenceOf } from "../network/state.js";
 import {
@@ -23,7 +24,6 @@ import { Icon, Logo } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
-import { openNewMessage, openSearch } from "./search.js";
 import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */

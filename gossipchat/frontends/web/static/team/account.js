@@ -2,6 +2,7 @@
 
 import { list, request } from "../api/client.js";
 import { self } from "../state/people.js";
+import { canAddAccounts, refreshTeam, runsNode, team } from "../state/team.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
@@ -13,7 +14,6 @@ import { html, useState } from "../vendor/preact.js";
 import { CopyButton, ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { suggestNick } from "./names.js";
 import { PhoneDialog } from "./phone.js";
-import { canAddAccounts, refreshTeam, runsNode, team } from "./state.js";
 
 /** @import { AccountInfo, IrcSettingsInfo, SessionInfo } from "../api/schema.js" */
 

@@ -15,12 +15,12 @@ import { privateRooms } from "../state/conversations.js";
 import { isPhone, openConversation } from "../state/navigation.js";
 import { isNewHolder, people, self } from "../state/people.js";
 import { load, store } from "../state/storage.js";
+import { canInvite, canManage, canSign, runsNode, team } from "../state/team.js";
 import { Button, IconButton } from "../ui/button.js";
 import { formatCount, safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { showError } from "../ui/toast.js";
 import { html, signal, useState } from "../vendor/preact.js";
-import { canInvite, canManage, canSign, runsNode, team } from "./state.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo } from "../api/schema.js" */
 /** @import { IconName } from "../ui/icons.js" */

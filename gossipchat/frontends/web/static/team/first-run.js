@@ -3,10 +3,10 @@
 import { leaveTeam, openLazyDialog, Welcome } from "../lazy.js";
 import { devices, hasMembers } from "../network/state.js";
 import { load, store } from "../state/storage.js";
+import { runsNode, team, teamName } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Logo } from "../ui/icons.js";
 import { computed, html, signal } from "../vendor/preact.js";
-import { runsNode, team, teamName } from "./state.js";
 
 const SKIPPED_KEY = "welcome skipped";
 

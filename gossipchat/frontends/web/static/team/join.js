@@ -2,13 +2,13 @@
 
 import { follow } from "../api/client.js";
 import { RequestError } from "../api/connection.js";
+import { teamName } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { confirmAction, Dialog } from "../ui/dialog.js";
 import { TextField } from "../ui/text-field.js";
 import { errorText } from "../ui/toast.js";
 import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 import { useInitialFocus } from "./controls.js";
-import { teamName } from "./state.js";
 
 /** @import { JoinProgress } from "../api/schema.js" */
 

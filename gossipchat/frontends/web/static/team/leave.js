@@ -2,11 +2,11 @@
 
 import { request } from "../api/client.js";
 import { privateRooms } from "../state/conversations.js";
+import { team, teamName } from "../state/team.js";
 import { confirmAction } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
 import { showError, showToast } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
-import { team, teamName } from "./state.js";
 
 const FAREWELL_KEY = "farewell";
 

@@ -2,11 +2,11 @@
 
 import { inviteSomeone, leaveTeam, openLazyDialog, openPeople } from "../lazy.js";
 import { devices } from "../network/state.js";
+import { canInvite, canSign, isTeam, runsNode, team, teamName } from "../state/team.js";
 import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { html } from "../vendor/preact.js";
 import { isAlone, showWelcome } from "./first-run.js";
-import { canInvite, canSign, isTeam, runsNode, team, teamName } from "./state.js";
 
 /** @import { IconName } from "../ui/icons.js" */
 

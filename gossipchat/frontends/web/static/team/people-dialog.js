@@ -4,6 +4,15 @@ import { isConnected } from "../network/devices.js";
 import { routeLabel } from "../network/ring.js";
 import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
 import { displayName, people } from "../state/people.js";
+import {
+  canAddAccounts,
+  canInvite,
+  canSign,
+  isAdmin,
+  isTeam,
+  runsNode,
+  teamName,
+} from "../state/team.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
@@ -17,15 +26,6 @@ import { isAlone, showWelcome } from "./first-run.js";
 import { Invites, LinkDeviceDialog } from "./invites.js";
 import { describePresence, describeRole, openPerson, PersonMenu } from "./person.js";
 import { PhoneDialog } from "./phone.js";
-import {
-  canAddAccounts,
-  canInvite,
-  canSign,
-  isAdmin,
-  isTeam,
-  runsNode,
-  teamName,
-} from "./state.js";
 
 /** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
 

@@ -5,6 +5,7 @@ import { DEVICE_STATE_LABELS } from "../network/devices.js";
 import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
 import { openConversation } from "../state/navigation.js";
 import { PRESENCE_LABELS, people } from "../state/people.js";
+import { canManage, canSign, isAdmin, ROLE_LABELS, runsNode, team } from "../state/team.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
@@ -17,7 +18,6 @@ import { ProfileDialog, removeAccount } from "./account.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { PhoneDialog } from "./phone.js";
 import * as changes from "./roster-changes.js";
-import { canManage, canSign, isAdmin, ROLE_LABELS, runsNode, team } from "./state.js";
 
 /** @import { DeviceInfo, PersonInfo } from "../api/schema.js" */
 

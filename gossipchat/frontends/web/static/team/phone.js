@@ -1,6 +1,7 @@
 /** Sign in a phone with a one-time link, for the user or for an account on their node. */
 
 import { list, request } from "../api/client.js";
+import { runsNode } from "../state/team.js";
 import { Button } from "../ui/button.js";
 import { Dialog } from "../ui/dialog.js";
 import { safeName } from "../ui/format.js";
@@ -15,7 +16,6 @@ import {
   useInitialFocus,
   useLoaded,
 } from "./controls.js";
-import { runsNode } from "./state.js";
 
 /** @import { SignInLink } from "../api/schema.js" */
 

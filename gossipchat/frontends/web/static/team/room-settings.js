@@ -5,6 +5,7 @@ import { hostName, presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
 import { openConversation } from "../state/navigation.js";
 import { people, presentIn, self } from "../state/people.js";
+import { isAdmin, isTeam, runsNode } from "../state/team.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { confirmAction, Dialog, openDialog } from "../ui/dialog.js";
@@ -14,7 +15,6 @@ import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
 import { ErrorMessage, Note, useAction, useLoaded } from "./controls.js";
 import { openPerson } from "./person.js";
-import { isAdmin, isTeam, runsNode } from "./state.js";
 
 /** @import { ConversationInfo, PersonInfo, PrivateRoomInfo, RoomMemberInfo, RoomModes } from "../api/schema.js" */
 

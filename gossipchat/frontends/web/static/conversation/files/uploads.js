@@ -5,18 +5,18 @@
  * the outbox, because a large file must not hold up the text that is typed after it.
  */
 
-import { onConnect, request } from "../api/client.js";
-import { RequestError } from "../api/connection.js";
-import { draftOf, hasAttachedFiles } from "../conversation/draft.js";
-import { onMessage } from "../conversation/messages.js";
-import { newToken, sleep } from "../conversation/outbox.js";
-import { currentConversation } from "../state/navigation.js";
-import { load, loadAll, store } from "../state/storage.js";
-import { safeName } from "../ui/format.js";
-import { errorText, showToast } from "../ui/toast.js";
-import { signal } from "../vendor/preact.js";
+import { onConnect, request } from "../../api/client.js";
+import { RequestError } from "../../api/connection.js";
+import { currentConversation } from "../../state/navigation.js";
+import { load, loadAll, store } from "../../state/storage.js";
+import { safeName } from "../../ui/format.js";
+import { errorText, showToast } from "../../ui/toast.js";
+import { signal } from "../../vendor/preact.js";
+import { draftOf, hasAttachedFiles } from "../draft.js";
+import { onMessage } from "../messages.js";
+import { newToken, sleep } from "../outbox.js";
 
-/** @import { Draft, ReplyTarget } from "../conversation/draft.js" */
+/** @import { Draft, ReplyTarget } from "../draft.js" */
 
 /**
  * @typedef {"queued" | "offline" | "uploading" | "finishing" | "arrived" | "failed"} Stage

@@ -1,18 +1,18 @@
 /** Choosing, pasting and dropping files, and showing them until they are sent. */
 
-import { draftOf } from "../conversation/draft.js";
-import { focusComposer } from "../conversation/focus.js";
-import { currentConversation, isConversationVisible } from "../state/navigation.js";
-import { IconButton } from "../ui/button.js";
-import { openDialogs } from "../ui/dialog.js";
-import { safeName, safeText } from "../ui/format.js";
-import { Icon } from "../ui/icons.js";
-import { showToast } from "../ui/toast.js";
-import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/preact.js";
+import { currentConversation, isConversationVisible } from "../../state/navigation.js";
+import { IconButton } from "../../ui/button.js";
+import { openDialogs } from "../../ui/dialog.js";
+import { safeName, safeText } from "../../ui/format.js";
+import { Icon } from "../../ui/icons.js";
+import { showToast } from "../../ui/toast.js";
+import { html, useEffect, useLayoutEffect, useRef, useState } from "../../vendor/preact.js";
+import { draftOf } from "../draft.js";
+import { focusComposer } from "../focus.js";
 import { FileCard, Progress } from "./card.js";
 import { formatSize, isImage, keepsLocation } from "./describe.js";
 
-/** @import { AttachedFile, Draft } from "../conversation/draft.js" */
+/** @import { AttachedFile, Draft } from "../draft.js" */
 /** @import { Upload } from "./uploads.js" */
 
 /** @type {Record<string, string>} */

@@ -1,14 +1,14 @@
 /** The card that shows a file's name and the progress of its transfer. */
 
-import { IconButton } from "../ui/button.js";
-import { safeName } from "../ui/format.js";
-import { Icon } from "../ui/icons.js";
-import { errorText } from "../ui/toast.js";
-import { html } from "../vendor/preact.js";
+import { IconButton } from "../../ui/button.js";
+import { safeName } from "../../ui/format.js";
+import { Icon } from "../../ui/icons.js";
+import { errorText } from "../../ui/toast.js";
+import { html } from "../../vendor/preact.js";
 import { describeCopies, formatSize, splitName } from "./describe.js";
 import { cancelDownload, download, hasFailed, isFetching } from "./downloads.js";
 
-/** @import { AttachmentInfo, FileStatusInfo } from "../api/schema.js" */
+/** @import { AttachmentInfo, FileStatusInfo } from "../../api/schema.js" */
 
 /** @param {{name: string}} props */
 export function FileName({ name }) {

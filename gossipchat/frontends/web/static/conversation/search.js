@@ -1,8 +1,6 @@
 /** The search dialog, which finds rooms, people and messages. It never creates anything. */
 
 import { list } from "../api/client.js";
-import { ConversationIcon, ConversationName } from "../conversation/label.js";
-import { jumpToMessage } from "../conversation/messages.js";
 import { conversations, conversationWith } from "../state/conversations.js";
 import { openConversation, showConversation } from "../state/navigation.js";
 import { people } from "../state/people.js";
@@ -11,6 +9,8 @@ import { Icon } from "../ui/icons.js";
 import { useListbox } from "../ui/listbox.js";
 import { TextField } from "../ui/text-field.js";
 import { html, useState } from "../vendor/preact.js";
+import { ConversationIcon, ConversationName } from "./label.js";
+import { jumpToMessage } from "./messages.js";
 import { MessageSummary, useMessageQuery } from "./results.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */

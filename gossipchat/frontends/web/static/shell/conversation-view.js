@@ -1,10 +1,15 @@
 /** The open conversation: its header, banners, messages and composer. */
 
 import { request } from "../api/client.js";
+import { Composer } from "../conversation/composer.js";
+import { ConversationIcon, ConversationName } from "../conversation/label.js";
+import { MessageList } from "../conversation/message-list.js";
+import { NotificationMenuItems } from "../conversation/notifications.js";
+import { renderSpans } from "../conversation/spans.js";
+import { TypingIndicator } from "../conversation/typing.js";
 import { openPerson, openRoomSettings } from "../lazy.js";
 import { StatusPill } from "../network/indicators.js";
 import { presenceOf } from "../network/state.js";
-import { Banners } from "../shell/banners.js";
 import { LOBBY, privateRooms } from "../state/conversations.js";
 import { openConversation, showConversation, showConversationList } from "../state/navigation.js";
 import { PRESENCE_LABELS, people, presentIn } from "../state/people.js";
@@ -15,12 +20,7 @@ import { Icon } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";
 import { showError } from "../ui/toast.js";
 import { html } from "../vendor/preact.js";
-import { Composer } from "./composer.js";
-import { ConversationIcon, ConversationName } from "./label.js";
-import { MessageList } from "./message-list.js";
-import { NotificationMenuItems } from "./notifications.js";
-import { renderSpans } from "./spans.js";
-import { TypingIndicator } from "./typing.js";
+import { Banners } from "./banners.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
 

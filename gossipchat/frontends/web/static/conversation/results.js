@@ -1,12 +1,12 @@
 /** Lists of messages outside their conversation: search results and mentions. */
 
 import { connectionState } from "../api/client.js";
-import { onMessage } from "../conversation/messages.js";
-import { renderExcerpt } from "../conversation/spans.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { formatTime, safeName, safeText } from "../ui/format.js";
 import { errorText } from "../ui/toast.js";
 import { html, useEffect, useState } from "../vendor/preact.js";
+import { onMessage } from "./messages.js";
+import { renderExcerpt } from "./spans.js";
 
 /** @import { Message } from "../api/schema.js" */
 

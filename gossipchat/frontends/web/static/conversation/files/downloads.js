@@ -1,10 +1,10 @@
 /** The status of other people's files on the node, and saving them from there. */
 
-import { follow, onConnect, request } from "../api/client.js";
-import { showError } from "../ui/toast.js";
-import { signal, useComputed } from "../vendor/preact.js";
+import { follow, onConnect, request } from "../../api/client.js";
+import { showError } from "../../ui/toast.js";
+import { signal, useComputed } from "../../vendor/preact.js";
 
-/** @import { AttachmentInfo, FileStatusInfo } from "../api/schema.js" */
+/** @import { AttachmentInfo, FileStatusInfo } from "../../api/schema.js" */
 
 /** The node reports the changes of this many files. */
 const MAX_STATUSES = 4096;

@@ -1,17 +1,17 @@
 /** A message's file: an inline image that opens a viewer, or a card. */
 
-import { connectionState } from "../api/client.js";
-import { timelineOf } from "../conversation/messages.js";
-import { connectedCount } from "../network/state.js";
-import { IconButton } from "../ui/button.js";
-import { Dialog, openDialog } from "../ui/dialog.js";
-import { formatTime, safeName } from "../ui/format.js";
-import { html, useEffect, useState } from "../vendor/preact.js";
+import { connectionState } from "../../api/client.js";
+import { connectedCount } from "../../network/state.js";
+import { IconButton } from "../../ui/button.js";
+import { Dialog, openDialog } from "../../ui/dialog.js";
+import { formatTime, safeName } from "../../ui/format.js";
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { timelineOf } from "../messages.js";
 import { Copies, DownloadCard, FileName } from "./card.js";
 import { previewSize } from "./describe.js";
 import { fetchFile, useFileStatus } from "./downloads.js";
 
-/** @import { AttachmentInfo, Message } from "../api/schema.js" */
+/** @import { AttachmentInfo, Message } from "../../api/schema.js" */
 
 /** The viewer shows only the thumbnail of a larger image. */
 const MAX_VIEWED_BYTES = 64 * 2 ** 20;

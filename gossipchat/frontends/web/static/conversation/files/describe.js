@@ -1,8 +1,8 @@
 /** Text and geometry for files. Names and dimensions come from other people. */
 
-import { formatCount, safeName } from "../ui/format.js";
+import { formatCount, safeName } from "../../ui/format.js";
 
-/** @import { FileStatusInfo } from "../api/schema.js" */
+/** @import { FileStatusInfo } from "../../api/schema.js" */
 
 const UNITS = ["bytes", "kB", "MB", "GB", "TB"];
 
