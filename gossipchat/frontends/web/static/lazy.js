@@ -21,6 +21,9 @@ const PREFETCH_DELAY_MS = 300;
 
 let hasFailed = false;
 
+/** @type {() => Promise<Parts>} */
+let importParts;
+
 export const NetworkPanel = lazyComponent("NetworkPanel");
 export const Welcome = lazyComponent("Welcome");
 
@@ -36,6 +39,24 @@ export const openRoomSettings = lazyAction("openRoomSettings");
 export const openVerification = lazyAction("openVerification");
 export const removePerson = lazyAction("removePerson");
 export const repeatChange = lazyAction("repeatChange");
+
+/**
+ * Load the parts whenever a connection has been established. The entry point supplies the import,
+ * because the parts themselves import modules that use these stand-ins.
+ *
+ * @param {() => Promise<Parts>} importer
+ */
+export function prefetchParts(importer) {
+  importParts = importer;
+  onConnect(() => {
+    // A browser never retries a failed import, and an upgraded node serves other URLs anyway.
+    // Drafts and unsent messages are stored, so they survive the reload.
+    if (hasFailed) location.reload();
+    else if ("requestIdleCallback" in window)
+      requestIdleCallback(load, { timeout: PREFETCH_DELAY_MS });
+    else setTimeout(load, PREFETCH_DELAY_MS);
+  });
+}
 
 /** @param {Extract<keyof Parts, `${string}Dialog`>} name */
 export function openLazyDialog(name) {
@@ -55,7 +76,7 @@ export async function withParts(use) {
 
 async function load() {
   try {
-    parts.value = await import("./lazy-parts.js");
+    parts.value = await importParts();
   } catch {
     hasFailed = true;
   }
@@ -80,12 +101,3 @@ function lazyComponent(name) {
     return parts.value && html`<${parts.value[name]} />`;
   };
 }
-
-onConnect(() => {
-  // A browser never retries a failed import, and an upgraded node serves other URLs anyway.
-  // Drafts and unsent messages are stored, so they survive the reload.
-  if (hasFailed) location.reload();
-  else if ("requestIdleCallback" in window)
-    requestIdleCallback(load, { timeout: PREFETCH_DELAY_MS });
-  else setTimeout(load, PREFETCH_DELAY_MS);
-});

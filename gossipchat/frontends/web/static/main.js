@@ -6,6 +6,7 @@ import { loadCommands } from "./conversation/commands.js";
 import { restoreUploads } from "./conversation/files/uploads.js";
 import { followMessages, timelineOf } from "./conversation/messages.js";
 import { flushOutbox, restoreOutbox, sleep } from "./conversation/outbox.js";
+import { prefetchParts } from "./lazy.js";
 import { App } from "./shell/app.js";
 import { conversations, followConversations, LOBBY } from "./state/conversations.js";
 import { currentConversation, openConversation, showConversation } from "./state/navigation.js";
@@ -54,6 +55,7 @@ function restoreSession() {
   return last?.id ?? LOBBY;
 }
 
+prefetchParts(() => import("./lazy-parts.js"));
 onConnect(() => logIn().catch(showBackgroundError));
 connect(firstSocket, () => loadEssentials().catch(showBackgroundError));
 render(html`<${App} />`, /** @type {HTMLElement} */ (document.getElementById("root")));

@@ -2,7 +2,12 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { describeCopies, formatSize, previewSize, splitName } from "./files/describe.js";
+import {
+  describeCopies,
+  formatSize,
+  previewSize,
+  splitName,
+} from "./conversation/files/describe.js";
 
 test("sizes are rounded to at most three digits", () => {
   const sizes = [0, 1, 999, 1000, 14_940_000, 999_600, 2 ** 32];

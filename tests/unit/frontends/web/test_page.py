@@ -1,9 +1,11 @@
 """Check the web UI's static files, and run its JavaScript unit tests."""
 
 import gzip
+import posixpath
 import re
 import shutil
 import subprocess
+from graphlib import TopologicalSorter
 from pathlib import Path
 
 import pytest
@@ -70,3 +72,22 @@ def test_startup_modules_include_the_chat_but_not_the_lazily_loaded_modules() ->
     assert {"main.js", "conversation/rows.js", "vendor/preact.js"} <= modules
     assert "network/panel.js" in lazy_parts
     assert modules.isdisjoint(lazy_parts)
+
+
+def test_neither_modules_nor_directories_import_each_other() -> None:
+    """This includes dynamic imports. A type in a comment is not an import."""
+    modules: TopologicalSorter[str] = TopologicalSorter()
+    directories: TopologicalSorter[str] = TopologicalSorter()
+    for name, path in SERVED_FILES.items():
+        code = re.sub(r"(?s)/\*\*.*?\*/", "", path.read_text("utf-8"))
+        directory = posixpath.dirname(name)
+        for specifier in re.findall(r'(?:from |import\()"(\.[^"]+)"', code):
+            imported = posixpath.normpath(posixpath.join(directory, specifier))
+            modules.add(name, imported)
+            importer, target = name.split("/")[0], imported.split("/")[0]
+            if importer != target:
+                directories.add(importer, target)
+
+    # A cycle raises an error that lists its members.
+    assert list(modules.static_order())[-1] == "main.js"
+    assert list(directories.static_order())[-1] == "main.js"

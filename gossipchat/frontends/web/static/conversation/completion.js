@@ -3,8 +3,8 @@
 import { parts, withParts } from "../lazy.js";
 import { presenceOf } from "../network/state.js";
 import { conversations, privateRooms } from "../state/conversations.js";
-import { PRESENCE_LABELS, people } from "../state/people.js";
-import { Avatar, PersonName } from "../ui/avatar.js";
+import { people } from "../state/people.js";
+import { Avatar, PersonName, PRESENCE_LABELS } from "../ui/avatar.js";
 import { safeName } from "../ui/format.js";
 import { Icon } from "../ui/icons.js";
 import { html } from "../vendor/preact.js";

@@ -9,7 +9,7 @@ import { computed, signal } from "../vendor/preact.js";
 import { isConnected, listDevices } from "./devices.js";
 
 /** @import { DeviceInfo, MemberInfo, PersonInfo, NodeStatus } from "../api/schema.js" */
-/** @import { Presence } from "../state/people.js" */
+/** @import { Presence } from "../ui/avatar.js" */
 
 /** @type {LiveMap<MemberInfo>} */
 const members = new LiveMap();

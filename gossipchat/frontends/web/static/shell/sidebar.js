@@ -16,9 +16,9 @@ import {
   readingConversationId,
   showMentions,
 } from "../state/navigation.js";
-import { displayName, PRESENCE_LABELS, people, self } from "../state/people.js";
+import { people, self } from "../state/people.js";
 import { ProfileMenuItems, TeamMenu } from "../team/menus.js";
-import { Avatar } from "../ui/avatar.js";
+import { Avatar, displayName, PRESENCE_LABELS } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
 import { Icon, Logo } from "../ui/icons.js";
 import { Menu, MenuItem } from "../ui/menu.js";

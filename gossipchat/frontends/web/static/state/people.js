@@ -1,19 +1,10 @@
 /** Everyone whom the node knows, online or not. */
 
 import { follow, greeting, onConnect } from "../api/client.js";
-import { safeName } from "../ui/format.js";
 import { computed } from "../vendor/preact.js";
 import { LiveMap } from "./live-map.js";
 
 /** @import { PersonInfo } from "../api/schema.js" */
-/** @typedef {"online" | "away" | "offline" | "unreachable"} Presence */
-
-export const PRESENCE_LABELS = {
-  online: "Online",
-  away: "Away",
-  offline: "Offline",
-  unreachable: "Unreachable",
-};
 
 /** @type {LiveMap<PersonInfo>} */
 export const people = new LiveMap();
@@ -27,18 +18,6 @@ const changeCallbacks = [];
 /** @param {(person: PersonInfo, previous: PersonInfo) => void} callback */
 export function onPersonChanged(callback) {
   changeCallbacks.push(callback);
-}
-
-/**
- * Return the name to show for a person or for the sender of a message.
- *
- * Anyone can choose any display name, whereas nicks are unique. Wherever it matters who
- * is who, use the `PersonName` component, which adds the nick.
- *
- * @param {{nick: string, name?: string}} person
- */
-export function displayName({ nick, name }) {
-  return safeName(name || nick);
 }
 
 /**

@@ -3,7 +3,7 @@
 import { isConnected } from "../network/devices.js";
 import { routeLabel } from "../network/ring.js";
 import { deviceName, devicesById, hostName, presenceOf } from "../network/state.js";
-import { displayName, people } from "../state/people.js";
+import { people } from "../state/people.js";
 import {
   canAddAccounts,
   canInvite,
@@ -13,7 +13,7 @@ import {
   runsNode,
   teamName,
 } from "../state/team.js";
-import { Avatar, PersonName } from "../ui/avatar.js";
+import { Avatar, displayName, PersonName } from "../ui/avatar.js";
 import { Button } from "../ui/button.js";
 import { closeAllDialogs, Dialog, openDialog } from "../ui/dialog.js";
 import { formatCount } from "../ui/format.js";

@@ -1,10 +1,16 @@
 /** A person's avatar and name. */
 
-import { displayName, PRESENCE_LABELS } from "../state/people.js";
 import { html } from "../vendor/preact.js";
 import { safeName } from "./format.js";
 
-/** @import { Presence } from "../state/people.js" */
+/** @typedef {"online" | "away" | "offline" | "unreachable"} Presence */
+
+export const PRESENCE_LABELS = {
+  online: "Online",
+  away: "Away",
+  offline: "Offline",
+  unreachable: "Unreachable",
+};
 
 const HUES = [165, 212, 340, 28, 275, 85, 192, 5, 48, 305, 130, 240];
 
@@ -15,6 +21,18 @@ const PRESENCE_SHAPES = {
   offline: "M6 2.8a3.2 3.2 0 1 0 .01 0z",
   unreachable: "M6 2.5 9.6 9H2.4z",
 };
+
+/**
+ * Return the name to show for a person or for the sender of a message.
+ *
+ * Anyone can choose any display name, whereas nicks are unique. Wherever it matters who
+ * is who, use the `PersonName` component, which adds the nick.
+ *
+ * @param {{nick: string, name?: string}} person
+ */
+export function displayName({ nick, name }) {
+  return safeName(name || nick);
+}
 
 /**
  * A colored initial. The color depends on the person's ID, so it survives a rename.
