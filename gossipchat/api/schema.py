@@ -15,6 +15,7 @@ from gossipchat.api.requests.conversations import *
 from gossipchat.api.requests.files import *
 from gossipchat.api.requests.messages import *
 from gossipchat.api.requests.people import *
+from gossipchat.api.requests.reading import *
 from gossipchat.api.requests.team import *
 from gossipchat.chat.model.bodies import MessageKind as MessageKind
 from gossipchat.chat.model.conversation import ConversationId as ConversationId

@@ -210,6 +210,20 @@ def is_noticeably_late(message: schema.Message) -> bool:
     return datetime.fromisoformat(message.arrived) - sent > NOTICEABLE_DELAY
 
 
+def format_unread_count(count: int) -> str:
+    """Format a number of unread messages. The node stops counting at 100."""
+    return "99+" if count > 99 else str(count)
+
+
+def format_partition(partition: schema.PartitionInfo) -> str:
+    """Say who was unreachable, for how long, and where they wrote in that time."""
+    noun = "message" if partition.messages == 1 else "messages"
+    names = ", ".join(each.name for each in partition.conversations)
+    return escape_controls(
+        f"{partition.text} They wrote {partition.messages} {noun} in {names}."
+    )
+
+
 def format_annotations(message: schema.Message) -> str:
     """Format the labels and reaction counts that follow the text of a message."""
     applies = {

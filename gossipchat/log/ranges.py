@@ -28,6 +28,15 @@ class Ranges(tuple[tuple[int, int], ...]):
         """The highest sequence number, or 0 if the set is empty."""
         return self[-1][1] if self else 0
 
+    @property
+    def prefix(self) -> int:
+        """The number up to which the set is complete, or 0 if it lacks 1."""
+        return self[0][1] if self.lowest == 1 else 0
+
+    def covers(self, number: int) -> bool:
+        """Return whether a number is in the set."""
+        return any(low <= number <= high for low, high in self)
+
     def union(self, other: Ranges) -> Ranges:
         """Return the numbers that are in either set."""
         merged: list[tuple[int, int]] = []

@@ -27,6 +27,7 @@ from gossipchat.node.attachments.file_service import FileService, new_file_threa
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.conversations import ConversationList, RefreshScheduler
 from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.partitions import PartitionLog
 from gossipchat.node.messaging.person_view import MAX_PAGE_SIZE, PersonView
 from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.people.accounts import RECORD_USE_INTERVAL, Accounts
@@ -118,7 +119,7 @@ class ChatNode:
         if person not in self._views:
             is_guest = self.people.get(person).kind is PersonKind.GUEST
             preferences = self._preferences.of(person, is_guest=is_guest)
-            self._views[person] = PersonView(self, access, preferences)
+            self._views[person] = PersonView(self, access, preferences, self._reactor)
         return self._views[person]
 
     @cached_property
@@ -198,6 +199,15 @@ class ChatNode:
         )
         member.resources.on_close(self._preferences.flush)
         member.resources.on_close(self._refreshes.stop)
+        self.partitions = PartitionLog(
+            self._reactor,
+            member.settings.data / "partitions.json",
+            wall_ms=wall_ms,
+            local_key=member.key,
+            last_n=stored.last_n,
+        )
+        member.watch_members(self.partitions.handle_member)
+        member.resources.on_close(self.partitions.stop)
         if member.peer.chat.people.roster is not None:
             self._share_preferences()
         if member.peer.team is not None:
@@ -217,6 +227,7 @@ class ChatNode:
         self.member.resources.on_close(self.revocations.close)
         self.member.resources.add_job(self.revocations.run)
         self.file_service.start()
+        self.partitions.start()
         self.member.resources.add_job(self._record_use_of_sessions)
         if self.team_admin is not None:
             self.team_admin.roster_changed()
@@ -238,6 +249,7 @@ class ChatNode:
 
     def _handle_message(self, message: ChatMessage) -> None:
         self.file_service.follow(message)
+        self.partitions.handle_message(message)
         self._refreshes.mark_changed(message.conversation)
         self._watching[ChatMessage].notify(message)
 

@@ -244,6 +244,7 @@ SCHEMA = f"""
     CREATE INDEX entries_by_arrival ON entries (conversation);  -- includes n, the rowid
     CREATE INDEX entries_by_order ON entries (conversation, order_key);
     CREATE INDEX entries_by_time ON entries (conversation, wall);
+    CREATE INDEX late_entries ON entries (conversation, n, order_key) WHERE late;
     CREATE INDEX topics ON entries (conversation, order_key) WHERE {IS_TOPIC};
     CREATE INDEX attachments ON entries (conversation) WHERE {MAY_HAVE_ATTACHMENT};
     CREATE INDEX all_attachments ON entries (n) WHERE {MAY_HAVE_ATTACHMENT};

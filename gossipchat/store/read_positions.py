@@ -1,10 +1,11 @@
 """
-Translate read markers between this node and a person's other devices.
+Tell a person's other devices which messages have been read on this one.
 
-A local read marker is an arrival number, which means nothing on another node. A place
-in the display order would not do either: after a partition, unread messages sort among
-those that have been read. A ``ReadPosition`` is therefore a version vector, with the
-sequence number of the last message that has been read *in each feed*.
+A node records what has been read as ranges of arrival numbers, which mean nothing on
+another node. A place in the display order would not do either: after a partition,
+unread messages sort among those that have been read. A ``ReadPosition`` is therefore a
+version vector, with the sequence number of the last message that has been read *in each
+feed*, and the gaps before it.
 
 Every node stores what a device publishes, and a large room has hundreds of feeds. The
 vector is therefore divided into *pages*, and reading usually rewrites only one of them.
@@ -14,9 +15,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from operator import attrgetter
-from typing import Annotated
+from typing import Annotated, NamedTuple
 
 from msgspec import Meta, Struct, msgpack
 from msgspec.structs import replace
@@ -24,9 +25,8 @@ from msgspec.structs import replace
 from gossipchat.chat.model.bodies import HISTORY_KINDS
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.entries import try_decode
-from gossipchat.identity.person import PersonId
 from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ, MAX_WALL_MS
-from gossipchat.log.ranges import Ranges, span
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.store.database import fetch_value, kind_in, to_signed, to_unsigned
 from gossipchat.store.feeds import read_ranges
 from gossipchat.store.reader import Reader, scope_filter
@@ -39,6 +39,14 @@ FEEDS_PER_PAGE = 32
 MAX_PAGES = 32
 """This leaves a quarter of the space free, so that some page always has room."""
 
+MAX_GAPS = 3
+"""Number of unread ranges that a position lists for a feed. Beyond that, the closest
+ones are joined, so that the other devices count a few messages as unread again."""
+
+_MAX_SHORT_SEQ = 2**32 - 1
+"""Higher sequence numbers take so much space that a page can hold only one gap per
+feed. No honest feed gets that far."""
+
 MAX_EXAMINED_AFTER_CLOSING = 1000
 
 _TAG = "hex(substr(author, 1, 6)) || printf('%08X', epoch & 0xFFFFFFFF)"
@@ -49,21 +57,27 @@ def _field(index: int) -> str:
     return f"json_extract(:read_positions, '$.x' || {_TAG} || '[{index}]')"
 
 
+_IS_OUTSIDE_GAPS = " AND ".join(
+    f"seq NOT BETWEEN {_field(index)} AND {_field(index + 1)}"
+    for index in range(2, 2 + 2 * MAX_GAPS, 2)
+)
+
 IS_UNREAD_ELSEWHERE = f"""(
     :read_positions IS NULL OR NOT coalesce(
-        seq <= {_field(0)} AND order_key <= {_field(1)}
-            AND seq NOT BETWEEN {_field(2)} AND {_field(3)},
+        seq <= {_field(0)} AND order_key <= {_field(1)} AND {_IS_OUTSIDE_GAPS},
         order_key <= json_extract(:read_positions, '$.floor')
     )
 )"""
 """An SQL condition on ``entries`` and ``feeds`` that matches the messages which the
 person has not read on another device. See ``positions_parameter``."""
 
+RANGE_BOUNDS = "json_extract(value, '$[0]') AND json_extract(value, '$[1]')"
+"""The SQL operands of ``BETWEEN`` for a row of ``json_each`` over some ``Ranges``."""
+
 _Unsigned = Annotated[int, Meta(ge=0)]
 _Seq = Annotated[int, Meta(ge=0, le=MAX_SEQ)]
 _Tag = Annotated[bytes, Meta(min_length=10, max_length=10)]
 
-_MESSAGES = "FROM entries CROSS JOIN feeds ON feeds.id = feed"
 _HAS_TEXT = kind_in(HISTORY_KINDS)
 
 
@@ -74,15 +88,20 @@ class FeedPosition(Struct, frozen=True, array_like=True):
     order_key: _Unsigned
     """The highest order key among them. As in a ``Reference``, it tells them apart from
     the messages that have the same sequence numbers on another branch of a fork."""
-    gap: tuple[_Seq, _Seq] = (0, 0)
-    """A range that includes the earlier entries which had not arrived or not been read.
-    Backfill delivers the newest entries first."""
+    gaps: Annotated[tuple[tuple[_Seq, _Seq], ...], Meta(max_length=MAX_GAPS)] = ()
+    """Ranges that include the earlier entries which had not arrived or not been read.
+    Backfill delivers the newest entries first, and people skip to the end."""
 
     @classmethod
     def of(cls, last: int, order_key: int, unread: Ranges) -> FeedPosition:
         """Return the position that covers the entries up to ``last``, except some."""
         gaps = unread.within(1, last)
-        return cls(last=last, order_key=order_key, gap=(gaps.lowest, gaps.highest))
+        limit = MAX_GAPS if last <= _MAX_SHORT_SEQ else 1
+        if len(gaps) > limit:
+            whole = span(gaps.lowest, gaps.highest)
+            between = sorted(whole.minus(gaps), key=lambda pair: pair[0] - pair[1])
+            gaps = whole.minus(Ranges(sorted(between[: limit - 1])))
+        return cls(last=last, order_key=order_key, gaps=tuple(gaps))
 
     def merge(self, other: FeedPosition | None) -> FeedPosition:
         """Return the position that covers what either of two positions does."""
@@ -93,7 +112,7 @@ class FeedPosition(Struct, frozen=True, array_like=True):
         return FeedPosition.of(last, max(self.order_key, other.order_key), unread)
 
     def _ranges(self) -> Ranges:
-        return span(1, self.last).minus(span(*self.gap))
+        return span(1, self.last).minus(NO_RANGES.union(Ranges(self.gaps)))
 
 
 class PageHeader(Struct, frozen=True, array_like=True):
@@ -102,11 +121,13 @@ class PageHeader(Struct, frozen=True, array_like=True):
     version: Annotated[int, Meta(ge=0, le=2**53)] = 0
     """A number that increases with each change of the position."""
     marker: _Seq = 0
-    """The arrival number that the position was derived from on the reading device."""
+    """The arrival number up to which the reading device had read everything."""
     until_ms: Annotated[int, Meta(ge=0, le=MAX_WALL_MS)] | None = None
     """The read marker as a time, which is the form that IRC clients use."""
     floor: _Unsigned = 0
     """The order key up to which the messages of unlisted feeds count as read."""
+    revision: _Seq = 0
+    """The ``Bookmark.revision`` that the position was derived from."""
 
 
 class Page(PageHeader, frozen=True, array_like=True):
@@ -155,27 +176,30 @@ def advance_position(
     reader: Reader,
     conversation: Conversation,
     previous: ReadPosition,
-    marker: int,
+    read: Ranges,
+    *,
+    covered: Ranges,
     until_ms: int | None,
+    revision: int,
 ) -> dict[int, bytes]:
     """
-    Extend this device's read position to cover the messages up to a read marker.
+    Extend this device's read position to cover the messages that have been read.
 
     Args:
         reader: The reader to query.
         conversation: The conversation.
         previous: The position that this device has published.
-        marker: The arrival number of the last message that the person has read here.
-        until_ms: The read marker as a time.
+        read: The arrival numbers of the messages that the person has read.
+        covered: Arrival numbers that ``previous`` was already derived from.
+        until_ms: See ``PageHeader``.
+        revision: See ``PageHeader``.
 
     Returns:
         The pages that have changed, by index.
     """
-    # The numbers start over if the database has been replaced.
-    after = previous.header.marker if previous.header.marker <= marker else 0
     listed = previous.feeds()
     feeds = {tag: position for tag, (_, position) in listed.items()}
-    changed = dict(_read_between(reader, conversation, after, marker))
+    changed = dict(_newly_read(reader, conversation, read, covered, feeds))
     for tag, position in changed.items():
         feeds[tag] = position.merge(feeds.get(tag))
 
@@ -189,9 +213,10 @@ def advance_position(
     added = {tag: feeds[tag] for tag in changed if tag in feeds}
     page = Page(
         version=previous.header.version + 1,
-        marker=marker,
+        marker=read.prefix,
         until_ms=until_ms,
         floor=floor,
+        revision=revision,
     )
     return {
         index: msgpack.encode(replace(page, feeds=contents[index]))
@@ -221,37 +246,11 @@ def positions_parameter(
     floor = max(each.header.floor for each in positions)
     combined: dict[str, object] = {"floor": to_signed(floor)}
     for tag, position in _above(floor, feeds).items():
-        fields = [position.last, to_signed(position.order_key), *position.gap]
+        padding = [(0, 0)] * (MAX_GAPS - len(position.gaps))
+        bounds = chain(*position.gaps, *padding)
+        fields = [position.last, to_signed(position.order_key), *bounds]
         combined[f"x{tag.hex().upper()}"] = fields
     return json.dumps(combined)
-
-
-def skip_read_elsewhere(
-    reader: Reader,
-    person: PersonId,
-    conversation: Conversation,
-    marker: int,
-    positions: str,
-) -> int:
-    """
-    Advance a read marker past the messages that the person read on other devices.
-
-    The returned marker stops just before the first message that is still unread.
-    """
-    in_conversation, parameters = scope_filter(conversation)
-    after_marker = f"{in_conversation} AND n > :marker AND {_HAS_TEXT}"
-    (last_read,) = reader.database.execute(
-        f"""
-        SELECT (
-            SELECT n FROM entries WHERE {after_marker} AND n < coalesce((
-                SELECT n {_MESSAGES} WHERE {after_marker} AND sender != :person
-                AND {IS_UNREAD_ELSEWHERE} ORDER BY n LIMIT 1
-            ), {2**63 - 1}) ORDER BY n DESC LIMIT 1
-        )
-        """,
-        {"marker": marker, "person": person, "read_positions": positions, **parameters},
-    ).fetchone()
-    return int(last_read or marker)
 
 
 def newest_order_key(reader: Reader, conversation: Conversation) -> int:
@@ -300,29 +299,59 @@ def first_arrival_after(
     return first
 
 
-def _read_between(
-    reader: Reader, conversation: Conversation, after: int, marker: int
+def _newly_read(
+    reader: Reader,
+    conversation: Conversation,
+    read: Ranges,
+    covered: Ranges,
+    known: dict[bytes, FeedPosition],
 ) -> Iterator[tuple[bytes, FeedPosition]]:
-    """Yield the position in each feed that has messages between two read markers."""
+    """Yield the position in each feed in which more than ``covered`` has been read."""
+    unread: dict[int, Ranges] = {}
+    for part in _feed_parts(reader, conversation, span(1, MAX_SEQ).minus(read)):
+        unread[part.feed] = span(part.first, part.last).union(
+            unread.get(part.feed, NO_RANGES)
+        )
+    for part in _feed_parts(reader, conversation, read.minus(covered), whole=True):
+        tag = bytes.fromhex(part.tag)
+        last = max(part.last, known[tag].last if tag in known else 0)
+        stored = Ranges(read_ranges(reader.database, part.feed))
+        # A reply that waits for its parent is stored, but nobody has seen it.
+        held = reader.database.execute(
+            "SELECT seq, seq FROM future WHERE feed = ? AND is_hidden = 0", (part.feed,)
+        )
+        gaps = span(part.floor + 1, last).minus(stored)
+        gaps = gaps.union(Ranges(held)).union(unread.get(part.feed, NO_RANGES))
+        yield tag, FeedPosition.of(last, to_unsigned(part.order_key), gaps)
+
+
+class _FeedPart(NamedTuple):
+    """Some of one feed's messages: their sequence numbers and highest order key."""
+
+    feed: int
+    tag: str
+    floor: int
+    first: int
+    last: int
+    order_key: int
+
+
+def _feed_parts(
+    reader: Reader, conversation: Conversation, arrivals: Ranges, *, whole: bool = False
+) -> list[_FeedPart]:
+    """Group messages by feed, and unless ``whole``, also by their range of arrivals."""
     in_conversation, parameters = scope_filter(conversation)
     rows = reader.database.execute(
         f"""
-        SELECT feed, {_TAG}, floor,
-            max(seq) FILTER (WHERE n <= :marker) AS last,
-            max(order_key) FILTER (WHERE n <= :marker),
-            min(seq) FILTER (WHERE n > :marker),
-            max(seq) FILTER (WHERE n > :marker)
-        {_MESSAGES} WHERE {in_conversation} AND n > :after AND {_HAS_TEXT}
-        GROUP BY feed HAVING last IS NOT NULL
+        SELECT feed, {_TAG}, floor, min(seq), max(seq), max(order_key)
+        FROM json_each(:arrivals) AS part CROSS JOIN entries
+        CROSS JOIN feeds ON feeds.id = feed
+        WHERE {in_conversation} AND {_HAS_TEXT} AND n BETWEEN {RANGE_BOUNDS}
+        GROUP BY feed {"" if whole else ", part.key"}
         """,
-        {"after": after, "marker": marker, **parameters},
-    ).fetchall()
-    for feed_row, tag, floor, last, order_key, first_unread, last_unread in rows:
-        stored = Ranges(read_ranges(reader.database, feed_row))
-        unread = span(floor + 1, last).minus(stored)
-        if first_unread is not None:
-            unread = unread.union(span(first_unread, last_unread))
-        yield bytes.fromhex(tag), FeedPosition.of(last, to_unsigned(order_key), unread)
+        {"arrivals": json.dumps(arrivals), **parameters},
+    )
+    return list(map(_FeedPart._make, rows))
 
 
 def _above(floor: int, feeds: dict[bytes, FeedPosition]) -> dict[bytes, FeedPosition]:

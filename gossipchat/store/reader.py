@@ -263,7 +263,7 @@ class Reader:
         """
         where, parameters = scope_filter(scope)
         where += " ORDER BY n DESC" if since is None else " AND n > :since ORDER BY n"
-        page = self._read_page(self.select(where, limit, since=since, **parameters))
+        page = self.read_page(self.select(where, limit, since=since, **parameters))
         return page[::-1] if since is None else page
 
     def history(
@@ -299,13 +299,13 @@ class Reader:
         if kinds is not None:
             conditions.append(kind_in(kinds))
         if after is not None:
-            conditions.append(self._bound_condition(conversation, ">", after))
+            conditions.append(self.bound_condition(conversation, ">", after))
         if before is not None:
-            conditions.append(self._bound_condition(conversation, "<", before))
+            conditions.append(self.bound_condition(conversation, "<", before))
 
         order = OLDEST_FIRST if from_oldest else NEWEST_FIRST
         where = f"{' AND '.join(conditions)} {order}"
-        page = self._read_page(self.select(where, limit, **parameters))
+        page = self.read_page(self.select(where, limit, **parameters))
         return page if from_oldest else page[::-1]
 
     def attachments(
@@ -332,14 +332,15 @@ class Reader:
             page += (limiter.fit(each) for each in current if each.attachment)
         return page[::-1]
 
-    def _read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
+    def read_page(self, entries: Iterator[ChatMessage]) -> list[ChatMessage]:
+        """Return the current state of selected entries, within ``MAX_PAGE_BYTES``."""
         limiter = PageLimiter()
         page: list[ChatMessage] = []
         while step := list(islice(entries, MESSAGES_PER_STEP)):
             page += map(limiter.fit, self.apply_amendments(step))
         return page
 
-    def _bound_condition(
+    def bound_condition(
         self,
         conversation: ConversationScope,
         operator: Literal["<", ">"],
@@ -577,7 +578,8 @@ class Reader:
         Find the text message that arrived most recently in a conversation.
 
         ``max_n`` and ``max_wall_ms``, if given, are upper bounds on its arrival number
-        and on its place in the conversation, given as a date (see ``history``).
+        and on its place in the conversation, given as a date (see ``history``). A late
+        message is within that bound only if it had arrived by the date.
 
         Returns:
             The message's arrival number and wall time, or 0 and None if there is none.
@@ -588,11 +590,13 @@ class Reader:
         )
         is_early_enough = "TRUE"
         if max_wall_ms is not None:
-            is_early_enough = self._bound_condition(conversation, "<", max_wall_ms + 1)
+            is_early_enough = self.bound_condition(conversation, "<", max_wall_ms + 1)
+            is_early_enough += " AND (NOT late OR arrived <= :date)"
+            parameters["date"] = min(max_wall_ms, _MAX_INTEGER)
         row = self.database.execute(
             f"""
             SELECT n, wall FROM (
-                SELECT n, wall, order_key, author, epoch, seq
+                SELECT n, wall, late, arrived, order_key, author, epoch, seq
                 FROM entries CROSS JOIN feeds ON feeds.id = feed
                 WHERE {in_conversation} AND n <= :n AND {kind_in(HISTORY_KINDS)}
                 ORDER BY n DESC LIMIT {MAX_SCANNED_FOR_TIME}

@@ -1,6 +1,10 @@
 """
 Find a person's unread messages and mentions in a conversation.
 
+What a person has read is a *set* of messages, not a place in the conversation: they can
+skip to the end, and a late message can sort among those that they have read. The set is
+kept as ranges of arrival numbers, and the unread messages are in the gaps between them.
+
 Counts are derived from the stored messages each time, instead of being incremented as
 messages arrive. They are therefore right however edits, deletions, mutes and backfilled
 messages interleave. Two things keep that cheap: counting stops at ``MAX_COUNT``, and a
@@ -11,8 +15,8 @@ from __future__ import annotations
 
 import heapq
 import json
-from collections.abc import Iterator
-from itertools import groupby, islice
+from collections.abc import Collection, Iterator
+from itertools import chain, groupby, islice
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -28,17 +32,21 @@ from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.spans import mentioned_people, mentions_here
 from gossipchat.identity.person import PersonId
-from gossipchat.store.database import kind_in
-from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
+from gossipchat.store.database import kind_in, to_signed
+from gossipchat.store.read_positions import IS_UNREAD_ELSEWHERE, RANGE_BOUNDS
 from gossipchat.store.reader import (
     PageLimiter,
     PartialRoom,
     Readable,
     Reader,
+    ScopeFilter,
+    in_display_order,
     scope_filter,
 )
 from gossipchat.store.rows import EVERYONE, ConversationType, reply_marker
-from gossipchat.types import AuthorKey, batched
+from gossipchat.types import AuthorKey, Reference, SortPosition, batched
 
 MAX_COUNT = 100
 """Number of unread messages or mentions in a conversation at which counting stops."""
@@ -57,14 +65,22 @@ _FROM_OTHERS = "NOT erased AND sender NOT IN (SELECT value FROM json_each(:ignor
 
 _UNREAD_KINDS = kind_in(WRITTEN_KINDS)
 
+_IS_IN_GAP = (
+    f"NOT EXISTS (SELECT 1 FROM json_each(:read) WHERE n BETWEEN {RANGE_BOUNDS})"
+)
+
+_IS_LISTED = "n IN (SELECT value FROM json_each(:numbers))"
+
 
 class UnreadQuery(Struct, frozen=True, kw_only=True):
     """The inputs for counting a person's unread messages in one conversation."""
 
     person: PersonId
     conversation: Conversation
-    read_marker: int
-    """The arrival number of the last message that the person has read."""
+    read: Ranges = NO_RANGES
+    """The arrival numbers of the messages that the person has read."""
+    marked: tuple[Reference, ...] = ()
+    """The messages that the person has marked as unread, which overrides the rest."""
     read_positions: str | None = None
     """What the person's other devices have read, from ``positions_parameter``."""
     muted_people: frozenset[PersonId] = frozenset()
@@ -82,6 +98,8 @@ class Unread(Struct, frozen=True, kw_only=True):
     """The arrival number up to which the messages have been examined."""
     messages: tuple[int, ...] = ()
     mentions: tuple[int, ...] = ()
+    read_marker: int = 0
+    """The arrival number up to which every message has been read."""
 
 
 def count_unread(
@@ -101,8 +119,8 @@ def count_unread(
             skipped are not examined again. A muted bot may have sent a million
             messages.
     """
-    if newest <= query.read_marker:
-        return Unread(query=query, newest=newest)
+    if newest <= query.read.prefix and not query.marked:
+        return Unread(query=query, newest=newest, read_marker=query.read.prefix)
     if previous is not None and not _can_resume(previous.query, query):
         previous = None
     messages = _find_unread(reader, query, newest, previous)
@@ -110,11 +128,133 @@ def count_unread(
         # A deletion may have made room for a message that the last count never reached.
         messages = _find_unread(reader, query, newest, previous=None)
 
+    marked = marked_messages(reader, query)
+    messages = _newest_first([*messages, *(message.n for message in marked)])
     if isinstance(query.conversation, DirectConversation) or not messages:
         mentions = messages
     else:
-        mentions = _find_mentions(reader, query)
-    return Unread(query=query, newest=newest, messages=messages, mentions=mentions)
+        marked_mentions = [each.n for each in marked if is_mention(each, query.person)]
+        mentions = _newest_first([*_find_mentions(reader, query), *marked_mentions])
+    return Unread(
+        query=query,
+        newest=newest,
+        messages=messages,
+        mentions=mentions,
+        read_marker=min([query.read.prefix, *(message.n - 1 for message in marked)]),
+    )
+
+
+def first_unread(
+    reader: Reader, query: UnreadQuery, before: SortPosition | None, limit: int
+) -> list[ChatMessage]:
+    """
+    Return the first unread messages in display order, optionally before a position.
+
+    A message that is not late sorts after all that arrived before it. The result is
+    therefore among the first arrivals and the late messages, and the other unread
+    messages are never examined, however many there are.
+    """
+    in_gaps = span(1, MAX_SEQ).minus(query.read)
+    is_counted, parameters = _counted(query)
+    in_conversation, _ = scope_filter(query.conversation)
+    first_arrivals = chain.from_iterable(
+        reader.select(
+            f"{is_counted} AND n BETWEEN :low AND :high ORDER BY n",
+            MAX_CANDIDATES,
+            low=low,
+            high=high,
+            **parameters,
+        )
+        for low, high in in_gaps
+    )
+    found = list(islice(_still_visible(reader, first_arrivals, limit), limit))
+    if len(found) == limit:
+        last_key = max(message.order_key for message in found)
+        rows = reader.database.execute(
+            f"""
+            SELECT n FROM json_each(:gaps) CROSS JOIN entries INDEXED BY late_entries
+            WHERE late AND {in_conversation} AND n BETWEEN {RANGE_BOUNDS}
+                AND order_key <= :last_key
+            ORDER BY order_key LIMIT {MAX_CANDIDATES}
+            """,
+            {
+                "gaps": json.dumps(in_gaps),
+                "last_key": to_signed(last_key),
+                **parameters,
+            },
+        )
+        late = chain.from_iterable(
+            in_display_order(_select_by_arrival(reader, query, numbers))
+            for numbers in batched((n for (n,) in rows), limit)
+        )
+        found += islice(_still_visible(reader, late, limit), limit)
+    unique = {each.n: each for each in [*found, *marked_messages(reader, query)]}
+    ordered = in_display_order(unique.values())[:limit]
+    return [each for each in ordered if before is None or each.position < before]
+
+
+def marked_references(sort_keys: tuple[str, ...]) -> tuple[Reference, ...]:
+    """Convert the stored form of ``UnreadQuery.marked``. Invalid keys are skipped."""
+    positions = filter(None, map(SortPosition.parse, sort_keys))
+    return tuple(Reference(each.id, each.order_key) for each in positions)
+
+
+def marked_messages(reader: Reader, query: UnreadQuery) -> list[ChatMessage]:
+    """Return the messages that are marked as unread and can still be shown."""
+    scope = query.part or query.conversation
+    resolved = (reader.resolve(reference, scope) for reference in query.marked)
+    return list(_still_visible(reader, chain.from_iterable(resolved)))
+
+
+def close_gaps(reader: Reader, query: UnreadQuery, newest: int) -> Ranges:
+    """
+    Extend the read ranges up to the messages that are still unread.
+
+    The numbers in between belong to other conversations, to messages that never count,
+    or to messages that were read on another device. Without them, there is one range
+    for each stretch that the person has skipped, and usually just one in all.
+
+    Args:
+        reader: The reader to query.
+        query: What has been read.
+        newest: The arrival number of the conversation's last message.
+    """
+    is_counted, parameters = _counted(query)
+    select = f"""
+        SELECT n FROM entries CROSS JOIN feeds ON feeds.id = feed
+        WHERE {is_counted} AND n BETWEEN :low AND :high ORDER BY n
+    """
+    everything = span(1, max(newest, query.read.highest))
+    gaps = []
+    for low, high in everything.minus(query.read):
+        bounds = {"low": low, "high": high, **parameters}
+        first = reader.database.execute(f"{select} LIMIT 1", bounds).fetchone()
+        if first is None:
+            continue
+        # The last gap stays open, or each of the person's own messages would split it.
+        last = (high,)
+        if high < query.read.highest:
+            last = reader.database.execute(f"{select} DESC LIMIT 1", bounds).fetchone()
+        gaps.append((first[0], last[0]))
+    return everything.minus(Ranges(gaps))
+
+
+def unread_filter(query: UnreadQuery) -> ScopeFilter:
+    """Build an SQL condition for the unread messages among a few known ones."""
+    is_counted, parameters = _counted(query)
+    parameters["read"] = json.dumps(query.read)
+    return ScopeFilter(f"{is_counted} AND {_IS_IN_GAP}", parameters)
+
+
+def unread_among(
+    reader: Reader, query: UnreadQuery, numbers: Collection[int]
+) -> set[int]:
+    """Return the arrival numbers, out of the given ones, of the unread messages."""
+    in_gaps = [n for n in numbers if not query.read.covers(n)]
+    unread = chain(
+        _select_by_arrival(reader, query, in_gaps), marked_messages(reader, query)
+    )
+    return {message.n for message in unread}.intersection(numbers)
 
 
 def recent_mentions(
@@ -176,31 +316,42 @@ def is_mention(message: ChatMessage, person: PersonId) -> bool:
     return person in mentioned_people(spans) or mentions_here(spans)
 
 
+def _counted(query: UnreadQuery) -> ScopeFilter:
+    """Build the SQL condition for the messages that are unread if they are in a gap."""
+    in_conversation, parameters = scope_filter(query.part or query.conversation)
+    parameters["ignored"] = _ignored_senders(query)
+    parameters["read_positions"] = query.read_positions
+    conditions = [in_conversation, _UNREAD_KINDS, _FROM_OTHERS, IS_UNREAD_ELSEWHERE]
+    return ScopeFilter(" AND ".join(conditions), parameters)
+
+
+def _newest_first(numbers: Collection[int]) -> tuple[int, ...]:
+    return tuple(sorted(set(numbers), reverse=True)[:MAX_COUNT])
+
+
 def _can_resume(previous: UnreadQuery, query: UnreadQuery) -> bool:
-    advanced = replace(
-        previous, read_marker=query.read_marker, read_positions=query.read_positions
-    )
-    has_only_read_more = advanced == query
-    return has_only_read_more and previous.read_marker <= query.read_marker
+    advanced = replace(previous, read=query.read, read_positions=query.read_positions)
+    return advanced == query and not previous.read.minus(query.read)
 
 
 def _find_unread(
     reader: Reader, query: UnreadQuery, newest: int, previous: Unread | None
 ) -> tuple[int, ...]:
-    in_conversation, parameters = scope_filter(query.part or query.conversation)
-    arrivals = reader.select(
-        f"{in_conversation} AND n > :after AND n <= :newest AND {_UNREAD_KINDS}"
-        f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
-        MAX_CANDIDATES,
-        after=max(query.read_marker, previous.newest if previous else 0),
-        newest=newest,
-        ignored=_ignored_senders(query),
-        read_positions=query.read_positions,
-        **parameters,
+    is_counted, parameters = _counted(query)
+    unexamined = span(previous.newest + 1 if previous else 1, newest)
+    arrivals = chain.from_iterable(
+        reader.select(
+            f"{is_counted} AND n BETWEEN :low AND :high ORDER BY n DESC",
+            MAX_CANDIDATES,
+            low=low,
+            high=high,
+            **parameters,
+        )
+        for low, high in reversed(unexamined.minus(query.read))
     )
     found = list(islice(_still_visible(reader, arrivals), MAX_COUNT))
     if previous is not None:
-        still_unread = tuple(n for n in previous.messages if n > query.read_marker)
+        still_unread = [n for n in previous.messages if not query.read.covers(n)]
         known = _select_by_arrival(reader, query, still_unread)
         found += islice(_still_visible(reader, known), MAX_COUNT - len(found))
     return tuple(message.n for message in found)
@@ -212,10 +363,11 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
         reader,
         _mention_words(query.person, query.devices),
         f"{in_conversation} AND n > :after - {MAX_EDIT_LEAD}"
-        f" AND (n > :after OR kind = '{MessageKind.EDIT}')"
+        f" AND ({_IS_IN_GAP} OR kind = '{MessageKind.EDIT}')"
         f" AND {_FROM_OTHERS} AND {IS_UNREAD_ELSEWHERE}",
         {
-            "after": query.read_marker,
+            "after": query.read.prefix,
+            "read": json.dumps(query.read),
             "ignored": _ignored_senders(query),
             "read_positions": query.read_positions,
             **parameters,
@@ -224,7 +376,7 @@ def _find_mentions(reader: Reader, query: UnreadQuery) -> tuple[int, ...]:
     found: set[int] = set()
     targets = _edits_as_targets(reader, query.part, candidates)
     for message in _still_visible(reader, targets):
-        if message.n > query.read_marker and is_mention(message, query.person):
+        if not query.read.covers(message.n) and is_mention(message, query.person):
             found.add(message.n)
         if len(found) == MAX_COUNT:
             break
@@ -254,7 +406,7 @@ def _select_mentioning(
         reader.database.execute(query, {"word": word, **parameters}) for word in words
     ]
     merged = (n for (n,), _ in groupby(heapq.merge(*cursors, reverse=True)))
-    where = "n IN (SELECT value FROM json_each(:numbers)) ORDER BY n DESC"
+    where = f"{_IS_LISTED} ORDER BY n DESC"
     for numbers in batched(islice(merged, MAX_CANDIDATES), MAX_COUNT):
         yield from reader.select(where, len(numbers), numbers=json.dumps(numbers))
 
@@ -277,23 +429,23 @@ def _edits_as_targets(
 
 
 def _select_by_arrival(
-    reader: Reader, query: UnreadQuery, numbers: tuple[int, ...]
+    reader: Reader, query: UnreadQuery, numbers: Collection[int]
 ) -> Iterator[ChatMessage]:
-    """Yield the messages with these arrival numbers, unless read on another device."""
+    """Yield the messages with these arrival numbers that can count as unread."""
+    is_counted, parameters = _counted(query)
     return reader.select(
-        "n IN (SELECT value FROM json_each(:numbers))"
-        f" AND {IS_UNREAD_ELSEWHERE} ORDER BY n DESC",
+        f"{_IS_LISTED} AND {is_counted} ORDER BY n DESC",
         len(numbers),
-        numbers=json.dumps(numbers),
-        read_positions=query.read_positions,
+        numbers=json.dumps(list(numbers)),
+        **parameters,
     )
 
 
 def _still_visible(
-    reader: Reader, messages: Iterator[ChatMessage]
+    reader: Reader, messages: Iterator[ChatMessage], step_size: int = MAX_COUNT
 ) -> Iterator[ChatMessage]:
     """Yield the messages in their current state, skipping deleted and hidden ones."""
-    while step := list(islice(messages, MAX_COUNT)):
+    while step := list(islice(messages, step_size)):
         for message in reader.apply_amendments(step):
             if not message.redacted:
                 yield message

@@ -385,7 +385,7 @@ class AgingTeam:
         else:
             wait(view.send(conversation, Say(text=text)))
         texts.append(text)
-        wait(view.mark_read(conversation))
+        wait(view.reading.mark_read(conversation))
 
     def _latest_message(
         self, node: RunningDevice, conversation: Conversation

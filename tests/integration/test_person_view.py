@@ -26,6 +26,7 @@ from gossipchat.errors import RefusedError, UsageError
 from gossipchat.identity.person import PersonKind
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.messaging.reading import Reading
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.integration.nodes import NodeTestCase
 from tests.integration.support import wait_until
@@ -154,17 +155,17 @@ class CountTests(ViewTestCase):
             await say(bert, LOBBY, text)
         first, _, last = await anna.history(LOBBY)
 
-        self.assertEqual(await anna.mark_read(LOBBY, first.n), first.n)
+        await anna.reading.mark_read(LOBBY, first.n)
         await sidebar.shows(LOBBY, unread=2, mentions=0, read_until_ms=first.wall_ms)
-        self.assertEqual(await anna.mark_read(LOBBY, 2**70), last.n)
-        self.assertEqual(await anna.mark_read(LOBBY, first.n), last.n)
+        await anna.reading.mark_read(LOBBY, 2**70)
+        await anna.reading.mark_read(LOBBY, first.n)
         await say(bert, LOBBY, "four")
         await sidebar.shows(LOBBY, unread=1)
 
         self.assertEqual((await state_of(cara, LOBBY)).unread, 4)
-        await cara.mark_read_until(LOBBY, last.wall_ms + 60_000)
+        await cara.reading.mark_read_until(LOBBY, last.wall_ms + 60_000)
         self.assertEqual((await state_of(cara, LOBBY)).unread, 0)
-        self.assertEqual(cara.read_until_ms(LOBBY), last.wall_ms + 60_000)
+        self.assertEqual(cara.reading.read_until_ms(LOBBY), last.wall_ms + 60_000)
 
     async def test_closed_conversation_reopens_only_for_a_new_mention(self) -> None:
         node = await self.start_node()
@@ -229,7 +230,7 @@ class IdentityTests(ViewTestCase):
         room = await anna.create_private_room("plans")
         own = await say(anna, LOBBY, "written before")
         await say(bert, LOBBY, "read")
-        await anna.mark_read(LOBBY)
+        await anna.reading.mark_read(LOBBY)
         await anna.open(LOGS)
         await anna.mute(bot.id)
         await say(bot, LOBBY, "anna: muted")
@@ -350,9 +351,11 @@ def calls_about(
         "leave_private_room": lambda: view.leave_private_room(conversation),
         "open": lambda: view.open(conversation),
         "close": lambda: view.close(conversation),
-        "mark_read": lambda: view.mark_read(conversation),
-        "mark_read_until": lambda: view.mark_read_until(conversation, 1),
-        "read_until_ms": lambda: view.read_until_ms(conversation),
+        "mark_read": lambda: view.reading.mark_read(conversation),
+        "mark_read_until": lambda: view.reading.mark_read_until(conversation, 1),
+        "read_until_ms": lambda: view.reading.read_until_ms(conversation),
+        "mark_seen": lambda: view.reading.mark_seen(conversation, [1]),
+        "first_unread": lambda: view.reading.first_unread(conversation, None, 9),
         "report_typing": lambda: view.report_typing(conversation),
         "set_notifications": lambda: view.set_notifications(
             conversation, NotifyLevel.ALL
@@ -377,6 +380,7 @@ def other_calls(view: PersonView, target: EntryId) -> dict[str, Call]:
     return {
         "direct": lambda: view.direct(view.id),
         "message": lambda: view.message(target),
+        "require_message": lambda: view.require_message(target),
         "target_of": lambda: view.target_of(reaction),
         "rooms": view.rooms,
         "invitations": view.invitations,
@@ -522,5 +526,6 @@ class AccessTests(ViewTestCase):
         )
 
         methods = {name for name, _ in getmembers(PersonView, isfunction)}
+        methods |= set(calls) & {name for name, _ in getmembers(Reading, isfunction)}
         public = {name for name in methods if not name.startswith("_")}
         self.assertEqual(public - TAKE_NO_DATA_FROM_THE_NODE, set(calls))

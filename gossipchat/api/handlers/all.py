@@ -8,6 +8,7 @@ from gossipchat.api.handlers import (
     invites,
     messages,
     people,
+    reading,
     team,
 )
 from gossipchat.api.slash import typed_input
@@ -19,6 +20,7 @@ HANDLERS = Handlers(
     invites.HANDLERS,
     messages.HANDLERS,
     people.HANDLERS,
+    reading.HANDLERS,
     team.HANDLERS,
     typed_input.HANDLERS,
 )

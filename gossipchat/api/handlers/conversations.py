@@ -92,12 +92,6 @@ async def part(caller: Caller, request: schema.PartRequest) -> schema.Done:
 
 
 @HANDLERS.register
-async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
-    await caller.view.mark_read(caller.conversation(request.room), request.n)
-    return schema.Done()
-
-
-@HANDLERS.register
 async def _set_notifications(
     caller: Caller, request: schema.SetNotificationsRequest
 ) -> schema.Done:

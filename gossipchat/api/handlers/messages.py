@@ -6,12 +6,9 @@ from collections.abc import Callable
 from twisted.internet.defer import Deferred
 
 from gossipchat.api import schema
-from gossipchat.api.caller import (
-    Caller,
-    refuse_ambiguous_room,
-    resolve_conversation,
-)
+from gossipchat.api.caller import Caller, refuse_ambiguous_room, resolve_conversation
 from gossipchat.api.dispatch import Handlers
+from gossipchat.api.handlers.reading import page_with_unread
 from gossipchat.api.message_streams import MessagePage, Tail
 from gossipchat.api.rendering import renderer_for, sent, sent_text
 from gossipchat.api.streams import ItemStream, Listing, call_all, no_items
@@ -217,11 +214,7 @@ def _search(caller: Caller, request: schema.SearchRequest) -> ItemStream:
 
 @HANDLERS.register
 def _mentions(caller: Caller, request: schema.MentionsRequest) -> ItemStream:
-    view = caller.view
-    renderer = renderer_for(caller)
-    return MessagePage(
-        view, caller.totals, lambda: view.mentions(request.limit), renderer.render
-    )
+    return page_with_unread(caller, lambda: caller.view.mentions(request.limit))
 
 
 @HANDLERS.register

@@ -7,7 +7,6 @@ from gossipchat.api.requests.base import (
     ConversationRef,
     Done,
     IsoTime,
-    Number,
     PersonRef,
     Result,
     SingleRequest,
@@ -155,15 +154,6 @@ class PartRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="part"):
     room: ConversationRef
     text: str | None = None
     """The reason, which is shown to the people in a public room."""
-
-
-class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
-    """Mark a conversation as read up to the message with arrival number ``n``."""
-
-    access = Access.SIGNED_IN
-
-    room: ConversationRef
-    n: Number
 
 
 class SetNotificationsRequest(

@@ -106,6 +106,9 @@ class Message(Result, omit_defaults=True, frozen=True, kw_only=True):
     is_own: bool = False
     is_mention: bool = False
     """Whether the message should alert the reader."""
+    is_unread: bool = False
+    """Whether the reader has yet to read it. Only ``mentions``, ``unread`` and
+    ``partition_messages`` set this."""
     is_muted: bool = False
     """Whether the reader has muted the sender or the conversation."""
     is_new_holder: bool = False

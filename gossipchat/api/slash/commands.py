@@ -416,6 +416,18 @@ async def unmute(call: CommandCall) -> InputResult:
     return _show_muted(await conversations.unmute(call.caller, request))
 
 
+async def read(call: CommandCall) -> InputResult:
+    """Mark the current conversation as read, or with ``all``, every conversation."""
+    reading = call.caller.view.reading
+    if call.arguments.lower() == "all":
+        await reading.mark_all_read()
+        return InputResult(lines=("Marked all conversations as read.",))
+    conversation = call.caller.conversation(await _named_or_current(call))
+    await reading.mark_read(conversation)
+    name = call.caller.view.name_of(conversation)
+    return InputResult(lines=(f"Marked {name} as read.",))
+
+
 async def notify(call: CommandCall) -> InputResult:
     """
     Handle ``/notify``, which shows or sets a conversation's notification level.

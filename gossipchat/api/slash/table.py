@@ -361,6 +361,12 @@ COMMANDS = (
         "Show everyone, with their roles and devices",
         aliases=("/team", "/users"),
     ),
+    SlashCommand(
+        name="/read",
+        usage="[ROOM|all]",
+        description="Mark a conversation, or all of them, as read",
+        run=commands.read,
+    ),
     _client_command("/mentions", ClientAction.MENTIONS, "Show mentions and replies"),
     _client_command("/bare", ClientAction.BARE, "Show text for copying"),
     SlashCommand(

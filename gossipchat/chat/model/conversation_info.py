@@ -63,7 +63,7 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     mentions: int = 0
     """How many unread messages mention or answer the person, or are direct."""
     read: int = 0
-    """The read marker: the arrival number of the last message that was read."""
+    """The arrival number up to which every message has been read."""
     read_until_ms: int | None = None
     """The read marker as a Unix time, or None if the person has read nothing."""
     newest: int = 0

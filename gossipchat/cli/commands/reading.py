@@ -11,7 +11,12 @@ from gossipchat.cli.completion import complete_conversations
 from gossipchat.cli.group import Section, command
 from gossipchat.cli.parameters import clean_text, follow_option, room_argument
 from gossipchat.cli.session import NodeSession, pass_session
-from gossipchat.client.formatting import escape_controls, format_message
+from gossipchat.client.formatting import (
+    escape_controls,
+    format_message,
+    format_partition,
+    format_unread_count,
+)
 
 limit_option = click.option(
     "--limit",
@@ -110,6 +115,44 @@ def search(session: NodeSession, words: str, room: str | None, limit: int) -> No
     """
     request = schema.SearchRequest(words=words, room=room, limit=limit)
     session.print_stream(request, partial(format_message, show_room=room is None))
+
+
+@command(Section.MESSAGES, example="gossipchat unread lobby")
+@click.argument(
+    "room", required=False, callback=clean_text, shell_complete=complete_conversations
+)
+@limit_option
+@click.option(
+    "--dismiss",
+    is_flag=True,
+    help="Mark everything in ROOM, or in all conversations, as read instead.",
+)
+@pass_session
+def unread(session: NodeSession, room: str | None, limit: int, dismiss: bool) -> None:
+    """
+    Show what you have not read.
+
+    This prints the first unread messages in ROOM. Without ROOM, it says who was
+    unreachable in any recent partition, and lists the conversations that have unread
+    messages. Printing a message does not mark it as read, because a script may be
+    reading it instead of you.
+    """
+    client = session.client
+    if dismiss and room is None:
+        client.request(schema.ReadAllRequest())
+    elif dismiss and room is not None:
+        client.request(schema.ReadRequest(room=room, n=client.latest_message_number()))
+    elif room is not None:
+        session.print_stream(
+            schema.UnreadRequest(room=room, limit=limit), format_message
+        )
+    else:
+        session.print_stream(schema.PartitionsRequest(), format_partition)
+        for each in client.stream(schema.ConversationsRequest()):
+            if each.is_joined and each.unread:
+                count = format_unread_count(each.unread)
+                text = f"{escape_controls(each.name)}: {count} unread"
+                session.print_result(each, text)
 
 
 @command(Section.ROOMS, example="gossipchat mute logs")

@@ -35,6 +35,7 @@ IDENTITY_FILES = (
     "advertise.json",
     "credentials.json",
     "conversations",
+    "partitions.json",
     "irc.json",
     "unsent.txt",
 )

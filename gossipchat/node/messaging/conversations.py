@@ -33,7 +33,13 @@ from gossipchat.node.async_utils import CoalescedCall, Unsubscribe, Watchers, de
 from gossipchat.node.messaging.access import Access
 from gossipchat.node.messaging.messages import MessageService
 from gossipchat.node.messaging.rooms import RoomService
-from gossipchat.node.people.choices import NOTIFY, OPEN, OpenState, Target
+from gossipchat.node.people.choices import (
+    MARKED_UNREAD,
+    NOTIFY,
+    OPEN,
+    OpenState,
+    Target,
+)
 from gossipchat.node.people.preferences import Bookmark, Preferences
 from gossipchat.node.times import iso_time
 from gossipchat.store.read_positions import (
@@ -41,10 +47,15 @@ from gossipchat.store.read_positions import (
     arrival_of,
     first_arrival_after,
     positions_parameter,
-    skip_read_elsewhere,
 )
 from gossipchat.store.reader import ConversationSummary, PartialRoom, Readable, Reader
-from gossipchat.store.unread import Unread, UnreadQuery, count_unread
+from gossipchat.store.unread import (
+    Unread,
+    UnreadQuery,
+    close_gaps,
+    count_unread,
+    marked_references,
+)
 from gossipchat.types import AuthorKey
 
 log = Logger()
@@ -90,6 +101,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     devices: tuple[AuthorKey, ...]
     bookmarks: Mapping[Conversation, Bookmark]
     open_states: Mapping[Target, OpenState]
+    marked: Mapping[Target, tuple[str, ...]]
     read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
@@ -182,6 +194,7 @@ class ConversationList:
             devices=self._access.devices,
             bookmarks=dict(self._preferences.bookmarks),
             open_states=self._preferences.choices.all(OPEN),
+            marked=self._preferences.choices.all(MARKED_UNREAD),
             read_elsewhere=dict(self._preferences.read_elsewhere),
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
@@ -199,7 +212,7 @@ class ConversationList:
                 topic = await self._rooms.topic(conversation)
             states[conversation] = self._state_of(counted, topic)
             self._counts[conversation] = counted.unread
-            self._remember_skipped(conversation, counted.unread.query.read_marker)
+            self._remember_read(conversation, counted.unread.query)
         # Access is checked last, because it may have ended during the reads.
         self._access.require_active()
         return {
@@ -208,20 +221,20 @@ class ConversationList:
             if self._access.can_read(conversation)
         }
 
-    def _remember_skipped(self, conversation: Conversation, marker: int) -> None:
+    def _remember_read(self, conversation: Conversation, query: UnreadQuery) -> None:
         """
-        Record that messages up to ``marker`` were read on the person's other devices.
+        Add what was read on the person's other devices to this device's ranges.
 
-        The next unread count can then start from there.
+        The next unread count then has less to examine.
         """
         bookmark = self._preferences.bookmark(conversation)
         # The number of bookmarks is limited, so a new one is worth having only for an
         # open conversation.
         is_open = self._preferences.choices.get(OPEN, conversation).is_open
         may_write = is_open or conversation in self._preferences.bookmarks
-        if may_write and marker > bookmark.last_read:
-            skipped = replace(bookmark, skipped_to=marker)
-            self._preferences.set_bookmark(conversation, skipped)
+        if may_write and query.read_positions is not None:
+            read = tuple(bookmark.ranges.union(query.read))
+            self._preferences.set_bookmark(conversation, replace(bookmark, read=read))
 
     def _state_of(self, counted: _Counted, topic: str) -> ConversationInfo:
         conversation = counted.summary.conversation
@@ -256,7 +269,7 @@ class ConversationList:
             is_moderator=is_moderator,
             unread=len(unread.messages),
             mentions=len(unread.mentions),
-            read=unread.query.read_marker,
+            read=unread.read_marker,
             read_until_ms=self._preferences.read_until_ms(conversation),
             newest=counted.summary.newest,
             last=None if last_ms is None else iso_time(last_ms),
@@ -409,24 +422,22 @@ def _count(
         conversation = summary.conversation
         person = inputs.readable.person
         bookmark = inputs.bookmarks.get(conversation, Bookmark())
-        marker = bookmark.last_read
-        positions = None
-        if summary.newest > marker:
-            elsewhere = inputs.read_elsewhere.get(conversation, ())
-            positions = positions_parameter(reader, elsewhere)
-        if positions is not None:
-            marker = skip_read_elsewhere(
-                reader, person, conversation, marker, positions
-            )
         query = UnreadQuery(
             person=person,
             conversation=conversation,
-            read_marker=marker,
-            read_positions=positions,
-            muted_people=inputs.muted_people,
+            read=bookmark.ranges,
+            marked=marked_references(inputs.marked.get(conversation, ())),
             devices=inputs.devices,
             part=parts.get(conversation),
         )
+        elsewhere = inputs.read_elsewhere.get(conversation, ())
+        if elsewhere and summary.newest > query.read.prefix:
+            query = replace(
+                query, read_positions=positions_parameter(reader, elsewhere)
+            )
+            query = replace(query, read=close_gaps(reader, query, summary.newest))
+        # Mutes apply only now, so that unmuting someone brings back their messages.
+        query = replace(query, muted_people=inputs.muted_people)
         previous = inputs.previous.get(conversation)
         unread = count_unread(reader, query, summary.newest, previous)
         open_state = inputs.open_states.get(conversation, OPEN.default)

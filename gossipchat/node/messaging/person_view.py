@@ -9,6 +9,7 @@ from typing import Protocol, TypeVar
 from msgspec import Struct
 from msgspec.structs import replace
 from twisted.internet.defer import Deferred
+from twisted.internet.interfaces import IReactorTime
 
 from gossipchat.chat.core.events import (
     PersonTyping,
@@ -58,7 +59,10 @@ from gossipchat.node.messaging.mention_warnings import (
     has_at_sign,
 )
 from gossipchat.node.messaging.messages import MessageService
+from gossipchat.node.messaging.partition_notices import PersonPartitions
+from gossipchat.node.messaging.partitions import PartitionLog
 from gossipchat.node.messaging.person_files import PersonFiles
+from gossipchat.node.messaging.reading import Reading
 from gossipchat.node.messaging.rooms import RoomService
 from gossipchat.node.people.choices import NOTIFY, OPEN, Choice, OpenState
 from gossipchat.node.people.directory import PeopleService
@@ -66,7 +70,6 @@ from gossipchat.node.people.preferences import (
     Bookmark,
     MuteTarget,
     Preferences,
-    is_usable_time,
 )
 from gossipchat.store.read_positions import newest_order_key
 from gossipchat.store.reader import MAX_EMOJI, MAX_REACTIONS, Reader
@@ -99,6 +102,7 @@ class ChatServices(Protocol):
     room_service: RoomService
     message_service: MessageService
     file_service: FileService
+    partitions: PartitionLog
 
     def watch(self, kind: type[T], watcher: Callable[[T], None]) -> Unsubscribe:
         """Call a watcher with every chat event of one type."""
@@ -115,11 +119,17 @@ class PersonView:
     Attributes:
         id: The person's ID.
         conversation_list: The list that the node refreshes when messages arrive.
+        reading: What the person has read.
+        partitions: What the other side of a partition wrote.
         files: Sends and reads attachments.
     """
 
     def __init__(
-        self, node: ChatServices, access: Access, preferences: Preferences
+        self,
+        node: ChatServices,
+        access: Access,
+        preferences: Preferences,
+        reactor: IReactorTime,
     ) -> None:
         self.id = access.person
         self._node = node
@@ -130,11 +140,24 @@ class PersonView:
         self.conversation_list = ConversationList(
             access, preferences, self._rooms, self._messages
         )
+        self.reading = Reading(
+            access, preferences, self._messages, self.conversation_list
+        )
+        self.partitions = PersonPartitions(
+            node.partitions,
+            reactor,
+            people=node.people,
+            messages=self._messages,
+            access=access,
+            preferences=preferences,
+            conversations=self.conversation_list,
+            reading=self.reading,
+        )
         self.files = PersonFiles(
             node.file_service,
             self._messages,
             access,
-            find_message=self._require_message,
+            find_message=self.require_message,
             send_say=self._send_with_attachment,
         )
 
@@ -265,12 +288,12 @@ class PersonView:
         tags: str,
         conversation: Conversation | None,
     ) -> EntryId:
-        parent = await self._require_message(target)
+        parent = await self.require_message(target)
         if conversation not in (None, parent.conversation):
             raise RefusedError(f"message {target} is in another conversation")
         if isinstance(parent.body, Edit):
             edit = parent
-            parent = await self._require_message(parent.body.target.id)
+            parent = await self.require_message(parent.body.target.id)
             if parent.conversation != edit.conversation:
                 raise _wrong_kind("reply to", edit)
         if not isinstance(parent.body, Written):
@@ -312,7 +335,7 @@ class PersonView:
         self, target: EntryId, emoji: str, token: str | None = None, tags: str = ""
     ) -> EntryId:
         """Withdraw the person's reaction to a message, including any duplicates."""
-        message = await self._require_message(target)
+        message = await self.require_message(target)
         reactions = await self._read(
             lambda reader: reader.reactions_by(self.id, message, emoji)
         )
@@ -381,7 +404,7 @@ class PersonView:
         allow_hidden: bool = False,
     ) -> EntryId:
         # Every node enforces the same rules again when it reads the message.
-        message = await self._require_message(target)
+        message = await self.require_message(target)
         is_hidden = message.hidden_by is not None
         if not message.redacted or (is_hidden and allow_hidden):
             return await self._send_amendment(message, build(message), token, tags)
@@ -564,7 +587,7 @@ class PersonView:
         """Make a bound independent of the room that its message is in."""
         if not isinstance(bound, EntryId):
             return bound
-        return (await self._require_message(bound)).position
+        return (await self.require_message(bound)).position
 
     @deferred
     async def search(
@@ -608,7 +631,7 @@ class PersonView:
     @deferred
     async def receipt(self, target: EntryId) -> Receipt:
         """Find out which members have stored a message. This takes up to 2 seconds."""
-        return await self._messages.receipt(await self._require_message(target))
+        return await self._messages.receipt(await self.require_message(target))
 
     def watch_messages(self, watcher: Callable[[ChatMessage], None]) -> Unsubscribe:
         """Call a watcher with each new message of any kind, in order of arrival."""
@@ -678,7 +701,8 @@ class PersonView:
         visible = (each for each in page if each.order_key >= starts[each.conversation])
         return list(map(self.limit_quote, visible))
 
-    async def _require_message(self, target: EntryId) -> ChatMessage:
+    async def require_message(self, target: EntryId) -> ChatMessage:
+        """Return a message, or raise ``RefusedError`` if the person has no such one."""
         message = await self.message(target)
         if message is None:
             # A more specific error would reveal that an unreadable message exists.
@@ -847,7 +871,10 @@ class PersonView:
         """
         Hide a conversation until the person gets a new mention or direct message in it.
         """
-        newest, _ = await self._last_message(conversation)
+        self._access.require(conversation)
+        newest, _ = await self._read(
+            lambda reader: reader.last_arrival(conversation, None, None)
+        )
         order_key = await self._read(
             lambda reader: newest_order_key(reader, conversation)
         )
@@ -871,59 +898,6 @@ class PersonView:
     ) -> None:
         self._preferences.choices.set(choice, conversation, value)
         await self._notify_watchers([conversation])
-
-    @deferred
-    async def mark_read(self, conversation: Conversation, n: int | None = None) -> int:
-        """
-        Mark a conversation as read up to arrival number ``n``, or to its end.
-
-        Returns:
-            The arrival number of the last message that is now marked as read. It never
-            decreases.
-        """
-        newest, wall_ms = await self._last_message(conversation, max_n=n)
-        return await self._advance_marker(conversation, newest, wall_ms)
-
-    @deferred
-    async def mark_read_until(self, conversation: Conversation, wall_ms: int) -> int:
-        """Mark the messages that were sent at or before ``wall_ms`` as read."""
-        newest, _ = await self._last_message(conversation, max_wall_ms=wall_ms)
-        return await self._advance_marker(conversation, newest, wall_ms)
-
-    def read_until_ms(self, conversation: Conversation) -> int | None:
-        """
-        Return the time up to which the person has read a conversation.
-
-        The result is None if they have read nothing in it.
-        """
-        self._access.require(conversation)
-        return self._preferences.read_until_ms(conversation)
-
-    async def _last_message(
-        self,
-        conversation: Conversation,
-        max_n: int | None = None,
-        max_wall_ms: int | None = None,
-    ) -> tuple[int, int | None]:
-        self._access.require(conversation)
-        return await self._read(
-            lambda reader: reader.last_arrival(conversation, max_n, max_wall_ms)
-        )
-
-    async def _advance_marker(
-        self, conversation: Conversation, n: int, wall_ms: int | None
-    ) -> int:
-        bookmark = self._preferences.bookmark(conversation)
-        times = [ms for ms in (wall_ms, bookmark.read_until_ms) if ms is not None]
-        # A marker without any time would not be shared with linked devices.
-        latest_ms = max(filter(is_usable_time, times), default=max(times, default=None))
-        advanced = replace(
-            bookmark,
-            read_marker=max(n, bookmark.read_marker),
-            read_until_ms=latest_ms,
-        )
-        await self._set_bookmark(conversation, advanced)
-        return advanced.last_read
 
     async def _set_bookmark(
         self, conversation: Conversation, bookmark: Bookmark

@@ -80,6 +80,8 @@ class OpenState(Struct, frozen=True, array_like=True):
 MUTED = Choice("mute", bool, default=False)
 OPEN = Choice("open", OpenState, default=OpenState())
 NOTIFY = Choice("notify", NotifyLevel, default=NotifyLevel.MENTIONS)
+MARKED_UNREAD = Choice[tuple[str, ...]]("unread", tuple[str, ...], default=())
+"""The sort keys of a conversation's messages that the person has marked as unread."""
 
 
 class Choices:

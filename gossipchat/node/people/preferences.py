@@ -21,6 +21,7 @@ from gossipchat.errors import RefusedError, StoreError
 from gossipchat.identity.handles import ID_PATTERN
 from gossipchat.identity.person import PersonId
 from gossipchat.log.clock import MAX_TIME_ERROR_MS
+from gossipchat.log.ranges import Ranges
 from gossipchat.net.connections import wall_ms
 from gossipchat.node.async_utils import Watchers
 from gossipchat.node.datadir.data_dir import DelayedFile, read_json
@@ -57,19 +58,17 @@ class Bookmark(Struct, frozen=True, kw_only=True, omit_defaults=True):
     conversation on this device."""
     closed_order_key: int | None = None
     """The ``OpenState.closed_order_key`` that ``closed_at`` belongs to."""
-    read_marker: int = 0
-    """The arrival number of the last message that the person has read on this node."""
-    skipped_to: int = 0
-    """The arrival number up to which the person has read on their other devices."""
+    read: tuple[tuple[int, int], ...] = ()
+    """The ranges of arrival numbers that the person has read, on any device."""
+    revision: int = 0
+    """Increases when the person reads on this device, which then tells the others."""
     read_until_ms: int | None = None
-    """The read marker as a time, which is the form that IRC clients use."""
+    """The time up to which everything is read, which is what IRC clients use."""
 
     @property
-    def last_read(self) -> int:
-        """
-        The arrival number of the last message read on any of the person's devices.
-        """
-        return max(self.read_marker, self.skipped_to)
+    def ranges(self) -> Ranges:
+        """The arrival numbers of the messages that have been read."""
+        return Ranges(self.read)
 
 
 def is_usable_time(until_ms: int | None) -> TypeGuard[int]:
@@ -309,10 +308,8 @@ class PreferenceFiles:
 
 
 def _limited_to(bookmark: Bookmark, last_n: int) -> Bookmark:
-    if bookmark.read_marker > last_n:
-        bookmark = replace(bookmark, read_marker=0)
-    if bookmark.skipped_to > last_n:
-        bookmark = replace(bookmark, skipped_to=0)
+    if bookmark.ranges.highest > last_n:
+        bookmark = replace(bookmark, read=())
     if bookmark.closed_at is not None and bookmark.closed_at > last_n:
         bookmark = replace(bookmark, closed_at=0)
     return bookmark

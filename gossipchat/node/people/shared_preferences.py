@@ -29,12 +29,13 @@ from gossipchat.chat.model.conversation import (
     Conversation,
 )
 from gossipchat.errors import GossipChatError
+from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.node.async_utils import CoalescedCall, deferred
 from gossipchat.node.people.choices import subject_in
 from gossipchat.node.people.preferences import Preferences
 from gossipchat.store.read_positions import MAX_PAGES, ReadPosition, advance_position
 from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey
+from gossipchat.types import AuthorKey, BoundedDict
 
 if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
@@ -88,6 +89,8 @@ class SharedPreferences:
         """The subjects of the conversations whose read positions may have changed."""
         self._outgoing: dict[bytes, bytes] = {}
         self._outgoing_choices: dict[bytes, SharedItem] = {}
+        self._covered = BoundedDict[tuple[Conversation, int], Ranges]()
+        """A cache of what had been read at each conversation's published revision."""
         self._is_comparing = False
         self._is_stopped = False
         preferences.choices.on_new_value = self._share_choice
@@ -203,16 +206,25 @@ class SharedPreferences:
         device = self._handovers.local_key
         previous = self._position_of(device, subject)
         bookmark = self._preferences.bookmark(conversation)
-        marker = bookmark.read_marker
-        until_ms = bookmark.read_until_ms
         header = previous.header
-        if until_ms is None or (marker, until_ms) == (header.marker, header.until_ms):
+        if bookmark.revision in (0, header.revision):
             return
+        read = bookmark.ranges
+        # The numbers start over if the database has been replaced.
+        marker = header.marker if header.marker <= read.prefix else 0
+        covered = self._covered.pop((conversation, header.revision), NO_RANGES)
         pages = await self._read(
             lambda reader: advance_position(
-                reader, conversation, previous, marker, until_ms
+                reader,
+                conversation,
+                previous,
+                read,
+                covered=span(1, marker).union(covered),
+                until_ms=bookmark.read_until_ms,
+                revision=bookmark.revision,
             )
         )
+        self._covered.put((conversation, bookmark.revision), read)
         for index, page in pages.items():
             self._share(_read_name(device, index, subject), page)
 

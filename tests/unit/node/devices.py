@@ -14,6 +14,7 @@ from itertools import count
 from pathlib import Path
 from typing import TypeVar, cast
 
+from msgspec.structs import replace
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
 
@@ -27,6 +28,7 @@ from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import REGISTERS, Author
+from gossipchat.membership.events import Status
 from gossipchat.node.chat_node import ChatNode
 from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
@@ -96,6 +98,7 @@ class Device(FakeNode):
         peer = ChatOnlyPeer(chat, self._log, _WALL_CLOCK.read, self._transmit)
         self.driver = self.member.run(peer, self.store)
         ChatNode.__init__(self, self.member, storage, InlineExecutor)
+        self.partitions.wall_ms = _WALL_CLOCK.read
         self.driver.feed(Started())
         self.file_service.start()
 
@@ -166,6 +169,14 @@ class Device(FakeNode):
         self.driver.feed(member)
         for register in other._registers.values():
             self.receive_batch(register)
+
+    def set_reachable(self, *others: Device, is_reachable: bool) -> None:
+        """Report other devices as alive or dead members of the cluster."""
+        status = Status.ALIVE if is_reachable else Status.DEAD
+        for other in others:
+            self.update_member(
+                replace(self.make_member(other.name, status), key=other.key)
+            )
 
     # --- The owner --------------------------------------------------------------------
 

@@ -469,7 +469,7 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     bert.say(LOBBY, "read, @anna")
     laptop.pull(bert)
     laptop.say(LOBBY, "own")
-    result_of(laptop.owner.mark_read(LOBBY))
+    result_of(laptop.owner.reading.mark_read(LOBBY))
     bert.say(LOBBY, "new and unread")
     phone.pull(cara, bert)
     assert (phone.state(LOBBY).unread, phone.state(LOBBY).mentions) == (3, 2)
@@ -477,7 +477,7 @@ def test_reading_on_one_device_marks_exactly_those_messages_as_read_on_the_other
     phone.pull(laptop)
     assert (phone.state(LOBBY).unread, phone.state(LOBBY).mentions) == (2, 1)
 
-    result_of(phone.owner.mark_read(LOBBY))
+    result_of(phone.owner.reading.mark_read(LOBBY))
     laptop.pull(phone)
     state = laptop.state(LOBBY)
     assert (state.unread, state.read) == (0, state.newest)
@@ -496,7 +496,7 @@ def test_late_mention_reopens_a_room_that_was_closed_on_another_device(
     bert.settle(60)
     bert.say(OPS, "read")
     laptop.pull(bert)
-    result_of(laptop.owner.mark_read(OPS))
+    result_of(laptop.owner.reading.mark_read(OPS))
     result_of(laptop.owner.close(OPS))
     laptop.settle()
     phone.pull(laptop)
@@ -516,7 +516,7 @@ def test_new_device_inherits_read_markers_and_conversation_preferences(
     bert.say(direct, "hello")
     bert.say(OPS, "hello")
     laptop.pull(bert)
-    result_of(laptop.owner.mark_read(direct))
+    result_of(laptop.owner.reading.mark_read(direct))
     result_of(laptop.owner.close(direct))
     result_of(laptop.owner.open(LOBBY))
     result_of(laptop.owner.set_notifications(LOBBY, NotifyLevel.ALL))
@@ -631,7 +631,7 @@ def test_reading_a_busy_room_writes_few_log_entries_to_sync_read_markers(
     for number in range(60):
         team.bert.say(LOBBY, str(number))
         laptop.receive(team.bert.batches()[-2:])
-        result_of(laptop.owner.mark_read(LOBBY))
+        result_of(laptop.owner.reading.mark_read(LOBBY))
         laptop.settle(0.5)
     laptop.settle(PREFERENCE_INTERVAL)
 
@@ -646,7 +646,7 @@ def test_person_with_one_device_writes_no_entries_to_sync_devices(
 ) -> None:
     laptop = team.laptop
     laptop.say(laptop.direct(team.bert), "hello")
-    result_of(laptop.owner.mark_read(laptop.direct(team.bert)))
+    result_of(laptop.owner.reading.mark_read(laptop.direct(team.bert)))
     result_of(laptop.owner.mute(OPS))
     laptop.settle()
 
@@ -715,7 +715,7 @@ def test_devices_converge_after_random_crashes_and_partial_exchanges(
     annas = [device for device in team.all if device is not team.bert]
     team.spread_roster()
     exchange_through(team.bert, annas)
-    result_of(rng.choice(annas).owner.mark_read(direct))
+    result_of(rng.choice(annas).owner.reading.mark_read(direct))
     exchange_through(team.bert, annas)
 
     written = [device.handovers_written() for device in annas]

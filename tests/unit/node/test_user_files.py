@@ -47,7 +47,7 @@ def load(data_dir: Path, clock: Clock | None = None, last_n: int = 100) -> Prefe
 def test_conversation_state_is_saved_after_a_delay_or_on_flush(tmp_path: Path) -> None:
     clock = Clock()
     preferences = load(tmp_path, clock)
-    bookmark = Bookmark(read_marker=49, read_until_ms=7)
+    bookmark = Bookmark(read=((1, 49),), read_until_ms=7)
 
     preferences.set_bookmark(LOBBY, bookmark)
     assert load(tmp_path).bookmarks == {}
@@ -65,7 +65,7 @@ def test_read_markers_from_a_replaced_database_are_permanently_reset(
 ) -> None:
     """The reset must be saved, or the marker would return once the database grows."""
     preferences = load(tmp_path)
-    preferences.set_bookmark(LOBBY, Bookmark(read_marker=49, closed_at=49))
+    preferences.set_bookmark(LOBBY, Bookmark(read=((1, 49),), closed_at=49))
     preferences.flush()
     clock = Clock()
 
@@ -80,11 +80,11 @@ def test_state_of_the_oldest_closed_conversation_is_evicted_at_the_limit(
 ) -> None:
     preferences = load(tmp_path)
     preferences.choices.set(OPEN, LOBBY, OpenState(is_open=True))
-    preferences.set_bookmark(LOBBY, Bookmark(read_marker=1))
+    preferences.set_bookmark(LOBBY, Bookmark(read=((1, 1),)))
     rooms = [PublicRoom(RoomName(f"#r{number}")) for number in range(MAX_BOOKMARKS)]
 
     for room in rooms:
-        preferences.set_bookmark(room, Bookmark(read_marker=1))
+        preferences.set_bookmark(room, Bookmark(read=((1, 1),)))
 
     assert list(preferences.bookmarks) == [LOBBY, *rooms[1:]]
 
@@ -164,7 +164,7 @@ def test_no_preferences_file_remains_for_a_guest_or_a_removed_person(
     for person, is_guest in ((ANNA, False), (BERT, True)):
         preferences = files.of(person, is_guest=is_guest)
         preferences.set_muted(LOBBY, is_muted=True)
-        preferences.set_bookmark(LOBBY, Bookmark(read_marker=1))
+        preferences.set_bookmark(LOBBY, Bookmark(read=((1, 1),)))
 
     files.delete(ANNA)
     clock.advance(SAVE_DELAY)

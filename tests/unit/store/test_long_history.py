@@ -134,7 +134,7 @@ def search_for(
 
 
 def unread_of(reader: Reader, person: PersonId) -> object:
-    query = UnreadQuery(person=person, conversation=LOBBY, read_marker=0)
+    query = UnreadQuery(person=person, conversation=LOBBY)
     return count_unread(reader, query, newest=MAX_SEQ).mentions
 
 

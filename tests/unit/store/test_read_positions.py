@@ -13,9 +13,11 @@ from gossipchat.effects import Rename
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import MAX_ORDER_KEY, MAX_SEQ, MAX_WALL_MS
 from gossipchat.log.feed import Segment, branch_of
+from gossipchat.log.ranges import Ranges, span
 from gossipchat.store.read_positions import (
     FEEDS_PER_PAGE,
     MAX_FEEDS,
+    MAX_GAPS,
     MAX_PAGES,
     FeedPosition,
     Page,
@@ -46,17 +48,26 @@ class Devices:
         """Read up to a marker or to the end, and return the number of changed pages."""
         reader = self.laptop.reader
         marker, _ = reader.last_arrival(LOBBY, marker, None)
+        return self.publish(span(1, marker))
+
+    def publish(self, read: Ranges) -> int:
         previous = ReadPosition.of(self.pages.values())
-        changed = advance_position(reader, LOBBY, previous, marker, until_ms=0)
+        changed = advance_position(
+            self.laptop.reader,
+            LOBBY,
+            previous,
+            read,
+            covered=span(1, previous.header.marker),
+            until_ms=0,
+            revision=1,
+        )
         self.pages.update(changed)
         return len(changed)
 
     def unread_on_phone(self) -> set[str]:
         reader = self.phone.reader
         positions = positions_parameter(reader, [ReadPosition.of(self.pages.values())])
-        query = UnreadQuery(
-            person=BOB_ID, conversation=LOBBY, read_marker=0, read_positions=positions
-        )
+        query = UnreadQuery(person=BOB_ID, conversation=LOBBY, read_positions=positions)
         unread = count_unread(reader, query, newest=MAX_SEQ).messages
         return {each.text for each in self.phone.messages() if each.n in unread}
 
@@ -157,11 +168,26 @@ def test_position_stays_small_and_exact_while_feeds_come_and_go(
     assert max(rewritten[1:]) <= 2
 
 
-def test_largest_page_fits_into_a_shared_item() -> None:
-    largest = FeedPosition(
-        last=MAX_SEQ, order_key=MAX_ORDER_KEY, gap=(MAX_SEQ, MAX_SEQ)
-    )
+def test_skipped_messages_stay_unread_and_the_closest_gaps_are_joined(
+    devices: Devices,
+) -> None:
+    batch = make_author().compose([make_entry(str(n)) for n in range(1, 21)])
+    devices.laptop.put(batch)
+    devices.phone.put(batch)
+    everything = span(1, 20)
+
+    devices.publish(everything.minus(Ranges([(2, 2), (4, 4), (10, 10), (15, 16)])))
+    assert devices.unread_on_phone() == {"2", "3", "4", "10", "15", "16"}
+
+    devices.publish(everything.minus(Ranges([(2, 2), (4, 4)])))
+    assert devices.unread_on_phone() == {"2", "4"}
+
+
+@pytest.mark.parametrize("last", [2**32 - 1, MAX_SEQ])
+def test_largest_page_fits_into_a_shared_item(last: int) -> None:
+    unread = Ranges((seq, seq) for seq in range(last - 4 * MAX_GAPS, last, 2))
+    largest = FeedPosition.of(last, MAX_ORDER_KEY, unread)
     feeds = {number.to_bytes(10): largest for number in range(FEEDS_PER_PAGE)}
-    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_ORDER_KEY, feeds)
+    page = Page(2**53, MAX_SEQ, MAX_WALL_MS, MAX_ORDER_KEY, MAX_SEQ, feeds)
 
     assert len(msgpack.encode(page)) <= MAX_VALUE_BYTES

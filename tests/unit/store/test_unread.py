@@ -9,12 +9,15 @@ from gossipchat.chat.model.bodies import Edit, Say, Written
 from gossipchat.chat.model.conversation import DirectConversation
 from gossipchat.identity.person import AccountId, person_id
 from gossipchat.log.entry import Entry
-from gossipchat.store.reader import Reader
+from gossipchat.log.ranges import NO_RANGES, span
+from gossipchat.store.reader import Reader, in_display_order
 from gossipchat.store.unread import (
     MAX_COUNT,
     Unread,
     UnreadQuery,
+    close_gaps,
     count_unread,
+    first_unread,
     is_mention,
 )
 from gossipchat.types import Reference
@@ -30,9 +33,7 @@ from tests.unit.store.builders import (
 
 BOT_ACCOUNT = AccountId("b0")
 BOT_ID = person_id(make_author().feed.author, BOT_ACCOUNT)
-QUERY = UnreadQuery(
-    person=BOB_ID, conversation=LOBBY, read_marker=0, muted_people=frozenset([BOT_ID])
-)
+QUERY = UnreadQuery(person=BOB_ID, conversation=LOBBY, muted_people=frozenset([BOT_ID]))
 MENTION = Say(text="@bob look", mentions={"bob": BOB_ID})
 
 
@@ -61,7 +62,7 @@ def test_unread_count_includes_only_messages_from_other_people_who_are_not_muted
     )
     store.write("@here from myself", by=make_author(BOB))
 
-    unread = count(store, replace(QUERY, read_marker=1))
+    unread = count(store, replace(QUERY, read=span(1, 1)))
 
     assert unread.messages == (4, 3, 2)
     assert unread.mentions == (3,)
@@ -146,20 +147,49 @@ def test_incremental_unread_counts_are_correct_for_any_order_of_arrival(
     batches = [store.ann.compose([random_entry(rng, store)]) for _ in range(60)]
     rng.shuffle(batches)
     unread = None
+    read = NO_RANGES
 
     for position, batch in enumerate(batches):
         store.put(batch)
-        query = replace(QUERY, read_marker=position // 3)
+        if rng.random() < 0.4:
+            seen = rng.randint(1, position + 1)
+            read = read.union(span(seen, seen))
+        query = replace(QUERY, read=read)
+        query = replace(query, read=close_gaps(store.reader, query, position + 1))
         unread = count(store, query, previous=unread)
 
         expected = [
             message
             for message in reversed(store.messages())
             if isinstance(message.body, Written)
-            and message.n > query.read_marker
+            and not read.covers(message.n)
             and not message.redacted
             and message.sender != BOT_ID
         ]
         mentions = [message for message in expected if is_mention(message, BOB_ID)]
         assert unread.messages == tuple(message.n for message in expected)
         assert unread.mentions == tuple(message.n for message in mentions)
+        for limit in (1, 5, MAX_COUNT):
+            first = first_unread(store.reader, query, None, limit)
+            assert first == in_display_order(expected)[:limit]
+
+
+def test_finding_the_first_unread_message_does_not_examine_the_others(
+    store: BlockingStore,
+) -> None:
+    """The work is measured in instructions of SQLite's virtual machine."""
+    steps: list[None] = []
+
+    def work() -> int:
+        steps.clear()
+        (first,) = first_unread(store.reader, QUERY, None, 1)
+        assert first.text == "first"
+        return len(steps)
+
+    store.write("first", *["more"] * 9)
+    store.reader.database.set_progress_handler(lambda: steps.append(None), 10)
+    with_ten = work()
+    for _ in range(10):
+        store.write(*["more"] * 250)
+
+    assert work() <= 1.2 * with_ten

@@ -39,7 +39,7 @@ def open_room(node: FakeNode, room: str, read: int = 0) -> None:
     """
     node.owner.open(parse_room(room))
     if read:
-        node.owner.mark_read(parse_room(room), read)
+        node.owner.reading.mark_read(parse_room(room), read)
 
 
 # --- Layout ---------------------------------------------------------------------------

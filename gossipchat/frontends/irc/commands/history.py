@@ -98,15 +98,15 @@ async def markread(call: Call) -> None:
         call.fail("INVALID_PARAMS", target, "No such channel or nick")
         return
 
-    previous_ms = call.view.read_until_ms(conversation)
+    previous_ms = call.view.reading.read_until_ms(conversation)
     call.user.moving_markers.append(conversation)
     try:
-        await call.view.mark_read_until(conversation, wall_ms)
+        await call.view.reading.mark_read_until(conversation, wall_ms)
     finally:
         call.user.moving_markers.remove(conversation)
     reply = _read_marker(call, conversation)
     call.add(reply)
-    if call.view.read_until_ms(conversation) != previous_ms:
+    if call.view.reading.read_until_ms(conversation) != previous_ms:
         for client in list(call.user.clients):
             is_interested = READ_MARKER_CAPABILITY in client.capabilities
             if is_interested and client is not call.client:
@@ -114,7 +114,9 @@ async def markread(call: Call) -> None:
 
 
 def _read_marker(call: Call, conversation: Conversation | None) -> Reply:
-    wall_ms = None if conversation is None else call.view.read_until_ms(conversation)
+    wall_ms = (
+        None if conversation is None else call.view.reading.read_until_ms(conversation)
+    )
     return render_read_marker(call.network.server_name, call.params[0], wall_ms)
 
 

@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from twisted.internet.defer import Deferred
 
+from gossipchat.api.streams import call_all
 from gossipchat.chat.model.conversation import (
     Conversation,
     DirectConversation,
@@ -35,12 +36,14 @@ from gossipchat.frontends.irc.presence import suffix_notice
 from gossipchat.frontends.irc.protocol import IrcRequest, Reply
 from gossipchat.frontends.irc.rendering import (
     READ_MARKER_CAPABILITY,
+    format_time,
     render_join,
     render_read_marker,
 )
 from gossipchat.frontends.irc.replay import replay_direct_messages, replay_room
 from gossipchat.frontends.irc.users import describe_user
 from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.node.messaging.partition_notices import PartitionNotice
 from gossipchat.node.people.accounts import Login
 
 
@@ -215,6 +218,7 @@ class _ConversationFollower:
         """The rooms to enter (True) or leave (False), in the order of the changes."""
         self._is_applying = True
         self._has_loaded = False
+        self._last_partition = 0
 
     async def start(self, call: Call) -> None:
         """
@@ -223,13 +227,37 @@ class _ConversationFollower:
         The initial JOIN lines are added to the response to ``call``.
         """
         view = self._user.view
-        self._user.stop_following = view.watch_conversations(self._handle_state)
+        self._user.stop_following = call_all(
+            view.watch_conversations(self._handle_state),
+            view.partitions.watch(self._announce_partition),
+        )
         try:
             for state in await view.conversations():
                 self._handle_state(state)
         finally:
             self._has_loaded = True
             await self._apply_pending(call)
+        for notice in await view.partitions.refresh():
+            self._announce_partition(notice)
+
+    def _announce_partition(self, notice: PartitionNotice) -> None:
+        """
+        Say once where the other side's messages are.
+
+        A client that sorts by time, or fetches only the history after its last message,
+        would otherwise give no sign of them.
+        """
+        if notice.is_gone or not notice.has_unread or notice.id <= self._last_partition:
+            return
+        self._last_partition = notice.id
+        view = self._user.view
+        names = ", ".join(view.name_of(each) for each, _ in notice.counts)
+        text = (
+            f"{notice.text} Their messages since {format_time(notice.since_ms)} have"
+            f" now arrived in {names}."
+        )
+        nick = self._user.profile.nick
+        self._user.send(Reply(self._network.server_name, "NOTICE", [nick, text]))
 
     def _handle_state(self, state: ConversationInfo) -> None:
         self._follow_marker(state)

@@ -84,9 +84,9 @@ def test_read_marker_recovers_from_a_clock_that_was_far_ahead(server: Server) ->
     for wall_ms in (4_000_000_000_000, correct_ms):
         server.node.wall_ms = wall_ms
         server.receive_remote("bert", "hello")
-        result_of(view.mark_read(LOBBY))
+        result_of(view.reading.mark_read(LOBBY))
 
-    assert view.read_until_ms(LOBBY) == correct_ms
+    assert view.reading.read_until_ms(LOBBY) == correct_ms
 
 
 def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) -> None:
@@ -105,7 +105,7 @@ def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) 
     assert desk.send(markers[0]) == phone.receive() == [f":irc.test {markers[0]}"]
     assert lobby_state(view).unread == 1
 
-    result_of(view.mark_read(LOBBY))
+    result_of(view.reading.mark_read(LOBBY))
     assert desk.send() == phone.receive() == [f":irc.test {markers[1]}"]
 
 

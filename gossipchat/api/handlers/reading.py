@@ -1,0 +1,153 @@
+"""Handle the requests about unread messages and partitions."""
+
+from collections.abc import Callable
+from functools import partial
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+
+from gossipchat.api import schema
+from gossipchat.api.caller import Caller
+from gossipchat.api.dispatch import Handlers
+from gossipchat.api.message_streams import MessagePage
+from gossipchat.api.rendering import renderer_for
+from gossipchat.api.streams import ItemStream, Listing
+from gossipchat.chat.model.message import ChatMessage
+from gossipchat.errors import UsageError
+from gossipchat.node.async_utils import deferred
+from gossipchat.node.messaging.partition_notices import PartitionNotice
+from gossipchat.node.messaging.person_view import PersonView
+from gossipchat.node.times import iso_time
+from gossipchat.store.unread import MAX_COUNT
+from gossipchat.types import EntryId, SortPosition
+
+HANDLERS = Handlers()
+
+
+@HANDLERS.register
+async def _read(caller: Caller, request: schema.ReadRequest) -> schema.Done:
+    conversation = caller.conversation(request.room)
+    if request.seen:
+        await caller.view.reading.mark_seen(conversation, request.seen)
+    if request.n is not None:
+        await caller.view.reading.mark_read(conversation, request.n)
+    return schema.Done()
+
+
+@HANDLERS.register
+async def _read_all(caller: Caller, request: schema.ReadAllRequest) -> schema.Done:
+    await caller.view.reading.mark_all_read()
+    return schema.Done()
+
+
+@HANDLERS.register
+async def _mark_unread(
+    caller: Caller, request: schema.MarkUnreadRequest
+) -> schema.Done:
+    message = await caller.view.require_message(EntryId.parse(request.target))
+    await caller.view.reading.mark_unread(message)
+    return schema.Done()
+
+
+@HANDLERS.register
+def _unread(caller: Caller, request: schema.UnreadRequest) -> ItemStream:
+    view = caller.view
+    conversation = caller.conversation(request.room)
+    renderer = renderer_for(caller)
+    return MessagePage(
+        view,
+        caller.totals,
+        lambda: view.reading.first_unread(conversation, None, request.limit),
+        lambda message: replace(renderer.render(message), is_unread=True),
+    )
+
+
+@HANDLERS.register
+async def _count_unread(
+    caller: Caller, request: schema.CountUnreadRequest
+) -> schema.UnreadCount:
+    conversation = caller.conversation(request.room)
+    before = _parse_position(request.before)
+    unread = await caller.view.reading.first_unread(conversation, before, MAX_COUNT)
+    return schema.UnreadCount(count=len(unread), late=sum(each.late for each in unread))
+
+
+@HANDLERS.register
+def _partitions(caller: Caller, request: schema.PartitionsRequest) -> ItemStream:
+    view = caller.view
+    return Listing(
+        view.partitions.refresh,
+        partial(_partition_info, view),
+        watch=view.partitions.watch if request.follow else None,
+        key=lambda notice: notice.id,
+        fetch_supersedes_changes=True,
+    )
+
+
+@HANDLERS.register
+def _partition_messages(
+    caller: Caller, request: schema.PartitionMessagesRequest
+) -> ItemStream:
+    fetch = partial(
+        caller.view.partitions.messages,
+        request.partition,
+        caller.conversation(request.room),
+        _parse_position(request.after),
+        request.limit,
+    )
+    return page_with_unread(caller, fetch)
+
+
+@HANDLERS.register
+async def _dismiss_partition(
+    caller: Caller, request: schema.DismissPartitionRequest
+) -> schema.Done:
+    await caller.view.partitions.dismiss(request.partition)
+    return schema.Done()
+
+
+def page_with_unread(
+    caller: Caller, fetch: Callable[[], Deferred[list[ChatMessage]]]
+) -> ItemStream:
+    """Stream a page of messages in which ``is_unread`` is set."""
+    view = caller.view
+    renderer = renderer_for(caller)
+    unread: set[int] = set()
+
+    @deferred
+    async def fetch_and_check() -> list[ChatMessage]:
+        page = await fetch()
+        unread.update(await view.reading.unread_among(page))
+        return page
+
+    def render(message: ChatMessage) -> schema.Message:
+        return replace(renderer.render(message), is_unread=message.n in unread)
+
+    return MessagePage(view, caller.totals, fetch_and_check, render)
+
+
+def _parse_position(text: str | None) -> SortPosition | None:
+    position = None if text is None else SortPosition.parse(text)
+    if text is not None and position is None:
+        raise UsageError("a position must be the sort_key of a message")
+    return position
+
+
+def _partition_info(view: PersonView, notice: PartitionNotice) -> schema.PartitionInfo:
+    conversations = tuple(
+        schema.PartitionConversation(
+            id=each.id, name=view.name_of(each), messages=count
+        )
+        for each, count in notice.counts
+    )
+    return schema.PartitionInfo(
+        id=notice.id,
+        text=notice.text,
+        people=notice.people,
+        since=iso_time(notice.since_ms),
+        until=iso_time(notice.until_ms),
+        messages=sum(each.messages for each in conversations),
+        conversations=conversations,
+        has_unread=notice.has_unread,
+        is_listed=not notice.is_gone,
+    )

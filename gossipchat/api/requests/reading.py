@@ -1,0 +1,144 @@
+"""The requests about unread messages and partitions, and their results."""
+
+from typing import Annotated
+
+from msgspec import Meta
+
+from gossipchat.api.requests.base import (
+    Access,
+    ConversationRef,
+    Done,
+    IsoTime,
+    MessageId,
+    Number,
+    Result,
+    SingleRequest,
+    StreamRequest,
+)
+from gossipchat.api.requests.messages import Message, PageLimit
+from gossipchat.chat.model.conversation import ConversationId
+from gossipchat.identity.person import PersonId
+
+MAX_SEEN = 200
+"""Maximum number of messages that one ``read`` request can list."""
+
+
+class UnreadCount(Result, frozen=True, kw_only=True):
+    """The unread messages before some place in a conversation."""
+
+    count: int
+    """The number of messages. Counting stops at 100."""
+    late: int
+    """How many of those arrived late."""
+
+
+class PartitionConversation(Result, frozen=True, kw_only=True):
+    """A conversation in which the other side of a partition wrote."""
+
+    id: ConversationId
+    name: str
+    messages: int
+
+
+class PartitionInfo(Result, frozen=True, kw_only=True):
+    """A notice that some people wrote messages while they were unreachable."""
+
+    id: int
+    text: str
+    """A sentence such as "cara and dan were unreachable for 12 minutes."."""
+    people: tuple[PersonId, ...]
+    since: IsoTime
+    until: IsoTime
+    messages: int
+    """The number of messages that they wrote in that time."""
+    conversations: tuple[PartitionConversation, ...]
+    has_unread: bool
+    is_listed: bool = True
+    """False if the notice has been withdrawn, so that clients remove it."""
+
+
+class ReadRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read"):
+    """
+    Mark messages as read, because they were on the screen or the user dismissed them.
+
+    Reading a message says nothing about the ones before it.
+    """
+
+    access = Access.SIGNED_IN
+
+    room: ConversationRef
+    seen: Annotated[tuple[Number, ...], Meta(max_length=MAX_SEEN)] = ()
+    """The arrival numbers of messages that were on the screen."""
+    n: Number | None = None
+    """Dismiss all messages up to this arrival number."""
+
+
+class ReadAllRequest(SingleRequest[Done], frozen=True, kw_only=True, tag="read_all"):
+    """Dismiss the unread messages in all of your conversations."""
+
+    access = Access.SIGNED_IN
+
+
+class MarkUnreadRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="mark_unread"
+):
+    """Count a message as unread on all of your devices, until it is read again."""
+
+    access = Access.SIGNED_IN
+
+    target: MessageId
+
+
+class UnreadRequest(StreamRequest[Message], frozen=True, kw_only=True, tag="unread"):
+    """Stream a conversation's first unread messages, without marking them as read."""
+
+    access = Access.SIGNED_IN
+
+    room: ConversationRef
+    limit: PageLimit = 50
+
+
+class CountUnreadRequest(
+    SingleRequest[UnreadCount], frozen=True, kw_only=True, tag="count_unread"
+):
+    """Count the unread messages above the screen."""
+
+    access = Access.SIGNED_IN
+
+    room: ConversationRef
+    before: str | None = None
+    """The ``sort_key`` of the first message on the screen. The default counts all."""
+
+
+class PartitionsRequest(
+    StreamRequest[PartitionInfo], frozen=True, kw_only=True, tag="partitions"
+):
+    """List the notices about recent partitions, and optionally follow changes."""
+
+    access = Access.SIGNED_IN
+
+    follow: bool = False
+
+
+class PartitionMessagesRequest(
+    StreamRequest[Message], frozen=True, kw_only=True, tag="partition_messages"
+):
+    """Stream what the other side of a partition wrote in a conversation, in order."""
+
+    access = Access.SIGNED_IN
+
+    partition: Number
+    room: ConversationRef
+    after: str | None = None
+    """The last ``sort_key`` of the previous page."""
+    limit: PageLimit = 50
+
+
+class DismissPartitionRequest(
+    SingleRequest[Done], frozen=True, kw_only=True, tag="dismiss_partition"
+):
+    """Withdraw the notice about a partition. Its messages stay unread."""
+
+    access = Access.SIGNED_IN
+
+    partition: Number

@@ -1,0 +1,235 @@
+"""Tests for what counts as read, and for the notices about partitions."""
+
+from collections.abc import Iterator
+
+import pytest
+from twisted.trial.unittest import SynchronousTestCase
+
+from gossipchat.chat.model.conversation import Conversation, PublicRoom
+from gossipchat.errors import RefusedError
+from gossipchat.node.messaging.partition_notices import MIN_SHOWN_MS, PartitionNotice
+from gossipchat.node.messaging.reading import MAX_MARKED_UNREAD, MAX_READ_RANGES
+from gossipchat.types import RoomName
+from tests.unit.node.devices import Device, Devices, result_of
+
+LOBBY = PublicRoom(RoomName("#lobby"))
+OPS = PublicRoom(RoomName("#ops"))
+
+
+@pytest.fixture
+def team() -> Iterator[Devices]:
+    """Anna's laptop, which has the lobby open and can reach Bert, Cara and Dan."""
+    devices = Devices()
+    for name in ("cara", "dan"):
+        devices.team.invite(name)
+        devices.spread_roster()
+        devices.all.append(Device(devices.team, name))
+    result_of(devices.laptop.owner.open(LOBBY))
+    devices.laptop.set_reachable(*devices.all[1:], is_reachable=True)
+    yield devices
+    for device in devices.all:
+        device.stop()
+
+
+def see(device: Device, *texts: str) -> None:
+    history = result_of(device.owner.history(LOBBY, limit=1000))
+    numbers = [each.n for each in history if each.text in texts]
+    result_of(device.owner.reading.mark_seen(LOBBY, numbers))
+
+
+def unread(device: Device, conversation: Conversation = LOBBY) -> list[str]:
+    first = result_of(device.owner.reading.first_unread(conversation, None, 1000))
+    return [message.text for message in first]
+
+
+def notices(device: Device) -> list[PartitionNotice]:
+    return result_of(device.owner.partitions.refresh())
+
+
+# --- Read means seen ------------------------------------------------------------------
+
+
+def test_only_seen_messages_are_read_on_either_device_even_after_a_restart(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    for text in "abcdefg":
+        team.bert.say(LOBBY, text)
+    laptop.pull(team.bert)
+
+    see(laptop, "a", "d", "g")
+    laptop.say(LOBBY, "writing reads nothing")
+    phone.pull(laptop)
+    assert unread(laptop) == unread(phone) == list("bcef")
+
+    see(phone, "c", "e")
+    laptop.pull(phone)
+    laptop.restart()
+    laptop.settle()
+    assert unread(laptop) == unread(phone) == list("bf")
+    assert laptop.state(LOBBY).unread == 2
+
+
+def test_message_that_is_marked_as_unread_is_so_on_both_devices_until_it_is_seen(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    later = team.bert.say(LOBBY, "@anna for later")
+    team.bert.say(LOBBY, "chatter")
+    laptop.pull(team.bert)
+    result_of(laptop.owner.reading.mark_all_read())
+    message = result_of(laptop.owner.message(later))
+    assert message is not None
+
+    result_of(laptop.owner.reading.mark_unread(message))
+    phone.pull(laptop)
+    assert unread(phone) == ["@anna for later"]
+    assert (phone.state(LOBBY).unread, phone.state(LOBBY).mentions) == (1, 1)
+    assert laptop.state(LOBBY).read < message.n
+
+    see(phone, "@anna for later")
+    laptop.pull(phone)
+    assert unread(laptop) == []
+
+
+def test_marking_too_many_messages_as_unread_is_refused(team: Devices) -> None:
+    for number in range(MAX_MARKED_UNREAD + 1):
+        team.bert.say(LOBBY, str(number))
+    team.laptop.pull(team.bert)
+    *allowed, last = result_of(team.laptop.owner.history(LOBBY))
+    for message in allowed:
+        result_of(team.laptop.owner.reading.mark_unread(message))
+
+    marking = team.laptop.owner.reading.mark_unread(last)
+
+    SynchronousTestCase().failureResultOf(marking, RefusedError)
+
+
+def test_state_of_someone_who_always_skips_is_bounded_and_errs_toward_unread(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    days = range(MAX_READ_RANGES + 5)
+    for day in days:
+        team.bert.say(LOBBY, f"skipped {day}")
+        team.bert.say(LOBBY, f"seen {day}")
+        team.bert.settle(1)
+    laptop.pull(team.bert)
+
+    see(laptop, *(f"seen {day}" for day in days[:MAX_READ_RANGES]))
+    see(laptop, *(f"seen {day}" for day in days[MAX_READ_RANGES:]))
+
+    remaining = set(unread(laptop))
+    assert remaining >= {f"skipped {day}" for day in days}
+    assert len(days) < len(remaining) <= len(days) + 6
+    assert f"seen {days[-1]}" not in remaining
+
+
+def test_irc_read_marker_does_not_cover_a_message_that_arrived_late_after_it(
+    team: Devices,
+) -> None:
+    laptop, bert, cara, _ = team.all
+    cara.say(LOBBY, "late")
+    bert.settle(60)
+    bert.say(LOBBY, "shown")
+    laptop.pull(bert)
+    (shown,) = result_of(laptop.owner.history(LOBBY))
+    laptop.pull(cara)
+
+    result_of(laptop.owner.reading.mark_read_until(LOBBY, shown.wall_ms))
+
+    assert unread(laptop) == ["late"]
+
+
+# --- Partitions -----------------------------------------------------------------------
+
+
+def partition(team: Devices) -> None:
+    """Cut off Cara and Dan for 12 minutes, in which only Cara writes."""
+    laptop, bert, cara, dan = team.all[:4]
+    cara.say(LOBBY, "before")
+    laptop.pull(cara)
+    laptop.set_reachable(cara, dan, is_reachable=False)
+    cara.say(LOBBY, "the call has moved")
+    cara.say(OPS, "restarting the router")
+    cara.say(cara.direct(dan), "not for Anna")
+    bert.say(LOBBY, "on this side")
+    laptop.pull(bert)
+    laptop.settle(710)
+    laptop.set_reachable(cara, dan, is_reachable=True)
+    cara.say(LOBBY, "after")
+    laptop.pull(cara)
+
+
+def test_partition_gives_one_notice_with_exactly_what_the_other_side_wrote(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    reported: list[PartitionNotice] = []
+    laptop.owner.partitions.watch(reported.append)
+
+    partition(team)
+
+    (notice,) = reported
+    assert notice.text == "cara and dan were unreachable for 12 minutes."
+    assert notice.counts == ((LOBBY, 1), (OPS, 1))
+    page = result_of(laptop.owner.partitions.messages(notice.id, LOBBY, None, 50))
+    assert [message.text for message in page] == ["the call has moved"]
+
+    laptop.restart()
+    assert notices(laptop) == [notice]
+    result_of(laptop.owner.partitions.dismiss(notice.id))
+    assert notices(laptop) == []
+    assert "the call has moved" in unread(laptop)
+
+
+def test_notice_stays_until_its_messages_have_been_read_on_any_device(
+    team: Devices,
+) -> None:
+    laptop = team.laptop
+    phone = team.link("phone")
+    partition(team)
+    laptop.settle(MIN_SHOWN_MS / 1000)
+    assert len(notices(laptop)) == 1
+
+    phone.pull(laptop)
+    see(phone, "the call has moved")
+    laptop.pull(phone)
+
+    assert notices(laptop) == []
+
+
+def test_colleague_who_closes_a_laptop_and_writes_on_waking_causes_no_notice(
+    team: Devices,
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    laptop.set_reachable(bert, is_reachable=False)
+    laptop.settle(1000)
+    bert.say(LOBBY, "good morning")
+    laptop.settle(30)
+
+    laptop.set_reachable(bert, is_reachable=True)
+    laptop.pull(bert)
+
+    assert unread(laptop) == ["good morning"]
+    assert notices(laptop) == []
+
+
+@pytest.mark.parametrize("is_asleep", [True, False])
+def test_messages_from_while_this_computer_slept_cause_no_notice(
+    team: Devices, is_asleep: bool
+) -> None:
+    laptop, bert = team.laptop, team.bert
+    laptop.partitions.start()
+    laptop.set_reachable(bert, is_reachable=False)
+    bert.say(LOBBY, "working late")
+    # Only the timers of the device that settles run.
+    (bert if is_asleep else laptop).settle(600)
+
+    laptop.set_reachable(bert, is_reachable=True)
+    laptop.pull(bert)
+
+    assert unread(laptop) == ["working late"]
+    assert len(notices(laptop)) == (0 if is_asleep else 1)
