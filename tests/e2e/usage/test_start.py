@@ -72,6 +72,12 @@ def test_node_without_chat_loads_no_chat_file_or_team_code(lab: Lab) -> None:
     assert imported & {*UNUSED_MODULES, "twisted.web"} == set()
     assert not list(anna.data_dir.glob("*.db"))
 
+    # The node could still join a team, which needs no chat code either.
+    assert anna.stream("invites") == []
+    loaded = anna.imported_modules()
+    assert "gossipchat.node.team.enrollment" in loaded
+    assert not [name for name in loaded if re.match(r"gossipchat\.(chat|store)", name)]
+
 
 def library_modules(data_dir: Path) -> list[str]:
     command = [sys.executable, "-c", LIBRARY_PROGRAM, str(data_dir)]
