@@ -148,7 +148,7 @@ class Chat:
         self.presence = PresenceTable(state)
         cipher = NodeCipher(state.local_key, encryption_key, random_bytes, seal)
         self.handovers = Handovers(
-            state, cipher, stored.shared, self._append_entries, self._has_sent_room_keys
+            state, cipher, stored, self._append_entries, self._has_sent_room_keys
         )
         self.private_rooms = PrivateRooms(
             state, cipher, stored, self._handle_room_checked

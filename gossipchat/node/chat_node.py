@@ -307,7 +307,7 @@ class ChatNode:
         self.member.warning_sources.append(shared.warnings)
         self.member.resources.on_close(shared.stop)
 
-    def _preference_applied(self, target: Target) -> None:
+    def _preference_applied(self, target: Target | None) -> None:
         if isinstance(target, Conversation):
             self._refreshes.mark_changed(target)
         else:

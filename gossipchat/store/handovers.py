@@ -11,7 +11,7 @@ write must be called inside a transaction.
 
 import json
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from functools import lru_cache, partial
 from hashlib import sha256
 
@@ -21,6 +21,7 @@ from gossipchat.chat.core.encryption import Envelope
 from gossipchat.chat.core.events import (
     FindUnsharedKeys,
     OpenMessages,
+    PositionSource,
     StoredBatch,
     UnsharedKeysFound,
 )
@@ -307,15 +308,50 @@ class SharedItemTables:
         ).fetchall()
 
 
-def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
+class StoredPositions(PositionSource):
     """
-    Return the keys and preferences shared among the owner's devices, oldest first.
+    The queries for read positions.
 
-    Keys of individual direct messages are not included, and corrupt rows are skipped.
+    A position that cannot be read counts as missing. That only makes messages unread,
+    and the failing disk is reported by the queries for those messages.
     """
-    rows = database.execute("SELECT item, holders FROM shared_items ORDER BY rowid")
-    decoded = (_held_item(item, holders) for item, holders in rows)
-    return tuple(held for held in decoded if held is not None)
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+
+    def starting_with(self, prefix: bytes) -> list[HeldItem]:
+        """Return the pages whose names have a prefix."""
+        return self._select("name BETWEEN ? AND ?", prefix, prefix + b"\xff")
+
+    def lacked_by(self, devices: Collection[AuthorKey]) -> list[SharedItem]:
+        """Return the pages that at least one of some devices has not been sent."""
+        is_lacked = " OR ".join("NOT instr(holders, ?)" for _ in devices)
+        return [held.item for held in self._select(is_lacked, *devices)]
+
+    def _select(self, condition: str, *parameters: bytes) -> list[HeldItem]:
+        is_position = f"kind = '{ItemKind.READ_POSITION}'"
+        try:
+            return _read(self._database, f"{is_position} AND ({condition})", parameters)
+        except sqlite3.Error:
+            return []
+
+
+def read_shared_items(database: sqlite3.Connection) -> tuple[HeldItem, ...]:
+    """Return the deletion secrets and completion markers, oldest first."""
+    kinds = (ItemKind.DELETION_SECRET.value, ItemKind.COMPLETION.value)
+    return tuple(_read(database, "kind IN (?, ?)", kinds))
+
+
+def _read(
+    database: sqlite3.Connection, condition: str, parameters: Sequence[object]
+) -> list[HeldItem]:
+    """Read some items, oldest first. Corrupt rows are skipped."""
+    rows = database.execute(
+        f"SELECT item, holders FROM shared_items WHERE {condition} ORDER BY +rowid",
+        parameters,
+    )
+    decoded = (_held_item(item, holders) for item, holders in rows.fetchall())
+    return [held for held in decoded if held is not None]
 
 
 def _held_item(encoded: bytes, holders: bytes) -> HeldItem | None:

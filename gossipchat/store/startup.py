@@ -25,7 +25,7 @@ from gossipchat.store.database import (
     stat_file,
 )
 from gossipchat.store.feeds import read_feeds
-from gossipchat.store.handovers import read_shared_items
+from gossipchat.store.handovers import StoredPositions, read_shared_items
 from gossipchat.store.held_replies import has_held_replies
 from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.local_feed import read_local_end
@@ -115,6 +115,7 @@ def read_state(
             islice(tables.read_facts(database, RememberRoom), MAX_ROOM_NAMES)
         ),
         shared=read_shared_items(database),
+        position_source=StoredPositions(database),
         has_due_room_messages=has_due_messages(database),
     )
 

@@ -51,6 +51,7 @@ from gossipchat.store.database import (
     stat_file,
     to_store_error,
 )
+from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.reader import Reader
 from gossipchat.store.retention import Step
 from gossipchat.store.room_records import RoomRecords
@@ -274,7 +275,8 @@ class Store:
         self._start_thread("store-reader", self._run_reader)
         self._start_thread("store-checkpointer", self._run_checkpointer)
         rooms = RoomRecords(self._chat_connection, self._diagnose_read_error)
-        return replace(state, room_source=rooms)
+        positions = StoredPositions(self._chat_connection)
+        return replace(state, room_source=rooms, position_source=positions)
 
     def close(self) -> None:
         """Finish all queued jobs, stop the threads and checkpoint. This blocks."""

@@ -291,6 +291,23 @@ class RoomSource:
         return False
 
 
+class PositionSource:
+    """
+    Chat's read-only view of the read positions that the owner's devices have shared.
+
+    This class stands for a node that has none. ``store.handovers`` has the real
+    queries.
+    """
+
+    def starting_with(self, prefix: bytes) -> Sequence[HeldItem]:
+        """Return the pages whose names have a prefix."""
+        return ()
+
+    def lacked_by(self, devices: Collection[AuthorKey]) -> Sequence[SharedItem]:
+        """Return the pages that at least one of some devices has not been sent."""
+        return ()
+
+
 class StoredChat(Struct, frozen=True, kw_only=True):
     """The state that chat loads from disk at startup."""
 
@@ -309,7 +326,8 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     rooms_checked: RoomsChecked = RoomsChecked()
     room_names: tuple[RememberRoom, ...] = ()
     shared: tuple[HeldItem, ...] = ()
-    """The items that the owner's devices share, except message keys and choices."""
+    """The deletion secrets and completion markers of the owner's devices."""
+    position_source: PositionSource = field(default_factory=PositionSource)
     has_due_room_messages: bool = False
     """Whether stored messages are waiting for a ``Reread``."""
     has_due_actions: bool = False

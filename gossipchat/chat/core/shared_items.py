@@ -70,7 +70,7 @@ MAX_ITEMS = {
     ItemKind.READ_POSITION: 40_000,
     ItemKind.COMPLETION: 64,
 }
-"""The number of items of each kind that a node retains, in memory and on disk. The
+"""The number of items of each kind that a node retains. The
 least recently changed item is evicted. Message keys are only on disk, and are deleted
 with the batch that carried them. Choices are saved outside the database."""
 

@@ -92,7 +92,7 @@ class Handovers:
     Args:
         state: The shared chat state.
         cipher: This node's cipher.
-        stored: The items that were loaded from disk, oldest first.
+        stored: The state that was loaded from disk.
         append: Queues entries for signing.
         has_sent_room_keys: Returns whether no keys of private rooms are left to send.
     """
@@ -101,7 +101,7 @@ class Handovers:
         self,
         state: ChatState,
         cipher: NodeCipher,
-        stored: Iterable[HeldItem],
+        stored: events.StoredChat,
         append: Callable[[Iterable[EntryDraft]], list[Effect]],
         has_sent_room_keys: Callable[[], bool],
     ) -> None:
@@ -114,9 +114,11 @@ class Handovers:
         self.other_devices = self._find_other_devices()
         """The owner's other current devices. A removed device has none."""
         self._held: dict[ItemKind, dict[bytes, HeldItem]] = {
-            kind: {} for kind in MAX_ITEMS
+            ItemKind.DELETION_SECRET: {},
+            ItemKind.COMPLETION: {},
         }
-        """The keys and preferences that are on disk, by kind and name."""
+        """The items on disk, by kind and name, of the kinds that have only a few."""
+        self.positions = stored.position_source
         self._unsent: dict[_ItemId, SharedItem] = {}
         self._changed_preferences: dict[_ItemId, SharedItem] = {}
         """The preferences that have changed on this device, and that the rate limit has
@@ -134,7 +136,7 @@ class Handovers:
         self._is_scanning = False
         self._needs_opening = self._people.roster is not None
         self._is_opening = False
-        for held in stored:
+        for held in stored.shared:
             self._hold(held)
 
     # --- Reading ----------------------------------------------------------------------
@@ -153,10 +155,6 @@ class Handovers:
     def order_key(self) -> int:
         """The order key that this node has reached."""
         return self._state.clock.value
-
-    def read_position_names(self) -> list[bytes]:
-        """Return the names of the pages of read positions that are on disk."""
-        return list(self._held[ItemKind.READ_POSITION])
 
     def read_position(self, name: bytes) -> bytes | None:
         """Return the latest value of a page, even if it is not on disk yet."""
@@ -226,6 +224,8 @@ class Handovers:
                 for held in table.values():
                     if not self.other_devices <= held.holders:
                         self._queue(held.item)
+            for item in self.positions.lacked_by(self.other_devices):
+                self._queue(item)
         return self.advance()
 
     def _share_own_secrets(self) -> None:
@@ -297,8 +297,14 @@ class Handovers:
         local_key = self.local_key
         return devices - {local_key} if local_key in devices else frozenset()
 
+    def _on_disk(self, kind: ItemKind, name: bytes) -> HeldItem | None:
+        if kind is not ItemKind.READ_POSITION:
+            return self._held.get(kind, {}).get(name)
+        pages = self.positions.starting_with(name)
+        return next((held for held in pages if held.item.name == name), None)
+
     def _latest_position(self, name: bytes) -> SharedItem | None:
-        held = self._held[ItemKind.READ_POSITION].get(name)
+        held = self._on_disk(ItemKind.READ_POSITION, name)
         candidates = [
             held.item if held else None,
             self._unsent.get((ItemKind.READ_POSITION, name)),
@@ -332,7 +338,7 @@ class Handovers:
         The result is False if a newer value is on disk, or if all of the owner's
         devices already have this one.
         """
-        held = self._held.get(item.kind, {}).get(item.name)
+        held = self._on_disk(item.kind, item.name)
         if held is None or item.supersedes(held.item):
             return True
         return item == held.item and not self.other_devices <= held.holders
@@ -381,20 +387,21 @@ class Handovers:
         """
         result: list[Effect] = []
         arrived = [held for stored in write.batches for held in stored.shared]
+        pages = [item for item, _ in arrived if item.kind is ItemKind.READ_POSITION]
         new = [held.item for held in arrived if self._hold(held)]
         if write.is_local and _has_handover(write.batches):
             self._finish_sending()
             result += report_choices(write.batches)
         elif not write.is_local:
             # The sender may not have known of our newest device.
-            for item in new:
+            for item in chain(new, pages):
                 self._queue(item)
 
         if arrived and self._generation() != self._shared_generation:
             self._share_own_secrets()
 
-        names = tuple(item.name for item in new if item.kind is ItemKind.READ_POSITION)
-        if names:
+        if pages:
+            names = tuple(item.name for item in pages)
             result.append(Notify(events.PreferencesChanged(names)))
         if any(item.kind is ItemKind.COMPLETION for item in new):
             self._needs_scan = True

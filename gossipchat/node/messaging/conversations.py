@@ -40,10 +40,11 @@ from gossipchat.node.people.choices import (
     OpenState,
     Target,
 )
-from gossipchat.node.people.preferences import Bookmark, Preferences
+from gossipchat.node.people.preferences import Bookmark, Preferences, latest_time
+from gossipchat.node.people.read_elsewhere import ReadElsewhere
 from gossipchat.node.times import iso_time
+from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.read_positions import (
-    ReadPosition,
     arrival_of,
     first_arrival_after,
     positions_parameter,
@@ -90,6 +91,8 @@ class _Counted(Struct, frozen=True, kw_only=True):
 
     summary: ConversationSummary
     unread: Unread
+    until_ms: int | None
+    """The time up to which the person has read it on their other devices."""
     closed_at: int | None
     """The arrival number of the last message before the conversation was closed."""
 
@@ -102,7 +105,7 @@ class _Inputs(Struct, frozen=True, kw_only=True):
     bookmarks: Mapping[Conversation, Bookmark]
     open_states: Mapping[Target, OpenState]
     marked: Mapping[Target, tuple[str, ...]]
-    read_elsewhere: Mapping[Conversation, tuple[ReadPosition, ...]]
+    read_elsewhere: ReadElsewhere
     muted_conversations: frozenset[Conversation]
     muted_people: frozenset[PersonId]
     previous: Mapping[Conversation, Unread]
@@ -195,7 +198,7 @@ class ConversationList:
             bookmarks=dict(self._preferences.bookmarks),
             open_states=self._preferences.choices.all(OPEN),
             marked=self._preferences.choices.all(MARKED_UNREAD),
-            read_elsewhere=dict(self._preferences.read_elsewhere),
+            read_elsewhere=self._preferences.read_elsewhere,
             muted_conversations=self._preferences.muted_conversations,
             muted_people=self._preferences.muted_people,
             previous=dict(self._counts),
@@ -270,7 +273,9 @@ class ConversationList:
             unread=len(unread.messages),
             mentions=len(unread.mentions),
             read=unread.read_marker,
-            read_until_ms=self._preferences.read_until_ms(conversation),
+            read_until_ms=self._preferences.read_until_ms(
+                conversation, counted.until_ms
+            ),
             newest=counted.summary.newest,
             last=None if last_ms is None else iso_time(last_ms),
             sort_key=_sort_key(conversation, name),
@@ -415,6 +420,7 @@ def _count(
 ) -> list[_Counted]:
     """Read conversation summaries and count unread messages, on the reader thread."""
     counts = []
+    stored_positions = StoredPositions(reader.database)
     parts: dict[Conversation, PartialRoom] = {
         part.room: part for part in inputs.readable.partial_rooms
     }
@@ -430,7 +436,7 @@ def _count(
             devices=inputs.devices,
             part=parts.get(conversation),
         )
-        elsewhere = inputs.read_elsewhere.get(conversation, ())
+        elsewhere = inputs.read_elsewhere.positions(stored_positions, conversation)
         if elsewhere and summary.newest > query.read.prefix:
             query = replace(
                 query, read_positions=positions_parameter(reader, elsewhere)
@@ -442,7 +448,14 @@ def _count(
         unread = count_unread(reader, query, summary.newest, previous)
         open_state = inputs.open_states.get(conversation, OPEN.default)
         closed_at = _closed_at(reader, summary, open_state, bookmark, unread)
-        counts.append(_Counted(summary=summary, unread=unread, closed_at=closed_at))
+        counts.append(
+            _Counted(
+                summary=summary,
+                unread=unread,
+                until_ms=latest_time(elsewhere),
+                closed_at=closed_at,
+            )
+        )
     return counts
 
 

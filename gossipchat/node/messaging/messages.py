@@ -16,6 +16,7 @@ from twisted.internet.task import deferLater
 
 from gossipchat.chat.core.events import (
     LocalTyping,
+    PositionSource,
     Receipt,
     ReceiptRequest,
     SendRequest,
@@ -67,6 +68,11 @@ class MessageService:
         # Tokens are chosen by clients, so they are unique only for one sender.
         self._sends_in_progress: dict[tuple[PersonId, str], Signal[EntryId]] = {}
         self._revisions = BoundedDict[Conversation, int](MAX_REVISIONS)
+
+    @property
+    def position_source(self) -> PositionSource:
+        """The stored read positions, for use on the reactor's thread."""
+        return self._member.peer.chat.handovers.positions
 
     def revision_of(self, conversation: Conversation) -> int:
         """

@@ -26,7 +26,9 @@ from gossipchat.node.people.choices import MARKED_UNREAD
 from gossipchat.node.people.preferences import (
     Preferences,
     is_usable_time,
+    latest_time,
 )
+from gossipchat.store.handovers import StoredPositions
 from gossipchat.store.read_positions import positions_parameter
 from gossipchat.store.reader import PartialRoom, Reader
 from gossipchat.store.unread import (
@@ -146,7 +148,9 @@ class Reading:
     def read_until_ms(self, conversation: Conversation) -> int | None:
         """Return the time up to which the person has read everything, if any."""
         self._access.require(conversation)
-        return self._preferences.read_until_ms(conversation)
+        source = self._messages.position_source
+        elsewhere = self._preferences.read_elsewhere.positions(source, conversation)
+        return self._preferences.read_until_ms(conversation, latest_time(elsewhere))
 
     async def query(
         self, conversation: Conversation, run: Callable[[Reader, UnreadQuery], T]
@@ -154,7 +158,7 @@ class Reading:
         """Run a query about the unread messages on the store's reader thread."""
         part = self._access.part_of(conversation)
         bookmark = self._preferences.bookmark(conversation)
-        elsewhere = self._preferences.read_elsewhere.get(conversation, ())
+        read_elsewhere = self._preferences.read_elsewhere
         query = UnreadQuery(
             person=self._access.person,
             conversation=conversation,
@@ -165,6 +169,8 @@ class Reading:
         )
 
         def run_with_positions(reader: Reader) -> T:
+            source = StoredPositions(reader.database)
+            elsewhere = read_elsewhere.positions(source, conversation)
             positions = positions_parameter(reader, elsewhere)
             return run(reader, replace(query, read_positions=positions))
 

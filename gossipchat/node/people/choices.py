@@ -208,7 +208,7 @@ class Choices:
             del self._items[next(iter(self._items))]
             self._decoded.clear()
         self.on_new_value(held)
-        target = self.subjects.target_of(subject_in(name))
+        target = self.subjects.target_of(_subject_in(name))
         if target is None:
             return
         for choice, cached in self._decoded.items():
@@ -224,7 +224,7 @@ class Choices:
         for item, _ in items:
             if not item.name.startswith(prefix):
                 continue
-            target = self.subjects.target_of(subject_in(item.name))
+            target = self.subjects.target_of(_subject_in(item.name))
             value = try_decode(item.value, choice.type)
             if target is not None and value not in (None, choice.default):
                 values[target] = value
@@ -278,6 +278,6 @@ class Subjects:
         return None if is_direct and self._person not in subject else conversation
 
 
-def subject_in(name: bytes) -> str:
-    """Return the subject in the name of a choice or a read position."""
+def _subject_in(name: bytes) -> str:
+    """Return the subject in the name of a value."""
     return name.decode(errors="replace").partition(" ")[2]

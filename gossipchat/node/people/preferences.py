@@ -7,7 +7,7 @@ a JSON file of their own, because they change far more often than choices do.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import TypeGuard
@@ -34,6 +34,7 @@ from gossipchat.node.people.choices import (
     Subjects,
     Target,
 )
+from gossipchat.node.people.read_elsewhere import ReadElsewhere
 from gossipchat.store.read_positions import ReadPosition
 
 MAX_MUTED = 1000
@@ -81,6 +82,12 @@ def is_usable_time(until_ms: int | None) -> TypeGuard[int]:
     return until_ms is not None and until_ms <= wall_ms() + MAX_TIME_ERROR_MS
 
 
+def latest_time(positions: Iterable[ReadPosition]) -> int | None:
+    """Return the latest usable time of some read positions."""
+    times = (position.header.until_ms for position in positions)
+    return max(filter(is_usable_time, times), default=None)
+
+
 class _Saved(Struct, frozen=True, kw_only=True):
     """The contents of a person's preferences file."""
 
@@ -101,7 +108,7 @@ class Preferences:
 
     Attributes:
         bookmarks: The bookmarks, starting with the one that changed longest ago.
-        read_elsewhere: What linked devices have read in each conversation.
+        read_elsewhere: Looks up what linked devices have read.
         watchers: Notified of each conversation whose bookmark changes.
     """
 
@@ -112,7 +119,7 @@ class Preferences:
         self._file = path and DelayedFile(reactor, path, self._snapshot)
         self._max_bookmarks = MAX_BOOKMARKS if path else MAX_GUEST_BOOKMARKS
         self.choices = choices
-        self.read_elsewhere: dict[Conversation, tuple[ReadPosition, ...]] = {}
+        self.read_elsewhere = ReadElsewhere(subject_of=choices.subjects.subject_of)
         self.watchers: Watchers[Conversation] = Watchers()
         self._removal_keys = saved.removal_keys
         self.bookmarks = {
@@ -143,13 +150,15 @@ class Preferences:
     def _is_open(self, conversation: Conversation) -> bool:
         return self.choices.get(OPEN, conversation).is_open
 
-    def read_until_ms(self, conversation: Conversation) -> int | None:
+    def read_until_ms(
+        self, conversation: Conversation, elsewhere_ms: int | None
+    ) -> int | None:
         """
         Return the time up to which any of the person's devices has read a conversation.
+
+        ``elsewhere_ms`` is the ``latest_time`` of the other devices.
         """
-        positions = self.read_elsewhere.get(conversation, ())
-        times = [position.header.until_ms for position in positions]
-        times.append(self.bookmark(conversation).read_until_ms)
+        times = (elsewhere_ms, self.bookmark(conversation).read_until_ms)
         return max(filter(is_usable_time, times), default=None)
 
     def is_muted(self, target: MuteTarget) -> bool:
@@ -184,21 +193,6 @@ class Preferences:
         self.choices.set(MUTED, target, is_muted, must_save=True)
 
     # --- Linked devices ---------------------------------------------------------------
-
-    def set_read_elsewhere(
-        self, conversation: Conversation, positions: tuple[ReadPosition, ...]
-    ) -> bool:
-        """
-        Record how far the person's other devices have read in a conversation.
-
-        Returns whether the positions differ from those recorded before.
-        """
-        previous = self.read_elsewhere.pop(conversation, ())
-        if positions:
-            self.read_elsewhere[conversation] = positions
-        if len(self.read_elsewhere) > MAX_BOOKMARKS:
-            del self.read_elsewhere[next(iter(self.read_elsewhere))]
-        return positions != previous
 
     def removal_key(self, device: str, order_key: int) -> int:
         """

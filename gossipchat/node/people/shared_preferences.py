@@ -31,11 +31,16 @@ from gossipchat.chat.model.conversation import (
 from gossipchat.errors import GossipChatError
 from gossipchat.log.ranges import NO_RANGES, Ranges, span
 from gossipchat.node.async_utils import CoalescedCall, deferred
-from gossipchat.node.people.choices import subject_in
 from gossipchat.node.people.preferences import Preferences
-from gossipchat.store.read_positions import MAX_PAGES, ReadPosition, advance_position
+from gossipchat.node.people.read_elsewhere import (
+    ReadElsewhere,
+    page_name,
+    position_of,
+    subject_of_page,
+)
+from gossipchat.store.read_positions import advance_position
 from gossipchat.store.reader import Reader
-from gossipchat.types import AuthorKey, BoundedDict
+from gossipchat.types import BoundedDict
 
 if TYPE_CHECKING:
     from gossipchat.chat.machine import Chat
@@ -45,8 +50,6 @@ SHARE_DELAY = 0.3
 
 SUBJECTS_PER_TURN = 32
 """Number of conversations whose read positions are synchronized in one reactor turn."""
-
-_DEVICE_PREFIX_BYTES = 8
 
 _INCOMPLETE_WARNING = (
     "this device has not yet received your earlier direct messages; let one of your"
@@ -65,7 +68,8 @@ class SharedPreferences:
         reactor: The reactor that times the exchange.
         feed: Passes an event to the chat state machine.
         read: Runs a query on the store's reader thread.
-        on_applied: Called with each conversation that another device has read.
+        on_applied: Called with each conversation that another device has read, or
+            with None if the devices have changed.
     """
 
     def __init__(
@@ -75,7 +79,7 @@ class SharedPreferences:
         reactor: IReactorTime,
         feed: Callable[[SharePreferences], None],
         read: Callable[[Callable[[Reader], Any]], Deferred[Any]],
-        on_applied: Callable[[Conversation], None],
+        on_applied: Callable[[Conversation | None], None],
     ) -> None:
         self._chat = chat
         self._handovers = chat.handovers
@@ -95,7 +99,7 @@ class SharedPreferences:
         self._is_stopped = False
         preferences.choices.on_new_value = self._share_choice
         preferences.watchers.add(self.mark_changed)
-        self._handle_changed(PreferencesChanged())
+        self._follow_devices()
 
     def warnings(self) -> list[str]:
         """
@@ -115,20 +119,31 @@ class SharedPreferences:
         """Apply what the owner's devices have sent each other."""
         if isinstance(event, ChoicesShared):
             self._preferences.choices.merge(event.items)
+        elif event.names is None:
+            self._follow_devices()
+            self._on_applied(None)
         else:
-            self._handle_changed(event)
+            for subject in dict.fromkeys(map(subject_of_page, event.names)):
+                target = self._subjects.target_of(subject)
+                if isinstance(target, Conversation):
+                    self._on_applied(target)
 
-    def _handle_changed(self, change: PreferencesChanged) -> None:
-        """Apply other devices' read positions, and send new devices what they lack."""
-        names = change.names
-        if names is None:
-            names = tuple(self._handovers.read_position_names())
-            for held in self._preferences.choices.items():
+    def _follow_devices(self) -> None:
+        """Use the owner's current devices, and send them what they lack."""
+        people = self._chat.people
+        preferences = self._preferences
+        preferences.read_elsewhere = ReadElsewhere(
+            subject_of=self._subjects.subject_of,
+            current=tuple(sorted(self._handovers.other_devices)),
+            former={
+                device: preferences.removal_key(device.hex(), self._handovers.order_key)
+                for device in people.former_devices_of(people.owner)
+            },
+        )
+        if self._handovers.other_devices:
+            for held in preferences.choices.items():
                 self._share_choice(held)
-            if self._handovers.other_devices:
-                bookmarks = self._preferences.bookmarks
-                self._schedule(map(self._subjects.subject_of, bookmarks), 0)
-        self._schedule(map(subject_in, names), 0)
+            self._schedule(map(self._subjects.subject_of, preferences.bookmarks), 0)
 
     def stop(self) -> None:
         """Stop synchronizing. The next start picks up any remaining changes."""
@@ -149,7 +164,9 @@ class SharedPreferences:
                 del self._stale[subject]
                 target = self._subjects.target_of(subject)
                 if isinstance(target, Conversation) and not self._is_stopped:
-                    await self._compare_subject(subject, target)
+                    # The status reports a failing disk. The next change tries again.
+                    with suppress(GossipChatError):
+                        await self._share_read_position(subject, target)
         finally:
             self._is_comparing = False
         if (self._outgoing or self._outgoing_choices) and not self._is_stopped:
@@ -162,41 +179,11 @@ class SharedPreferences:
             self._feed(changes)
         self._schedule((), 0)
 
-    async def _compare_subject(self, subject: str, conversation: Conversation) -> None:
-        self._apply_read_positions(subject, conversation)
-        # The status reports a failing disk, and the next change tries again.
-        with suppress(GossipChatError):
-            await self._share_read_position(subject, conversation)
-
     def _share_choice(self, held: HeldItem) -> None:
         is_needed = not self._handovers.other_devices <= held.holders
         if is_needed and len(held.item.name) <= MAX_NAME_BYTES:
             self._outgoing_choices[held.item.name] = held.item
             self._schedule((), SHARE_DELAY)
-
-    def _share(self, name: str, value: bytes) -> None:
-        if self._handovers.other_devices and len(name.encode()) <= MAX_NAME_BYTES:
-            self._outgoing[name.encode()] = value
-
-    # --- Read markers -----------------------------------------------------------------
-
-    def _apply_read_positions(self, subject: str, conversation: Conversation) -> None:
-        people = self._chat.people
-        positions = []
-        for device in sorted(self._handovers.other_devices):
-            positions.append(self._position_of(device, subject))
-        for device in people.former_devices_of(people.owner):
-            position = self._position_of(device, subject)
-            if position.pages:
-                # Someone who stole the device could have marked all future messages as
-                # read, so its position ends where this node noticed the removal.
-                removed_at = self._preferences.removal_key(
-                    device.hex(), self._handovers.order_key
-                )
-                positions.append(position.capped(removed_at))
-        positions = [position for position in positions if position.pages]
-        if self._preferences.set_read_elsewhere(conversation, tuple(positions)):
-            self._on_applied(conversation)
 
     async def _share_read_position(
         self, subject: str, conversation: Conversation
@@ -204,7 +191,7 @@ class SharedPreferences:
         if not self._handovers.other_devices:
             return
         device = self._handovers.local_key
-        previous = self._position_of(device, subject)
+        previous = position_of(self._handovers.read_position, subject, device)
         bookmark = self._preferences.bookmark(conversation)
         header = previous.header
         if bookmark.revision in (0, header.revision):
@@ -226,18 +213,6 @@ class SharedPreferences:
         )
         self._covered.put((conversation, bookmark.revision), read)
         for index, page in pages.items():
-            self._share(_read_name(device, index, subject), page)
-
-    def _position_of(self, device: AuthorKey, subject: str) -> ReadPosition:
-        pages = []
-        for index in range(MAX_PAGES):
-            name = _read_name(device, index, subject).encode()
-            page = self._handovers.read_position(name)
-            if not page:
-                break
-            pages.append(page)
-        return ReadPosition.of(pages)
-
-
-def _read_name(device: AuthorKey, page: int, subject: str) -> str:
-    return f"read:{device[:_DEVICE_PREFIX_BYTES].hex()}:{page} {subject}"
+            name = page_name(subject, device, index)
+            if len(name) <= MAX_NAME_BYTES:
+                self._outgoing[name] = page

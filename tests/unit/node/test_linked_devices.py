@@ -30,6 +30,7 @@ from gossipchat.log.batch import Batch
 from gossipchat.log.chains import CutoffTip
 from gossipchat.log.entry import MAX_SEQ, Entry, lock_of
 from gossipchat.log.feed import Author, derive_deletion_key
+from gossipchat.node.people.read_elsewhere import page_name
 from gossipchat.store.read_positions import Page
 from gossipchat.types import EntryId, Reference, RoomName
 from tests.unit.node.devices import Device, Devices, result_of
@@ -658,7 +659,7 @@ def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
 ) -> None:
     laptop = team.laptop
     stolen = team.link("stolen")
-    name = f"read:{stolen.key[:8].hex()}:0 {LOBBY.id}".encode()
+    name = page_name(LOBBY.id, stolen.key, 0)
     everything = msgpack.encode(Page(version=1, floor=2**64 - 1))
     stolen.driver.feed(SharePreferences({name: everything}))
     team.bert.say(LOBBY, "before the removal")
