@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from gossipchat import effects
 from gossipchat.chat.config import ChatConfig
 from gossipchat.chat.core import events
-from gossipchat.chat.core.deletions import erasable_devices, hide_erased
+from gossipchat.chat.core.deletions import blank_erased, erasable_devices
 from gossipchat.chat.core.encryption import NodeCipher
 from gossipchat.chat.core.events import Deliver, Effect, Persist, StoredBatch
 from gossipchat.chat.core.shared_items import read_room_keys
@@ -31,7 +31,7 @@ from gossipchat.chat.delivery.outgoing import LocalFeed
 from gossipchat.chat.delivery.receipts import MAX_TALLIES, Receipts
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, ReplyWait
 from gossipchat.chat.delivery.typing_hints import TypingHints
-from gossipchat.chat.devices.discarding import Hiding
+from gossipchat.chat.devices.discarding import Discarding
 from gossipchat.chat.devices.handovers import Handovers, report_choices
 from gossipchat.chat.model.authority import is_action
 from gossipchat.chat.model.bodies import Kick
@@ -144,7 +144,7 @@ class Chat:
         self._state = state
         self._log = log
         self.people = state.people
-        self.hidden = state.hidden
+        self.discarded = state.discarded
         self.presence = PresenceTable(state)
         cipher = NodeCipher(state.local_key, encryption_key, random_bytes, seal)
         self.handovers = Handovers(
@@ -183,8 +183,8 @@ class Chat:
         """The writes in progress, by number."""
         self._next_write_number = 1
         self._judging = Judging(state, has_due_actions=stored.has_due_actions)
-        self._hiding = Hiding(
-            state, self._hidden_entries_changed, stored.restricted_devices
+        self._discarding = Discarding(
+            state, self._discarded_entries_changed, stored.restricted_devices
         )
         self._handlers = self._build_handlers()
 
@@ -205,11 +205,11 @@ class Chat:
         """The current rules of all rooms."""
         return self._state.rules
 
-    def is_hidden(self, entry: EntryId) -> bool:
+    def is_discarded(self, entry: EntryId) -> bool:
         """
-        Return whether an entry is hidden because its device was removed from the team.
+        Return whether the removal of its device has discarded an entry.
         """
-        return self._state.hidden.hides(entry)
+        return self._state.discarded.has_entry(entry)
 
     def memory_usage(self) -> list[MemoryUsage]:
         """Return the usage of each of chat's tables."""
@@ -259,7 +259,7 @@ class Chat:
             effects.BatchesArrived: self._handle_batches,
             effects.RegisterChanged: self._handle_register_changed,
             effects.Rename: self._handle_rename,
-            effects.ValidEntriesChanged: self._hiding.handle_report,
+            effects.ValidEntriesChanged: self._discarding.handle_report,
             DatagramMessage: self._handle_datagram,
         }
 
@@ -274,7 +274,7 @@ class Chat:
             *self._names.start(),
             *self._flush_people(),
             *self._sign(),
-            *self._hiding.start(),
+            *self._discarding.start(),
             *self._judging.start(),
             *self._reveal(),
             *self._continue_room_changes(),
@@ -293,7 +293,7 @@ class Chat:
 
     def _handle_roster_changed(self, change: RosterChanged) -> list[Effect]:
         self.people.follow(change.roster)
-        self._hiding.follow(change.roster)
+        self._discarding.follow(change.roster)
         self.receipts.forget_removed()
         self.private_rooms.handle_roster_changed()
         handovers = self.handovers.handle_roster_changed()
@@ -320,7 +320,7 @@ class Chat:
         return self.presence.handle_register(change.feed, change.batch)
 
     def _handle_rename(self, rename: effects.Rename) -> list[Effect]:
-        self._hiding.handle_rename(rename.old.author)
+        self._discarding.handle_rename(rename.old.author)
         return self._judging.judge_due()
 
     def _flush_people(self) -> list[Effect]:
@@ -476,33 +476,33 @@ class Chat:
         result += shown
         if self.people.roster is not None:
             batches = map(self._log.with_current_feed, _batches_of(write))
-            result += self._hide_stragglers(
+            result += self._discard_stragglers(
                 each.feed.entry(each.last) for each in batches
             )
         return [*result, *self._reveal(), *receipts]
 
     # --- Entries of devices that have left a team's roster ----------------------------
 
-    def _hidden_entries_changed(self, device: AuthorKey) -> list[Effect]:
+    def _discarded_entries_changed(self, device: AuthorKey) -> list[Effect]:
         """
-        Update private rooms and actions after a device's hidden entries have changed.
+        Update private rooms and actions after a device's valid entries have changed.
         """
-        self.private_rooms.handle_hidden_entries_changed(device)
+        self.private_rooms.handle_discarded_entries_changed(device)
         return self._judging.judge_device(device) + self._continue_room_changes()
 
     def _handle_removal_applied(self, applied: events.RemovalApplied) -> list[Effect]:
         if not applied.failed:
             self._has_due_messages = applied.has_due_messages
-        return self._hiding.handle_applied(applied) + self._reveal()
+        return self._discarding.handle_applied(applied) + self._reveal()
 
-    def _hide_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
+    def _discard_stragglers(self, written: Iterable[EntryId]) -> list[Effect]:
         """
-        Hide newly written entries that their device's removal had already invalidated.
+        Discard newly written entries that a removal had already invalidated.
 
         Such an entry was stored or decrypted only after the device left the team.
         """
-        devices = dict.fromkeys(id.author for id in written if self.is_hidden(id))
-        return [effect for key in devices for effect in self._hiding.recheck(key)]
+        devices = dict.fromkeys(id.author for id in written if self.is_discarded(id))
+        return [effect for key in devices for effect in self._discarding.recheck(key)]
 
     # --- Private rooms ----------------------------------------------------------------
 
@@ -580,18 +580,18 @@ class Chat:
     # --- Persistence ------------------------------------------------------------------
 
     def _write(self, batches: Sequence[StoredBatch], *, is_local: bool) -> list[Effect]:
-        hidden_parents: frozenset[EntryId] = frozenset()
+        discarded_parents: frozenset[EntryId] = frozenset()
         if self.people.roster is not None:
             batches = [self._with_erasable_devices(stored) for stored in batches]
-            is_hidden = self._state.hidden.will_never_arrive
-            hidden_parents = frozenset(filter(is_hidden, _parents_in(batches)))
+            is_discarded = self._state.discarded.will_never_arrive
+            discarded_parents = frozenset(filter(is_discarded, _parents_in(batches)))
         write = Persist(
             number=self._next_write_number,
             batches=tuple(batches),
             is_local=is_local,
             arrived_ms=self._state.wall_ms,
             highest_order_key=self._state.clock.value,
-            hidden_parents=hidden_parents,
+            discarded_parents=discarded_parents,
         )
         self._next_write_number += 1
         self._pending_writes[write.number] = write
@@ -631,7 +631,7 @@ class Chat:
             self._has_due_messages |= any(each.is_withheld for each in stored.messages)
             messages = incoming.messages_of(stored, next_n, write.arrived_ms)
             if done.erased:
-                messages = hide_erased(messages, done.erased)
+                messages = blank_erased(messages, done.erased)
             next_n += stored.batch.count
             if index in done.already_stored:
                 continue
@@ -700,7 +700,7 @@ class Chat:
             if not isinstance(kick, Kick) or not isinstance(room, Room):
                 continue
             is_local = self.people.local_account(kick.person) is not None
-            if is_local and not self.is_hidden(message.id):
+            if is_local and not self.is_discarded(message.id):
                 result += self.presence.kick(
                     kick.person, room.name, kick.reason, message.order_key
                 )
@@ -734,16 +734,16 @@ class Chat:
             return []
         remaining = self._reply_wait.deadline - state.now
         wait = 0 if self._has_due_messages else remaining
-        # A removed device's messages may still have to be marked as hidden.
-        if wait > 0 or not self._hiding.is_idle:
+        # A removed device's messages may still have to be marked as discarded.
+        if wait > 0 or not self._discarding.is_idle:
             return state.call_later(max(wait, MIN_REVEAL_DELAY), self._reveal)
         self._is_revealing = True
         return [events.Reveal(wall_ms=state.wall_ms, ends_reply_wait=remaining <= 0)]
 
     def _redeliver(self, messages: tuple[ChatMessage, ...]) -> list[Effect]:
         """Show stored messages that have just become due or been decrypted."""
-        shown = tuple(each for each in messages if not self.is_hidden(each.id))
-        return [Deliver(shown), *self._hide_stragglers(each.id for each in messages)]
+        shown = tuple(each for each in messages if not self.is_discarded(each.id))
+        return [Deliver(shown), *self._discard_stragglers(each.id for each in messages)]
 
 
 def _rejection(request: events.WriteRequest, exc: UsageError) -> RequestRejected:

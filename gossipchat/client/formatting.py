@@ -53,8 +53,8 @@ STATUS_LABELS = {"suspect": "not responding"}
 LOCK = "🔒"
 """The symbol that marks a private room."""
 
-HIDDEN_TAGS = ("gc", "gc-route")
-"""The Serf tags that carry a node's identity and route. They are hidden from people."""
+INTERNAL_TAGS = ("gc", "gc-route")
+"""The Serf tags that carry a node's identity and route. People do not see them."""
 
 _CONTROL_CATEGORIES = {"Cc", "Cs", "Zl", "Zp"}
 """Unicode categories: controls, surrogates, and line and paragraph separators."""
@@ -549,7 +549,7 @@ def _status_label(status: str) -> str:
 
 def format_tags(tags: dict[str, str]) -> str:
     """Format a member's tags as ``key=value`` pairs, omitting the internal ones."""
-    pairs = (f"{key}={tags[key]}" for key in sorted(tags) if key not in HIDDEN_TAGS)
+    pairs = (f"{key}={tags[key]}" for key in sorted(tags) if key not in INTERNAL_TAGS)
     return " ".join(map(escape_invisible, pairs))
 
 

@@ -272,7 +272,8 @@ class People:
         """
         Return the person on whose behalf a device wrote an entry.
 
-        This is thread-safe. It does not check whether a removal has hidden the entry.
+        This is thread-safe. It does not check whether a removal has discarded the
+        entry.
 
         Args:
             device: The device that signed the entry.

@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 WATCHABLE_TYPES = (
     ChatMessage,
-    events.MessagesHidden,
+    events.MessagesDiscarded,
     events.PrivateRoomChanged,
     events.PersonTyping,
     events.ReceiptChanged,
@@ -266,8 +266,8 @@ class ChatNode:
             if self._shared_preferences is not None:
                 self._shared_preferences.handle_event(event)
             return
-        elif isinstance(event, events.MessagesHidden):
-            self._messages_hidden(event.messages)
+        elif isinstance(event, events.MessagesDiscarded):
+            self._messages_discarded(event.messages)
         elif isinstance(event, events.RulesReloaded):
             self._refreshes.mark_all_changed()
             return
@@ -278,7 +278,7 @@ class ChatNode:
         elif not self.people.handle_event(event):
             self.member.handle_event(event)
 
-    def _messages_hidden(self, messages: tuple[ChatMessage, ...]) -> None:
+    def _messages_discarded(self, messages: tuple[ChatMessage, ...]) -> None:
         for conversation in dict.fromkeys(each.conversation for each in messages):
             self.message_service.revise(conversation)
             self._refreshes.mark_changed(conversation)

@@ -407,7 +407,7 @@ class Inventory:
         if self.restricted is None or not self.is_restricted(feed_id.author):
             self._hash_segments(self[feed_id])
             return
-        # Hidden entries and branch IDs differ between nodes, so neither is included.
+        # Discarded entries and branch IDs differ between nodes, so neither is included.
         feed = self.restricted.get(feed_id)
         summary = b""
         if feed is not None and feed.offered:

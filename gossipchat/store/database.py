@@ -81,7 +81,7 @@ IS_TOPIC = kind_in([MessageKind.TOPIC])
 IS_SEARCHED = f"{kind_in(kinds_of(WithText))} AND NOT erased"
 """An SQL condition on ``entries`` for the messages that a search can find."""
 
-IS_DUE = "is_hidden = 0 AND parent IS NULL"
+IS_DUE = "is_discarded = 0 AND parent IS NULL"
 """An SQL condition on ``future`` for the messages that can now be shown."""
 
 MAY_HAVE_ATTACHMENT = f"instr(body, x'aa{b'attachment'.hex()}')"
@@ -135,7 +135,7 @@ SCHEMA = f"""
         -- Where a branch starts, once retention has deleted its first entries.
         root_first INTEGER,
         root_prev BLOB,
-        is_restricted INTEGER NOT NULL DEFAULT 0,  -- whether hiding has been applied
+        is_restricted INTEGER NOT NULL DEFAULT 0,  -- whether a removal was applied
         UNIQUE (author, epoch)
     ) STRICT;
     CREATE INDEX branches ON feeds (author, signed);
@@ -281,16 +281,16 @@ SCHEMA = f"""
     CREATE TRIGGER entry_erased AFTER UPDATE OF erased ON entries
         WHEN {_OLD_WORDS} != '' BEGIN {_MARK_SHARD_STALE} END;
 
-    -- Messages that are not shown, as MessagePack. They are hidden because their device
-    -- has left a team's roster, or are replies that wait for their parents. See hiding
+    -- Messages that are not shown, as MessagePack. The removal of their device has
+    -- discarded them, or they are replies that wait for their parents. See discarding
     -- and held_replies.
     CREATE TABLE future (
-        feed INTEGER, seq INTEGER, is_hidden INTEGER NOT NULL, line BLOB, parent BLOB
+        feed INTEGER, seq INTEGER, is_discarded INTEGER NOT NULL, line BLOB, parent BLOB
     ) STRICT;
     CREATE INDEX future_by_parent ON future (parent) WHERE parent IS NOT NULL;
-    CREATE INDEX future_by_state ON future (feed, is_hidden, seq);
+    CREATE INDEX future_by_state ON future (feed, is_discarded, seq);
     CREATE INDEX future_by_id ON future (feed, seq);
-    CREATE INDEX future_by_due ON future (is_hidden) WHERE {IS_DUE};
+    CREATE INDEX future_by_due ON future (is_discarded) WHERE {IS_DUE};
 
     -- Names, which outlive their batches, as MessagePack. See people.
     CREATE TABLE people (

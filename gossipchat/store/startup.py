@@ -24,10 +24,10 @@ from gossipchat.store.database import (
     get_mark,
     stat_file,
 )
+from gossipchat.store.discarding import read_restricted_devices
 from gossipchat.store.feeds import read_feeds
 from gossipchat.store.handovers import StoredPositions, read_shared_items
 from gossipchat.store.held_replies import has_held_replies
-from gossipchat.store.hiding import read_restricted_devices
 from gossipchat.store.local_feed import read_local_end
 from gossipchat.store.people import read_people
 from gossipchat.store.room_keys import has_due_messages

@@ -41,7 +41,7 @@ from gossipchat.log.feed import is_permanent
 from gossipchat.log.ranges import Ranges, span
 from gossipchat.membership.events import ForgetMember, PersistCounter, PersistMember
 from gossipchat.membership.remembered import worth_remembering
-from gossipchat.store import hiding
+from gossipchat.store import discarding
 from gossipchat.store.accounting import (
     INDEX_BYTES_PER_TEXT_BYTE,
     Charge,
@@ -427,7 +427,7 @@ class LogTables:
         if request.is_local:
             return frozenset()  # A person can reply only to a visible message.
         orphans = self._held.find_orphans(
-            [arrival.message for arrival in arrivals], ignored=request.hidden_parents
+            [arrival.message for arrival in arrivals], ignored=request.discarded_parents
         )
         return frozenset(arrivals[position].n for position in orphans)
 
@@ -702,22 +702,22 @@ class LogTables:
 
     def _apply_removal(self, request: events.ApplyRemoval) -> events.RemovalApplied:
         """
-        Hide or restore the next few messages of a device that was removed from a team.
+        Discard or restore the next few messages of a removed device.
 
         The request says which of the device's entries are still valid. The
         last step also returns the names that chat has to reevaluate.
         """
-        step = hiding.HidingStep(self.database, request)
+        step = discarding.DiscardStep(self.database, request)
         resume_from = step.run()
-        if step.hidden:
+        if step.discarded:
             self.written_bytes += step.written_bytes
-            self.written_bytes += WAL_BYTES_PER_ROW * len(step.hidden)
+            self.written_bytes += WAL_BYTES_PER_ROW * len(step.discarded)
             self.clear_caches()
             # Save the highest arrival number, because the message that has it may just
-            # have been hidden.
+            # have been discarded.
             set_mark(self.database, "n", self.next_n - 1)
         applied = events.RemovalApplied(
-            hidden=tuple(step.hidden),
+            discarded=tuple(step.discarded),
             resume_from=resume_from,
             has_due_messages=has_due_withheld(self.database),
         )
@@ -725,8 +725,8 @@ class LogTables:
             return applied
         return replace(
             applied,
-            names=hiding.read_names(self.database, request.name_sources),
-            branch_records=hiding.read_branch_records(self.database, request),
+            names=discarding.read_names(self.database, request.name_sources),
+            branch_records=discarding.read_branch_records(self.database, request),
         )
 
     # --- Forks ------------------------------------------------------------------------

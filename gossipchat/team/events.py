@@ -100,9 +100,9 @@ class StageTeam(Struct, frozen=True):
     """
     Write the team's state to disk before the next change to the database is committed.
 
-    The roster decides which messages are stored and which are hidden. If the database
-    reflected a roster that is not on disk, a restart would hide a new device's messages
-    and reveal a removed device's. This effect has no response.
+    The roster decides which messages are stored and which are discarded. If the
+    database reflected a roster that is not on disk, a restart would discard a new
+    device's messages and reveal a removed device's. This effect has no response.
     """
 
     revision: TeamRevision

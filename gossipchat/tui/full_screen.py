@@ -161,7 +161,7 @@ class FullScreenSession(ChatSession):
         """The timeline of the current conversation."""
         conversation = self.current.id
         if conversation not in self._timelines:
-            timeline = Timeline(conversation, self._requests, self.is_hidden)
+            timeline = Timeline(conversation, self._requests, self.is_muted)
             self._timelines[conversation] = timeline
         return self._timelines[conversation]
 
@@ -392,7 +392,7 @@ class FullScreenSession(ChatSession):
         super()._handle_conversation(conversation)
         if previous is None or previous.revision == conversation.revision:
             return
-        # The revision has changed, so a device's removal has hidden some messages or
+        # The revision has changed, so a device's removal has discarded some messages or
         # the whole room. Drop what is cached.
         if self.alert is not None and self.alert.conversation == conversation.id:
             self.alert = None
@@ -668,7 +668,7 @@ class FullScreenSession(ChatSession):
         self, request: schema.SearchRequest | schema.MentionsRequest | None
     ) -> None:
         def add_result(message: schema.Message) -> None:
-            if not self.is_hidden(message):
+            if not self.is_muted(message):
                 self._search_results[message.id] = (message, search_result_row(message))
 
         self._requests.discard(self._search_request)

@@ -120,9 +120,9 @@ class PlainSession(ChatSession):
 
     def _print(self, message: schema.Message, *, show_room: bool = False) -> None:
         text = format_message(message, show_room=show_room)
-        if text is None or self.is_hidden(message):
+        if text is None or self.is_muted(message):
             return
-        if message.updated is not None and not self.is_hidden(message.updated):
+        if message.updated is not None and not self.is_muted(message.updated):
             text += _describe_target(message, message.updated)
         self.show(text)
 

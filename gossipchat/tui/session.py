@@ -283,7 +283,7 @@ class ChatSession(ABC):
 
     # --- The node's streams -----------------------------------------------------------
 
-    def is_hidden(self, message: schema.Message) -> bool:
+    def is_muted(self, message: schema.Message) -> bool:
         """Return whether a message is from a muted person, and was sent to a room."""
         sender = self.people.by_id.get(message.sender)
         if sender is None or not sender.is_muted:

@@ -86,7 +86,7 @@ class Timeline:
     Args:
         conversation: The conversation's ID.
         requests: Used to load messages.
-        is_hidden: Returns whether a message must be left out.
+        is_muted: Returns whether a message must be left out.
 
     Attributes:
         has_older: Whether the node may have messages before the first item.
@@ -103,11 +103,11 @@ class Timeline:
         self,
         conversation: ConversationId,
         requests: PendingRequests,
-        is_hidden: Callable[[schema.Message], bool],
+        is_muted: Callable[[schema.Message], bool],
     ) -> None:
         self._conversation = conversation
         self._requests = requests
-        self._is_hidden = is_hidden
+        self._is_muted = is_muted
         self._page_requests: list[PendingRequest] = []
         self._updates: dict[str, schema.Message] = {}
         """The messages that changed while a page was loading. The page may have their
@@ -143,7 +143,7 @@ class Timeline:
         if message.updated is not None:
             self._update(message.updated)
         self._update_quotes(message.updated or message)
-        if message.target is not None or self._is_hidden(message):
+        if message.target is not None or self._is_muted(message):
             return
         key = SortKey(message.sort_key)
         if self._find(key) is not None or message.kind is schema.MessageKind.VOID:
@@ -350,7 +350,7 @@ class Timeline:
         page: list[schema.Message] = []
 
         def on_end() -> None:
-            visible = [message for message in page if not self._is_hidden(message)]
+            visible = [message for message in page if not self._is_muted(message)]
             self._insert_page(visible)
             self._finish_request(pending)
             if visible or len(page) < PAGE_SIZE:

@@ -90,12 +90,12 @@ class SimulatedDisk:
         messages: The visible messages, in order of arrival.
         due_messages: Restored messages, and replies whose parents have just become
             visible. The next ``reveal`` shows them.
-        held_replies: Replies that are hidden until their parents are visible.
-        hidden_messages: Messages that are hidden because their device has left the
+        held_replies: Replies that are held until their parents are visible.
+        discarded_messages: Messages that are discarded because their device left the
             team's roster.
         actions: The actions of moderators. Those that count are also in ``messages``,
             until retention deletes them.
-        restricted_devices: The devices whose messages may have been hidden.
+        restricted_devices: The devices whose messages may have been discarded.
         newest: The position of each conversation's last message.
         highest_order_key: The value from which the order key continues after a restart.
         members: The persisted member list.
@@ -113,7 +113,7 @@ class SimulatedDisk:
         self.messages: list[ChatMessage] = []
         self.due_messages: dict[EntryId, ChatMessage] = {}
         self.held_replies: dict[EntryId, ChatMessage] = {}
-        self.hidden_messages: dict[EntryId, ChatMessage] = {}
+        self.discarded_messages: dict[EntryId, ChatMessage] = {}
         self.actions: dict[EntryId, ChatMessage] = {}
         self._counting: dict[EntryId, ChatMessage] = {}
         self.restricted_devices: dict[AuthorKey, None] = {}
@@ -213,7 +213,7 @@ class SimulatedDisk:
 
     def reveal(self, request: Reveal) -> Revealed:
         """
-        Reveal the hidden messages whose waiting time has ended.
+        Reveal the withheld messages whose waiting time has ended.
 
         These are restored messages, and replies that arrived before their parents.
         """
@@ -248,7 +248,7 @@ class SimulatedDisk:
 
     def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
         """
-        Hide or restore the messages of a device that was removed from the team.
+        Discard or restore the messages of a device that was removed from the team.
 
         Only the entries that the request lists as still valid remain visible.
         Unlike the real store, this does all the work in one step.
@@ -261,27 +261,33 @@ class SimulatedDisk:
         else:
             self.restricted_devices[device] = None
 
-        def hides(entry_id: EntryId) -> bool:
+        def is_discarded(entry_id: EntryId) -> bool:
             return entry_id.author == device and not is_still_valid(
                 request.valid, entry_id
             )
 
-        hidden = [
-            each for each in self.messages if hides(each.id) and not is_action(each)
+        discarded = [
+            each
+            for each in self.messages
+            if is_discarded(each.id) and not is_action(each)
         ]
-        self._take_out({message.id for message in hidden})
-        for entry_id in list(filter(hides, self.held_replies)):
-            self.hidden_messages[entry_id] = self.held_replies.pop(entry_id)
-        unseen = self.hidden_messages | self.due_messages
-        unseen.update((message.id, message) for message in hidden)
+        self._take_out({message.id for message in discarded})
+        for entry_id in list(filter(is_discarded, self.held_replies)):
+            self.discarded_messages[entry_id] = self.held_replies.pop(entry_id)
+        unseen = self.discarded_messages | self.due_messages
+        unseen.update((message.id, message) for message in discarded)
         for entry_id, message in unseen.items():
             if entry_id.author == device:
-                self.hidden_messages.pop(entry_id, None)
+                self.discarded_messages.pop(entry_id, None)
                 self.due_messages.pop(entry_id, None)
-                table = self.hidden_messages if hides(entry_id) else self.due_messages
+                table = (
+                    self.discarded_messages
+                    if is_discarded(entry_id)
+                    else self.due_messages
+                )
                 table[entry_id] = message
         return RemovalApplied(
-            hidden=tuple(message.as_void() for message in hidden),
+            discarded=tuple(message.as_void() for message in discarded),
             has_due_messages=bool(self.due_messages),
             names=tuple(
                 name
@@ -419,7 +425,7 @@ class SimulatedDisk:
         for entry_id in erased_ids:
             self.due_messages.pop(entry_id, None)
             self.held_replies.pop(entry_id, None)
-            self.hidden_messages.pop(entry_id, None)
+            self.discarded_messages.pop(entry_id, None)
 
     def _insert(self, stored: StoredBatch) -> None:
         batch = stored.batch
@@ -436,7 +442,7 @@ class SimulatedDisk:
         held = set()
         for message in arrivals:
             parent = message.reply_to
-            is_exempt = parent is not None and parent.id in request.hidden_parents
+            is_exempt = parent is not None and parent.id in request.discarded_parents
             if request.is_local or is_exempt or not self._lacks_parent(message):
                 marked = message if request.is_local else self._mark_if_late(message)
                 self._show(marked)
@@ -508,7 +514,7 @@ class SimulatedDisk:
             if message.id.feed == request.old and message.id.seq in moved:
                 entry_id = EntryId(*new_id, message.id.seq)
                 self.messages[position] = replace(message, id=entry_id, fork=is_branch)
-        unseen = (self.due_messages, self.held_replies, self.hidden_messages)
+        unseen = (self.due_messages, self.held_replies, self.discarded_messages)
         for table in (*unseen, self.actions, self._counting):
             for old_id in list(table):
                 if old_id.feed == request.old and old_id.seq in moved:
@@ -747,7 +753,7 @@ class WriteBackDisk(SimulatedDisk):
         return super().reveal(request)
 
     def apply_removal(self, request: ApplyRemoval) -> RemovalApplied:
-        """Hide or restore a removed device's messages, and journal the change."""
+        """Discard or restore a removed device's messages, and journal the change."""
         if not self.write_error:
             self._journal.append(lambda disk: disk.apply_removal(request))
         return super().apply_removal(request)

@@ -256,7 +256,7 @@ class InvariantChecker:
                     f"{node.name} wrongly reported that {name} has {entry_id}",
                 )
             elif entry in self.acknowledged.values() and all(
-                _is_hidden(entry, disk, may_be_held=True) for disk in disks
+                _is_not_shown(entry, disk, may_be_held=True) for disk in disks
             ):
                 self._report(
                     Guarantee.HONEST_STATUS,
@@ -495,13 +495,15 @@ def _missing_messages(
                     f"{sender} acknowledged request {request_id}, but {node.name} does"
                     " not have the message"
                 )
-            elif _is_hidden(entry, node.disk, may_be_held=False):
+            elif _is_not_shown(entry, node.disk, may_be_held=False):
                 yield f"{node.name} hides request {request_id} of {sender}"
 
 
-def _is_hidden(entry: Fingerprint, disk: SimulatedDisk, *, may_be_held: bool) -> bool:
+def _is_not_shown(
+    entry: Fingerprint, disk: SimulatedDisk, *, may_be_held: bool
+) -> bool:
     """Return whether a message is not visible, although not deleted or discarded."""
-    accounted_for = [*disk.messages, *disk.hidden_messages.values()]
+    accounted_for = [*disk.messages, *disk.discarded_messages.values()]
     if may_be_held:
         accounted_for += [*disk.held_replies.values(), *disk.due_messages.values()]
     is_listed = entry in map(Fingerprint.of, accounted_for)

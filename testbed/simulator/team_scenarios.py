@@ -14,7 +14,7 @@ from collections.abc import Hashable, Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
-from gossipchat.chat.core.events import MessagesHidden
+from gossipchat.chat.core.events import MessagesDiscarded
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.effects import RosterChanged
 from gossipchat.errors import RefusedError
@@ -90,7 +90,7 @@ class TeamChecker(InvariantChecker):
             departed = event.previous.devices.keys() - event.roster.devices.keys()
             hosts = self._cluster.nodes.values()
             self.removed |= {host.hostname for host in hosts if host.key in departed}
-        elif isinstance(event, MessagesHidden):
+        elif isinstance(event, MessagesDiscarded):
             # Users no longer see these messages. If they become valid again, the node
             # has to deliver them again.
             for message in event.messages:
@@ -180,13 +180,18 @@ class TeamScenario(FaultScenario):
             )
             self.destroyed.add(node.hostname)
             self.kill(node)
-        return violations or [*super().check_recovery(), *self._check_hidden_messages()]
+        return violations or [
+            *super().check_recovery(),
+            *self._check_discarded_messages(),
+        ]
 
-    def _check_hidden_messages(self) -> Iterator[Violation]:
+    def _check_discarded_messages(self) -> Iterator[Violation]:
         for node in self.cluster.running_nodes:
-            for entry_id, message in node.disk.hidden_messages.items():
+            for entry_id, message in node.disk.discarded_messages.items():
                 if entry_id.author in node.team.roster.devices:
-                    problem = f"{node.name} hides {message.text!r} from a valid device"
+                    problem = (
+                        f"{node.name} discards {message.text!r} from a valid device"
+                    )
                     yield Violation(Guarantee.DURABILITY, problem, self._now)
 
     def _has_settled(self) -> bool:

@@ -290,7 +290,7 @@ def erased_arrivals(batches: Iterable[StoredBatch], first_n: int) -> frozenset[i
     return frozenset(numbers)
 
 
-def hide_erased(
+def blank_erased(
     messages: Iterable[ChatMessage], erased: Container[int]
 ) -> list[ChatMessage]:
     """Remove the content of the messages that have the given arrival numbers."""

@@ -2,7 +2,7 @@
 Decide which log entries to ignore because their device has left a team.
 
 A device's removal lists the entries that remain valid. The device's other entries are
-*hidden*, because a thief may have written them.
+*discarded*, because a thief may have written them.
 """
 
 from collections.abc import Iterator
@@ -20,12 +20,12 @@ from gossipchat.log.ranges import span
 from gossipchat.types import AuthorKey, EntryId
 
 
-class HiddenEntries:
+class DiscardedEntries:
     """
-    Track which log entries are hidden because their device left the team's roster.
+    Track which log entries are discarded because their device left the team's roster.
 
     A device's removal lists the entries that remain valid. The device's other entries
-    are *hidden*: chat ignores them, because a thief may have written them.
+    are *discarded*: chat ignores them, because a thief may have written them.
 
     Replication checks the hash chains and reports which entries remain valid. Until it
     has, as at startup, this class relies on the sequence numbers in the roster alone.
@@ -33,7 +33,7 @@ class HiddenEntries:
 
     Args:
         roster: The team's roster, or None outside a team.
-        local_key: This node's key. Its own entries are never hidden.
+        local_key: This node's key. Its own entries are never discarded.
     """
 
     def __init__(self, roster: TeamRoster | None, local_key: AuthorKey) -> None:
@@ -51,7 +51,7 @@ class HiddenEntries:
         if roster is not None:
             self.follow(roster)
 
-    def copy(self) -> "HiddenEntries":
+    def copy(self) -> "DiscardedEntries":
         """Return a snapshot, which another thread can use."""
         snapshot = copy(self)
         snapshot._from_roster = dict(self._from_roster)
@@ -60,7 +60,7 @@ class HiddenEntries:
         snapshot._all_valid = set(self._all_valid)
         return snapshot
 
-    def hides(self, entry: EntryId) -> bool:
+    def has_entry(self, entry: EntryId) -> bool:
         """
         Return whether an entry must be ignored because its device has left the team.
 
@@ -71,7 +71,7 @@ class HiddenEntries:
             self.valid_ranges(entry.author), entry
         )
 
-    def hides_record(self, record: RoomRecord) -> bool:
+    def has_record(self, record: RoomRecord) -> bool:
         """
         Return whether a private room record was invalidated by its device's removal.
 
@@ -81,7 +81,7 @@ class HiddenEntries:
         device = record.id.author
         if device in self._all_valid:
             return not is_still_valid(self._ranges_in_roster(device), record.id)
-        if not self.hides(record.id):
+        if not self.has_entry(record.id):
             return False
         in_branches = self._branch_records.get(device)
         return not in_branches or digest_of(record) not in in_branches
@@ -93,7 +93,7 @@ class HiddenEntries:
         Replication fetches only the entries that the removal lists as still valid.
         """
         is_former = self._limits is not None and entry.author in self._limits.tips
-        return is_former and self.hides(entry)
+        return is_former and self.has_entry(entry)
 
     def valid_ranges(self, device: AuthorKey) -> ValidRanges | None:
         """

@@ -84,7 +84,7 @@ class ChoicesShared(Struct, frozen=True):
     items: tuple[HeldItem, ...]
 
 
-class MessagesHidden(Struct, frozen=True):
+class MessagesDiscarded(Struct, frozen=True):
     """A notification that a removal or a loss of authority has voided messages."""
 
     messages: tuple[ChatMessage, ...]
@@ -316,7 +316,7 @@ class StoredChat(Struct, frozen=True, kw_only=True):
     people: Sequence[PersonRecord] = ()
     """Everyone that this node knows, in any order."""
     restricted_devices: tuple[AuthorKey, ...] = ()
-    """The devices whose stored messages may be hidden because they left the roster."""
+    """The devices whose stored messages a removal may have discarded."""
     has_due_messages: bool = False
     """Whether any restored messages or released replies wait for a ``Reveal``."""
     has_held_replies: bool = False
@@ -515,19 +515,19 @@ class RereadDone(Struct, frozen=True):
 
 class RemovalApplied(Struct, frozen=True, kw_only=True):
     """
-    The store's result for one step of hiding or restoring a removed device's messages.
+    The store's result for one step of applying a device's removal to its messages.
 
     This is the response to ``ApplyRemoval``.
     """
 
-    hidden: tuple[ChatMessage, ...] = ()
-    """The messages that this step has hidden, without their content."""
+    discarded: tuple[ChatMessage, ...] = ()
+    """The messages that this step has discarded, without their content."""
     resume_from: int | None = None
     """The position for the next step, or None if this step was the last."""
     has_due_messages: bool = False
     """Whether any stored message, such as a restored one, waits for a ``Reveal``."""
     names: tuple[StoredName, ...] = ()
-    """The latest name statements of the requested devices that are not hidden. Only the
+    """The latest name statements of the requested devices that remain valid. Only the
     last step returns them."""
     branch_records: frozenset[bytes] = frozenset()
     """The digests of the device's private room records that remain valid but are stored
@@ -642,7 +642,7 @@ class Persist(Struct, frozen=True):
     arrived_ms: int
     highest_order_key: int = 0
     """The value of the node's ``OrderClock``, from which a restart continues."""
-    hidden_parents: frozenset[EntryId] = frozenset()
+    discarded_parents: frozenset[EntryId] = frozenset()
     """The parents that replies must not wait for, because the removal of their device
     has invalidated them."""
 
@@ -671,10 +671,11 @@ class Reread(Struct, frozen=True, kw_only=True):
 
 class ApplyRemoval(Struct, frozen=True, kw_only=True):
     """
-    Ask the store to update which of a device's messages are hidden.
+    Ask the store to update which of a device's messages are discarded.
 
-    Removing a device from the team hides its messages, except for the entries that the
-    removal lists as still valid. Each request processes a limited number of messages.
+    Removing a device from the team discards its messages, except for the entries that
+    the removal lists as still valid. Each request processes a limited number of
+    messages.
 
     The store responds with ``RemovalApplied``.
     """

@@ -5,7 +5,7 @@ from math import inf
 from typing import NamedTuple, Protocol
 
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.core.discarded import HiddenEntries
+from gossipchat.chat.core.discarded import DiscardedEntries
 from gossipchat.chat.core.events import Effect, StoredChat
 from gossipchat.chat.model.entries import AuthorIntroduction
 from gossipchat.chat.model.rules import Rules
@@ -116,7 +116,7 @@ class ChatState:
         """The wall time of that event."""
         self.clock = OrderClock(stored.highest_order_key, step=author.clock_step)
         self.timers: set[ChatTimer] = set()
-        self.hidden = HiddenEntries(roster, self.local_key)
+        self.discarded = DiscardedEntries(roster, self.local_key)
         self.rules = Rules(stored.room_source)
         self.people = People(
             self.local_key,

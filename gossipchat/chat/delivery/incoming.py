@@ -189,10 +189,10 @@ class BatchDecoder:
         self._microseconds_left -= ENTRY_MICROSECONDS
         if entry.is_erased:
             return
-        if self._state.hidden.hides(id):
-            # Replication rejects hidden entries, but this entry was accepted before the
-            # removal. Its message is stored without being shown, in case the removal is
-            # invalidated.
+        if self._state.discarded.has_entry(id):
+            # Replication rejects discarded entries, but this entry was accepted before
+            # the removal. Its message is stored without being shown, in case the
+            # removal is invalidated.
             if message := self._decode_message(current.incoming, id, entry):
                 self._microseconds_left -= _markup_microseconds(message)
                 current.messages.append(replace(message, is_withheld=True))

@@ -4,7 +4,7 @@ from gossipchat.chat.core.events import (
     ActionsJudged,
     Effect,
     JudgeActions,
-    MessagesHidden,
+    MessagesDiscarded,
     RulesReloaded,
 )
 from gossipchat.chat.core.state import ChatState
@@ -68,7 +68,7 @@ class Judging:
         for action in judged.counted:
             self._state.rules.add(action)
         if judged.retracted:
-            effects.append(Notify(MessagesHidden(judged.retracted)))
+            effects.append(Notify(MessagesDiscarded(judged.retracted)))
         if judged.has_stale_rules:
             self._state.rules.clear()
             effects.append(Notify(RulesReloaded()))
@@ -78,13 +78,13 @@ class Judging:
         is_busy = self._running is not None or self._state.is_scheduled(self._next_step)
         if is_busy or not self._has_work:
             return []
-        hidden = self._state.hidden.copy()
+        discarded = self._state.discarded.copy()
         roster = self._state.people.roster
         self._running = JudgeActions(
             admins=self._admins,
             roster_label=b"" if roster is None else roster.label,
-            is_discarded=hidden.hides,
-            is_cut_off=hidden.will_never_arrive,
+            is_discarded=discarded.has_entry,
+            is_cut_off=discarded.will_never_arrive,
             devices=frozenset(self._devices),
             wall_ms=self._state.wall_ms,
         )

@@ -1,15 +1,15 @@
 """
-Undo the effects of a removed device's hidden entries on messages and names.
+Undo the effects of a removed device's discarded entries on messages and names.
 
 When a device is removed from a team, the removal lists which of the device's log
-entries remain valid. The rest are *hidden*, because a thief may have written them. The
-``hidden`` module decides which entries those are. This module updates the stored
-messages and the names of people to match, for one device at a time:
+entries remain valid. The rest are *discarded*, because a thief may have written them.
+The ``core.discarded`` module decides which entries those are. This module updates the
+stored messages and the names of people to match, for one device at a time:
 
-1. The store moves the hidden messages to the table of withheld messages, where no
-   query sees them. Messages that are no longer hidden are released from there, and are
-   then delivered like held replies whose parents have arrived.
-2. The store reads the name statements that the hidden entries overrode, and chat
+1. The store moves the discarded messages to the table of withheld messages, where no
+   query sees them. Messages that are no longer discarded are released from there, and
+   are then delivered like held replies whose parents have arrived.
+2. The store reads the name statements that the discarded entries overrode, and chat
    applies them again.
 
 Rule changes and other actions of moderators are left to ``judging``.
@@ -26,7 +26,7 @@ from functools import partial
 from gossipchat.chat.core.events import (
     ApplyRemoval,
     Effect,
-    MessagesHidden,
+    MessagesDiscarded,
     RemovalApplied,
     StoredName,
 )
@@ -41,25 +41,25 @@ from gossipchat.types import AuthorKey
 
 REPAIRS_PER_TURN = 16
 """Maximum number of names that are reapplied in one reactor turn after a device's
-entries have been hidden or restored."""
+entries have been discarded or restored."""
 
 RETRY_DELAY = 5.0
 """Seconds before a step is repeated after a disk error."""
 
 
-class Hiding:
+class Discarding:
     """
     Update messages and names when a device is removed from the team.
 
-    The device's log entries are *hidden* (treated as if they had never been written),
-    except for those that the removal lists as valid. They become visible again if the
-    removal is invalidated.
+    The device's log entries are *discarded* (treated as if they had never been
+    written), except for those that the removal lists as valid. They become visible
+    again if the removal is invalidated.
 
     Args:
         state: The shared state of chat.
-        on_change: Called with a device whenever ``state.hidden`` may give different
+        on_change: Called with a device whenever ``state.discarded`` may give different
             answers about its entries. It returns the resulting effects.
-        restricted: The devices that had hidden entries when this node last ran.
+        restricted: The devices that had discarded entries when this node last ran.
     """
 
     def __init__(
@@ -69,16 +69,16 @@ class Hiding:
         restricted: Iterable[AuthorKey],
     ) -> None:
         self._state = state
-        self._hidden = state.hidden
+        self._discarded = state.discarded
         self._on_change = on_change
         self._restricted = dict.fromkeys(restricted)
-        """The devices that may have hidden messages in the store."""
+        """The devices that may have discarded messages in the store."""
         self._queue: dict[AuthorKey, int] = {}
-        """The devices whose stored messages still have to be hidden or restored, each
+        """The devices whose messages still have to be discarded or restored, each
         with the position at which the store resumes."""
         self._running: ApplyRemoval | None = None
         self._is_outdated = False
-        """Whether the device's hidden entries changed after the running step was
+        """Whether the device's discarded entries changed after the running step was
         requested."""
         self._needs_names: set[AuthorKey] = set()
         """The devices whose name statements must be read again, because statements that
@@ -87,7 +87,7 @@ class Hiding:
 
     @property
     def is_idle(self) -> bool:
-        """Whether hiding and restoring the messages of removed devices has finished."""
+        """Whether all removals have been applied to the stored messages."""
         return not self._queue
 
     def start(self) -> list[Effect]:
@@ -96,7 +96,7 @@ class Hiding:
         """
         effects: list[Effect] = []
         for device in list(self._restricted):
-            if self._hidden.valid_ranges(device) is None:
+            if self._discarded.valid_ranges(device) is None:
                 effects += self.handle_report(ValidEntriesChanged(device, None))
         return effects
 
@@ -107,15 +107,15 @@ class Hiding:
         Stored messages are updated later, when replication reports which entries of
         each affected device remain valid (see ``handle_report``).
         """
-        changed = self._hidden.follow(roster)
+        changed = self._discarded.follow(roster)
         self._needs_names.update(self._restricted.keys() & changed)
 
     def handle_report(self, report: ValidEntriesChanged) -> list[Effect]:
         """Handle replication's report of which entries of a device remain valid."""
         device = report.device
-        assumed = self._hidden.valid_ranges(device)
+        assumed = self._discarded.valid_ranges(device)
         is_all_valid = report.valid is not None and self._covers(device, report.valid)
-        if not self._hidden.set_valid_ranges(
+        if not self._discarded.set_valid_ranges(
             device, report.valid, is_all_valid=is_all_valid
         ):
             return []
@@ -131,23 +131,23 @@ class Hiding:
 
     def handle_rename(self, device: AuthorKey) -> None:
         """
-        Pause the work of hiding a removed device's messages after its log forks.
+        Pause the work of discarding a removed device's messages after its log forks.
 
         A fork changes the IDs of entries, so replication's report of which entries
         remain valid is out of date. The work resumes with the next report.
         """
-        if self._hidden.valid_ranges(device) is not None:
-            self._hidden.forget_report(device)
+        if self._discarded.valid_ranges(device) is not None:
+            self._discarded.forget_report(device)
             self._needs_names.add(device)
 
     def recheck(self, device: AuthorKey) -> list[Effect]:
         """
-        Queue a pass over a device's stored messages to hide or restore them as needed.
+        Queue a pass that discards or restores a device's stored messages as needed.
 
         This does nothing unless the device has been removed from the team, now or in
         the past.
         """
-        if self._hidden.valid_ranges(device) is not None:
+        if self._discarded.valid_ranges(device) is not None:
             self._restricted[device] = None
         if device not in self._restricted:
             return []
@@ -158,9 +158,10 @@ class Hiding:
 
     def handle_applied(self, applied: RemovalApplied) -> list[Effect]:
         """
-        Handle the store's response to one step of hiding a removed device's messages.
+        Handle the store's response to one step of discarding a device's messages.
 
-        Clients are notified of the newly hidden messages, and the next step is started.
+        Clients are notified of the newly discarded messages, and the next step is
+        started.
         """
         request = self._running
         self._running = None
@@ -170,8 +171,8 @@ class Hiding:
             return self._state.call_later(RETRY_DELAY, self._next_step)
 
         effects: list[Effect] = []
-        if applied.hidden:
-            effects.append(Notify(MessagesHidden(applied.hidden)))
+        if applied.discarded:
+            effects.append(Notify(MessagesDiscarded(applied.discarded)))
         if self._is_outdated:
             pass  # The device is already queued from the start.
         elif applied.resume_from is not None:
@@ -197,15 +198,15 @@ class Hiding:
     def _next_step(self) -> list[Effect]:
         if self._running is not None or self._state.is_scheduled(self._next_step):
             return []
-        device = next(filter(self._hidden.is_reported, self._queue), None)
+        device = next(filter(self._discarded.is_reported, self._queue), None)
         if device is None:
             return []
         position = self._queue[device]
         self._is_outdated = False
         self._running = ApplyRemoval(
             device=device,
-            valid=self._hidden.valid_ranges(device),
-            is_all_valid=self._hidden.is_all_valid(device),
+            valid=self._discarded.valid_ranges(device),
+            is_all_valid=self._discarded.is_all_valid(device),
             position=position,
             name_sources=self._name_sources(device),
         )
@@ -224,7 +225,7 @@ class Hiding:
             return {}
         user = people.person_on(device)
         sources = (device, *people.devices_of(user), *people.former_devices_of(user))
-        return {source: self._hidden.valid_ranges(source) for source in sources}
+        return {source: self._discarded.valid_ranges(source) for source in sources}
 
     def _misnamed(self, device: AuthorKey) -> list[PersonId]:
         """
@@ -236,7 +237,7 @@ class Hiding:
         return [record.id for record in records if self._is_invalid(record)]
 
     def _is_invalid(self, record: PersonRecord) -> bool:
-        if record.entry is not None and self._hidden.hides(record.entry):
+        if record.entry is not None and self._discarded.has_entry(record.entry):
             return True
         return self._state.people.is_disqualified(record.statement, record.device)
 
@@ -262,7 +263,7 @@ class Hiding:
         )
 
         effects = self._repair()
-        if self._hidden.set_branch_records(device, applied.branch_records):
+        if self._discarded.set_branch_records(device, applied.branch_records):
             effects += self._on_change(device)
         return effects
 
@@ -277,5 +278,5 @@ class Hiding:
         if record is not None and self._is_invalid(record):
             people.retract(person)
         for name in names:
-            if not self._hidden.hides(name.entry):
+            if not self._discarded.has_entry(name.entry):
                 people.apply(name.statement, name.entry)

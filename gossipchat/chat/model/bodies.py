@@ -224,7 +224,7 @@ class Kick(_Action, frozen=True, kw_only=True, tag=MessageKind.KICK.value):
 
 
 class Archive(_Action, frozen=True, kw_only=True, tag=MessageKind.ARCHIVE.value):
-    """A change that archives a room, which hides it from all lists, or restores it."""
+    """A change that archives a room, which takes it off all lists, or restores it."""
 
     is_archived: bool
 

@@ -71,7 +71,7 @@ class ConversationInfo(Result, frozen=True, kw_only=True):
     last: str | None = None
     """The time of the newest message."""
     revision: int = 0
-    """Changes whenever the removal of a device hides messages, edits or reactions. A
+    """Changes whenever the removal of a device discards messages, edits or reactions. A
     client then discards the conversation's messages and loads them again."""
     sort_key: str = ""
     """Comparing these strings gives the order of the list."""

@@ -627,7 +627,7 @@ class RoomActions:
             for statement in known.roster.required_statements()
             if known.sources[statement.id].id.author != statement.signed.signer
             or self._is_trimmed(known.sources[statement.id].id)
-            or self._state.hidden.hides_record(known.sources[statement.id])
+            or self._state.discarded.has_record(known.sources[statement.id])
         ]
 
     def _copies(
@@ -839,7 +839,7 @@ class RoomActions:
             )
             raise RefusedError(
                 f"{self._nick(body.person)}'s devices have more separate logs than"
-                f" {known.name} can record, so this would hide up to {entries:,} of"
+                f" {known.name} can record, so this would discard up to {entries:,} of"
                 " their messages; repeat the command to do it anyway"
             )
         ids = tuple(statement.id for statement in continuations)

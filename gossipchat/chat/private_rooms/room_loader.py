@@ -66,7 +66,7 @@ class RoomLoader:
         self._room = room
         self._source = source
         self._people = state.people
-        self._is_hidden = state.hidden.hides_record
+        self._is_discarded = state.discarded.has_record
         self._cipher = cipher
         self._unauthorized = MemoryCap[str]("room_snapshots", MAX_UNAUTHORIZED_BYTES)
         self._roots: list[StoredRecord] = []
@@ -137,7 +137,7 @@ class RoomLoader:
             return False
         author = record.id.author
         if author in devices:
-            return not self._is_hidden(record)
+            return not self._is_discarded(record)
         if grant.terms.invitation:
             # Trust only the invitation itself. Anyone who could ever sign, even a
             # removed admin, can make a statement that refers to someone else's
@@ -187,7 +187,7 @@ class RoomLoader:
     def _vouched_by(self, records: Iterable[RoomRecord]) -> set[bytes]:
         if self._people.roster is None:
             return set()
-        valid = (record for record in records if not self._is_hidden(record))
+        valid = (record for record in records if not self._is_discarded(record))
         return {id for record in valid for id in self._snapshots[record][1].vouched}
 
     # --- Statements -------------------------------------------------------------------
@@ -335,7 +335,7 @@ class RoomLoader:
             # able to undo it by unlinking the device that signed it.
             return True
         if record.id.author == signer:
-            return not self._is_hidden(record)
+            return not self._is_discarded(record)
         short_id = statement.id[:VOUCHED_BYTES]
         if is_by_founder:
             return short_id in self._vouched_for_founder

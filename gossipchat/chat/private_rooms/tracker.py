@@ -361,10 +361,10 @@ class PrivateRooms:
             self._checked = RoomsChecked(position=0, team=team)
             self._check_all()
 
-    def handle_hidden_entries_changed(self, device: AuthorKey) -> None:
+    def handle_discarded_entries_changed(self, device: AuthorKey) -> None:
         """Check all rooms again if a removed device's records may affect any."""
         was_exception = device in self._exceptions
-        if self._state.hidden.follows_from_roster(device):
+        if self._state.discarded.follows_from_roster(device):
             self._exceptions.discard(device)
             if not was_exception:
                 return  # The usual case, which is reported at every start.

@@ -293,7 +293,7 @@ def _change(
         request = replace(request, keep=_review(result, options))
         result = session.client.request(request)
     while not result.is_done:
-        # The node has found that the change hides messages.
+        # The node has found that the change discards messages.
         _confirm(result.warning, options)
         result = session.client.request(request)
     session.print_result(result, escape_controls(outcome))

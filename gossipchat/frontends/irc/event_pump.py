@@ -14,7 +14,7 @@ from twisted.logger import Logger
 
 from gossipchat.api.message_streams import MessageTotals, Tail
 from gossipchat.api.pacing import Pacer
-from gossipchat.chat.core.events import MessagesHidden
+from gossipchat.chat.core.events import MessagesDiscarded
 from gossipchat.chat.model.conversation import (
     Conversation,
 )
@@ -35,7 +35,7 @@ MAX_MESSAGES_AHEAD = 32
 Their senders cannot run another command until they have been delivered."""
 
 MAX_WAITING_REDACTIONS = 2048
-"""Maximum number of hidden messages that are queued to be redacted in IRC clients.
+"""Maximum number of discarded messages that are queued to be redacted in IRC clients.
 Beyond this, the oldest are skipped."""
 
 
@@ -86,8 +86,8 @@ class EventPump:
         self._awaited: dict[int, ChatMessage] = {}
         """The undelivered messages of local IRC clients, by arrival number."""
         self._delivered_early = BoundedDict[int, None](MAX_EXPECTED_MESSAGES)
-        self._hidden: deque[ChatMessage] = deque(maxlen=MAX_WAITING_REDACTIONS)
-        """The messages that the removal of a device has hidden."""
+        self._discarded: deque[ChatMessage] = deque(maxlen=MAX_WAITING_REDACTIONS)
+        """The messages that the removal of a device has discarded."""
         self._subscriptions: list[Unsubscribe] = []
         self._is_running = False
         self._is_pumping = False
@@ -100,7 +100,7 @@ class EventPump:
             self._node.people.watch(Presence, self._queue_presence),
             self._node.people.watch(PersonChanged, self._queue_rename),
             self._node.watch(ChatMessage, self._check_urgency),
-            self._node.watch(MessagesHidden, self._queue_hidden),
+            self._node.watch(MessagesDiscarded, self._queue_discarded),
         ]
         self._tail.start(self._wake)
         for presence in self._node.people.online():
@@ -138,8 +138,8 @@ class EventPump:
             self._users.setdefault(id, None)
             self._wake()
 
-    def _queue_hidden(self, hidden: MessagesHidden) -> None:
-        self._hidden.extend(hidden.messages)
+    def _queue_discarded(self, discarded: MessagesDiscarded) -> None:
+        self._discarded.extend(discarded.messages)
         self._wake()
 
     def _is_local(self, id: PersonId) -> bool:
@@ -197,10 +197,10 @@ class EventPump:
             is_awaited = self._awaited.pop(message.n, None) is not None
             if is_awaited or message.n not in self._delivered_early:
                 self._relay.handle_message(message)
-        elif self._hidden:
+        elif self._discarded:
             # These come last, so that a redaction never overtakes its message.
             self._has_more = True
-            self._relay.handle_hidden(self._hidden.popleft())
+            self._relay.handle_discarded(self._discarded.popleft())
 
     def _next_message(self) -> ChatMessage | None:
         is_backed_up = (

@@ -134,8 +134,8 @@ class MessageRelay:
                 origin.client.finish_write()
                 origin.release()
 
-    def handle_hidden(self, message: ChatMessage) -> None:
-        """Retract a message that is hidden because its sender's device was removed."""
+    def handle_discarded(self, message: ChatMessage) -> None:
+        """Retract a message that the removal of its sender's device has discarded."""
         self._directory.forget_topic(message)
         self._route(message, origin=None)
 

@@ -41,10 +41,10 @@ _ARRAY_GROWTH = 4
 class CutoffsTooLargeError(RefusedError):
     """The former devices and cutoff tips of a change do not fit in one statement."""
 
-    def __init__(self, hidden_entries: int) -> None:
+    def __init__(self, discarded_entries: int) -> None:
         super().__init__(
             "the affected devices have more separate logs than one roster change can"
-            f" record, so the change would hide up to {hidden_entries:,} messages"
+            f" record, so the change would discard up to {discarded_entries:,} messages"
         )
 
 
@@ -134,7 +134,7 @@ def sign_grant(
         handle: The handle of a new person. Anyone else keeps the one that they have.
         team_name: The name of a new team. Later grants by the root repeat it.
         terms: In a room, the encoded ``RoomTerms``.
-        may_truncate: Whether to leave out the cutoff tips that do not fit, which hides
+        may_truncate: Whether to leave out cutoff tips that do not fit, which discards
             the entries that they cover.
 
     Raises:

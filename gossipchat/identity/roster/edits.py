@@ -87,7 +87,7 @@ class RosterEditor(Struct, frozen=True, kw_only=True):
     """For any device that the edit removes, the last log entries that stay valid."""
     recovery_key: Ed25519PrivateKey | None = None
     may_truncate: bool = False
-    """Whether the user has agreed to hide the entries whose cutoff tips do not fit."""
+    """Whether the user has agreed to discard entries whose cutoff tips do not fit."""
 
     def review(self, edit: RosterEdit) -> list[RosterStatement]:
         """

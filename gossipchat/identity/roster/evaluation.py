@@ -424,7 +424,7 @@ class _Evaluation:
                     level = rank if former.is_removed else _VOIDED_RANK
                     records[person, device].setdefault(level, []).append(former)
         # Use only the records from the highest rank, so that a lower rank cannot make
-        # hidden entries valid again.
+        # discarded entries valid again.
         merged = {key: _merge(ranks[max(ranks)]) for key, ranks in records.items()}
         # An owner who removes a vandal without choosing a time does not mean to bring
         # back what an admin has discarded meanwhile.

@@ -223,7 +223,7 @@ class DeviceList(_Change, frozen=True, kw_only=True, tag=2):
     )
     """If not None, the person asks a higher rank to remove them. The value lists their
     latest log entries. The remover waits to receive those entries, so that the removal
-    hides no messages."""
+    discards no messages."""
 
 
 class RosterStatement(Struct, frozen=True, kw_only=True):

@@ -2,9 +2,9 @@
 Connect a node's attachments on disk to its log, its transfers and its frontends.
 
 The log decides which files exist: each file is announced by a log entry, its *record*.
-Whenever entries are erased, trimmed or hidden, the service looks up the record of each
-file on disk, and deletes the files whose records are gone. The same check at startup
-completes any deletion that a crash has interrupted.
+Whenever entries are erased, trimmed or discarded, the service looks up the record of
+each file on disk, and deletes the files whose records are gone. The same check at
+startup completes any deletion that a crash has interrupted.
 
 Nothing here checks who may read a file. Frontends use ``PersonFiles``, which does.
 """
@@ -27,7 +27,7 @@ from twisted.internet.defer import (
 from twisted.logger import Logger
 from twisted.python.failure import Failure
 
-from gossipchat.chat.core.events import MessagesHidden
+from gossipchat.chat.core.events import MessagesDiscarded
 from gossipchat.chat.model.conversation import Conversation
 from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.chat.model.message import ChatMessage
@@ -88,7 +88,7 @@ is missing or after a disk error."""
 
 ORPHAN_GRACE = 86_400.0
 """Seconds for which a file stays on disk, without being served, if its log entry is
-missing or hidden. The entry may return: a replaced database is refilled from other
+missing or discarded. The entry may return: a replaced database is refilled from other
 nodes, and a device's removal can be overruled."""
 
 DELETED = "the file has been deleted"
@@ -425,7 +425,7 @@ class FileService:
         elif isinstance(event, events.ReplicasChanged):
             self._handle_replicas(event)
             return True
-        elif isinstance(event, RosterChanged | MessagesHidden):
+        elif isinstance(event, RosterChanged | MessagesDiscarded):
             self.records_changed()
         return False
 
@@ -578,7 +578,7 @@ class FileService:
         """
         Schedule a check for stored files whose messages no longer exist.
 
-        Call this after log entries have been erased, trimmed, restored, or hidden
+        Call this after log entries have been erased, trimmed, restored, or discarded
         because their device was removed from the team.
         """
         if (self._worker or self._wanted) and not self._is_closed:
@@ -659,8 +659,8 @@ class FileService:
         self._report(file)
 
     def _counts(self, record: RecordedFile | NoRecord) -> bool:
-        is_hidden = self._member.peer.chat.is_hidden
-        return isinstance(record, RecordedFile) and not is_hidden(record.entry)
+        is_discarded = self._member.peer.chat.is_discarded
+        return isinstance(record, RecordedFile) and not is_discarded(record.entry)
 
     async def _find_record(self, file: FileRef) -> RecordedFile | NoRecord:
         records = await self._find_records({file: b""})

@@ -74,7 +74,7 @@ class Access:
 
     def limit_quote(self, message: ChatMessage) -> ChatMessage:
         """
-        Hide the message that a reply quotes, if the person may not read that message.
+        Omit the message that a reply quotes, if the person may not read that message.
         """
         if message.parent is None or message.reply_to is None:
             return message
@@ -86,7 +86,7 @@ class Access:
         """
         Return the order key from which the person may read a conversation.
 
-        This is 0 unless it is a private room whose earlier history is hidden from them.
+        This is 0 unless it is a private room whose earlier history they may not read.
         """
         if not isinstance(conversation, PrivateRoom):
             return 0

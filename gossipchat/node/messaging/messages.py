@@ -78,7 +78,7 @@ class MessageService:
         """
         Return a number that tells clients when to reload a conversation.
 
-        The number changes when messages are hidden from the conversation because the
+        The number changes when messages are discarded from the conversation because the
         device that sent them was removed from the team.
         """
         return self._revisions.get(conversation, 0)
@@ -87,7 +87,7 @@ class MessageService:
         """
         Change a conversation's revision number, so that clients reload its messages.
 
-        Call this when removing a device from the team has hidden some of those
+        Call this when removing a device from the team has discarded some of those
         messages.
         """
         # A time, unlike a counter, is not repeated after a restart.

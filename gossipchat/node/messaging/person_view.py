@@ -205,7 +205,7 @@ class PersonView:
 
     def limit_quote(self, message: ChatMessage) -> ChatMessage:
         """
-        Hide the message that a reply quotes, if the person may not read that message.
+        Omit the message that a reply quotes, if the person may not read that message.
         """
         return self._access.limit_quote(message)
 
@@ -869,7 +869,7 @@ class PersonView:
     @deferred
     async def close(self, conversation: Conversation) -> None:
         """
-        Hide a conversation until the person gets a new mention or direct message in it.
+        Close a conversation until the person's next mention or direct message in it.
         """
         self._access.require(conversation)
         newest, _ = await self._read(

@@ -141,7 +141,7 @@ class TeamAdmin:
         self._is_removing_leavers = False
         self._is_stopped = False
         self._lossy_edit: RosterEdit | None = None
-        """The edit for which the user was last warned that it hides messages."""
+        """The edit for which the user was last warned that it discards messages."""
 
     # --- Reading ----------------------------------------------------------------------
 
@@ -256,7 +256,7 @@ class TeamAdmin:
         An edit can undo earlier changes. The caller then shows the returned
         ``PendingReview`` to the user, and calls again with ``keep`` set to the changes
         that should stay in effect. That call can return a second review, if the edit
-        turns out to hide messages.
+        turns out to discard messages.
 
         Args:
             edit: The edit.
@@ -668,7 +668,7 @@ class TeamAdmin:
 
         ``tips`` are the last positions in the person's logs, from their request to
         leave. A removal preserves only the entries that its signer has, so signing it
-        before they all arrive would hide the person's latest messages.
+        before they all arrive would discard the person's latest messages.
         """
         tips_of = self._member.peer.replication.cutoff_tips
         devices = self._people.devices_of(person)

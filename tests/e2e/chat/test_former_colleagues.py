@@ -16,7 +16,7 @@ def test_newcomer_sees_only_the_messages_that_a_person_sent_before_being_removed
 ) -> None:
     """
     Carl sends messages that reach Bert while Anna's node is down. Anna then removes
-    Carl without having seen those messages, so they are hidden everywhere.
+    Carl without having seen those messages, so they are discarded everywhere.
     """
     team = TeamBuilder.of("anna", "bert", "carl")
     anna, bert, carl = lab.start_team(team)

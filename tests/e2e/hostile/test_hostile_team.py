@@ -153,7 +153,7 @@ def test_person_with_too_many_feeds_is_removed_after_a_warning(lab: Lab) -> None
     assert "evil" in nicks_on(anna)
 
     result = anna.run_in_process("remove", "evil")
-    assert "would hide up to" in result.stderr
+    assert "would discard up to" in result.stderr
     assert nicks_on(anna) == {"anna"}
 
 

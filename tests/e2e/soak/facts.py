@@ -2,8 +2,9 @@
 Work out from a history what each device must show, may show and must never see.
 
 The product's promises leave room for concurrency. A message that is sent while its
-sender is being removed may be kept or hidden, for example. The rules demand only what
-follows from the order of events that the history proves. The strongest such proof is a
+sender is being removed may be kept or discarded, for example. The rules demand only
+what follows from the order of events that the history proves. The strongest such proof
+is a
 checkpoint: every device knows of everything that was completed before it.
 """
 

@@ -184,10 +184,10 @@ def receipts_are_honest(facts: Facts) -> Violations:
     """A receipt lists only members that have stored the message (guarantee 6)."""
     for receipt in facts.all(ReceiptChecked):
         write = facts.writes[receipt.marker]
-        # A member can have an entry without listing it, if it is hidden or erased.
+        # A member can have an entry without listing it, if it is discarded or erased.
         is_deleted = facts.changes_to(write, WriteKind.DELETE, receipt.at)
-        is_hidden = is_deleted or facts.may_be_void(write, receipt.at)
-        if receipt.lacking and not is_hidden:
+        may_be_unlisted = is_deleted or facts.may_be_void(write, receipt.at)
+        if receipt.lacking and not may_be_unlisted:
             members = ", ".join(receipt.lacking)
             yield f"{receipt.device} wrongly said that {members} had {_describe(write)}"
 
@@ -321,7 +321,7 @@ def removals_take_effect(facts: Facts, checkpoint: Checkpoint) -> Violations:
     All nodes agree on the roster, and on a cluster key that no removed device has had.
 
     Removed devices learn of their removal, and the messages that they send afterward
-    are hidden (guarantee 7).
+    are discarded (guarantee 7).
     """
     at = checkpoint.at
     current = facts.current(checkpoint)

@@ -500,7 +500,7 @@ def test_node_that_removes_a_device_must_immediately_stop_encrypting_for_it(
     assert story.violated_rules() == {"private_text_stays_private"}
 
 
-def test_removal_may_hide_only_messages_that_the_remover_had_not_received(
+def test_removal_may_discard_only_messages_that_the_remover_had_not_received(
     story: Story,
 ) -> None:
     story.send("carl", "#lobby", to=("carl",))
@@ -512,7 +512,9 @@ def test_removal_may_hide_only_messages_that_the_remover_had_not_received(
     assert story.violated_rules() == {"no_message_is_lost"}
 
 
-def test_message_sent_after_its_sender_was_removed_must_be_hidden(story: Story) -> None:
+def test_message_sent_after_its_sender_was_removed_must_be_discarded(
+    story: Story,
+) -> None:
     story.remove_carl()
     story.send("carl", "#lobby", to=EVERYONE)
 

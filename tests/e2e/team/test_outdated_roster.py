@@ -45,8 +45,9 @@ def test_message_is_not_delivered_twice_if_the_admission_of_its_sender_was_not_s
     lab: Lab,
 ) -> None:
     """
-    If Anna's node stored Bert's message, it would hide the message after the restart,
-    and then restore it with a new arrival number. The soak test found this with seed 5.
+    If Anna's node stored Bert's message, it would discard the message after the
+    restart, and then restore it with a new arrival number. The soak test found this
+    with seed 5.
     """
     team = TeamBuilder.of("anna")
     (anna,) = lab.start_team(team)

@@ -304,7 +304,7 @@ def test_attacker_cannot_cause_false_positives_by_repeatedly_changing_the_cluste
     assert_settles(team, within=1)
 
 
-def test_message_that_a_removed_device_sent_in_a_partition_ends_up_hidden() -> None:
+def test_message_that_a_removed_device_sent_in_a_partition_ends_up_discarded() -> None:
     team = start_team(1, size=6, admins=())
     cluster = team.cluster
     cluster.say("n5", "kept")

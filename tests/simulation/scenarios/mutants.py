@@ -314,7 +314,7 @@ class IgnoresDependencies(Chat):
             for message in stored.messages
             if message.reply_to is not None
         )
-        return replace(effect, hidden_parents=parents)
+        return replace(effect, discarded_parents=parents)
 
 
 # --- Feeds, replication and links -----------------------------------------------------

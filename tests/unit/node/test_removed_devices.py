@@ -2,7 +2,7 @@
 Tests for the log entries of a device that has been removed from a team.
 
 A removal names the last valid entry in each of the device's feeds. The entries up to
-that point are still replicated. Later ones are hidden.
+that point are still replicated. Later ones are discarded.
 """
 
 from contextlib import closing
@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from gossipchat.chat.core.events import MessagesHidden, RoomRecord, records_in
+from gossipchat.chat.core.events import MessagesDiscarded, RoomRecord, records_in
 from gossipchat.chat.model.entries import EntryKind
 from gossipchat.identity.person import PersonKind
 from gossipchat.identity.statements import NameStatement
@@ -28,7 +28,7 @@ from gossipchat.log.feed import (
 from gossipchat.replication.events import CorruptionFound
 from gossipchat.replication.machine import Replication
 from gossipchat.store import database
-from gossipchat.store.hiding import MAX_ROWS_PER_STEP, read_restricted_devices
+from gossipchat.store.discarding import MAX_ROWS_PER_STEP, read_restricted_devices
 from gossipchat.wire.frames import Batches, Digest, Want
 from testbed.inline import InlineStore
 from testbed.team_builder import TeamBuilder
@@ -357,7 +357,8 @@ def test_nodes_agree_on_a_removed_devices_history_despite_forgeries(
         assert digest_of(team[name]) == digest_of(team["anna"])
 
 
-# --- Hiding ---------------------------------------------------------------------------
+# --- Discarding
+# ---------------------------------------------------------------------------
 
 
 def vandalize(team: InlineTeam) -> None:
@@ -440,7 +441,7 @@ def vandalized(team: InlineTeam) -> InlineTeam:
     return team
 
 
-def test_removal_hides_later_entries_everywhere_and_after_a_restart(
+def test_removal_discards_later_entries_everywhere_and_after_a_restart(
     vandalized: InlineTeam,
 ) -> None:
     team = vandalized
@@ -460,7 +461,7 @@ def test_removal_hides_later_entries_everywhere_and_after_a_restart(
     )
 
 
-def test_startup_applies_a_pending_removal_and_hides_the_persons_later_entries(
+def test_startup_applies_a_pending_removal_and_discards_the_persons_later_entries(
     vandalized: InlineTeam,
 ) -> None:
     bert = vandalized["bert"]
@@ -472,11 +473,11 @@ def test_startup_applies_a_pending_removal_and_hides_the_persons_later_entries(
 
 
 @pytest.mark.parametrize("restarts", [False, True])
-def test_hidden_entries_reappear_when_their_authors_removal_is_undone(
+def test_discarded_entries_reappear_when_their_authors_removal_is_undone(
     vandalized: InlineTeam, restarts: bool
 ) -> None:
     """
-    Dora removes Carl, which hides his later entries. Anna then removes Dora without
+    Dora removes Carl, which discards his later entries. Anna then removes Dora without
     having seen that change, so Carl's removal is undone and his entries reappear.
     """
     team = vandalized
@@ -496,7 +497,7 @@ def test_hidden_entries_reappear_when_their_authors_removal_is_undone(
     assert erik.texts() == bert.texts()
 
 
-def test_person_and_their_messages_are_hidden_if_their_invitation_is_undone(
+def test_person_and_their_messages_are_discarded_if_their_invitation_is_undone(
     team: InlineTeam,
 ) -> None:
     team.disconnect("anna")
@@ -514,7 +515,7 @@ def test_person_and_their_messages_are_hidden_if_their_invitation_is_undone(
     assert nicks(bert) == ["anna", "bert", "carl"]
 
 
-def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
+def test_message_that_depends_on_a_discarded_one_appears_without_delay() -> None:
     config = replace_field(CHAT_CONFIG, reply_wait=30.0)
     team = InlineTeam(TeamBuilder.of("anna", "bert", "carl", "dora"), config)
     remove_carl_unnoticed(team)
@@ -529,7 +530,7 @@ def test_message_that_depends_on_a_hidden_one_appears_without_delay() -> None:
     assert "gap" not in answer
 
 
-def test_private_room_message_sent_after_its_authors_removal_is_hidden(
+def test_private_room_message_sent_after_its_authors_removal_is_discarded(
     team: InlineTeam,
 ) -> None:
     bert = team["bert"]
@@ -550,7 +551,7 @@ def test_private_room_message_sent_after_its_authors_removal_is_hidden(
     assert bert.texts("&plans") == ["kept"]
 
 
-def test_message_flood_from_a_removed_device_is_hidden_in_small_steps(
+def test_message_flood_from_a_removed_device_is_discarded_in_small_steps(
     team: InlineTeam,
 ) -> None:
     thief = team.thief("carl")
@@ -558,8 +559,8 @@ def test_message_flood_from_a_removed_device_is_hidden_in_small_steps(
     team.disconnect("bert")
     count = 2 * MAX_ROWS_PER_STEP + 10
     team.inject("bert", *(forge(thief, "spam", 1) for _ in range(count)))
-    steps: list[MessagesHidden] = []
-    team["bert"].watch(MessagesHidden, steps.append)
+    steps: list[MessagesDiscarded] = []
+    team["bert"].watch(MessagesDiscarded, steps.append)
 
     team.announce("bert")
 
@@ -569,7 +570,7 @@ def test_message_flood_from_a_removed_device_is_hidden_in_small_steps(
     assert team["bert"].texts() == ["hello"]
 
 
-def test_forged_private_room_entry_is_hidden_but_the_real_one_with_its_id_is_not(
+def test_forged_private_room_entry_is_discarded_but_the_real_one_with_its_id_is_not(
     team: InlineTeam,
 ) -> None:
     writers = [team.thief("carl"), team.thief("carl")]
@@ -583,11 +584,11 @@ def test_forged_private_room_entry_is_hidden_but_the_real_one_with_its_id_is_not
 
     heal(team)
 
-    def hides(records: tuple[RoomRecord, ...]) -> list[bool]:
-        hidden = team["bert"].peer.chat.hidden
-        return [hidden.hides_record(record) for record in records]
+    def discards(records: tuple[RoomRecord, ...]) -> list[bool]:
+        discarded = team["bert"].peer.chat.discarded
+        return [discarded.has_record(record) for record in records]
 
-    assert hides(records_in(real) + records_in(forged)) == [False, True]
+    assert discards(records_in(real) + records_in(forged)) == [False, True]
 
 
 def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_start(
@@ -608,9 +609,9 @@ def test_removed_device_with_only_valid_branches_does_not_make_rooms_load_at_sta
 
     carl = team.builder.device("carl")
     assert len(team["bert"].peer.replication.feeds_by(carl)) > 1
-    hidden = team["bert"].peer.chat.hidden
-    assert hidden.follows_from_roster(carl)
-    assert not any(hidden.hides_record(*records_in(batch)) for batch in batches)
+    discarded = team["bert"].peer.chat.discarded
+    assert discarded.follows_from_roster(carl)
+    assert not any(discarded.has_record(*records_in(batch)) for batch in batches)
 
 
 @pytest.mark.parametrize(("number", "is_kept"), [(9, False), (2**53, True)])
@@ -737,7 +738,7 @@ def test_erased_message_has_a_placeholder_only_while_its_deletion_counts(
 # --- Live clients ---------------------------------------------------------------------
 
 
-def test_terminal_and_irc_clients_drop_a_message_when_it_becomes_hidden(
+def test_terminal_and_irc_clients_drop_a_message_when_it_becomes_discarded(
     team: InlineTeam,
 ) -> None:
     remove_carl_unnoticed(team)

@@ -473,7 +473,7 @@ def test_member_with_too_many_feeds_is_kicked_after_a_warning() -> None:
     ann, bob, *_ = family()
     give_feeds(bob, 7500, ann)
 
-    with pytest.raises(RefusedError, match="would hide up to"):
+    with pytest.raises(RefusedError, match="would discard up to"):
         ann.perform("kick", "bob")
     assert ann.members() == "ann bob cat"
 

@@ -31,7 +31,7 @@ from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.client import MAX_REASON_CHARACTERS
 from gossipchat.frontends.irc.commands.targets import (
     MAX_ECHOED_CHARACTERS,
-    is_hidden,
+    is_unlisted,
     latest_message,
     parse_room,
     require_joined_room,
@@ -263,7 +263,7 @@ async def names(call: Call) -> None:
     else:
         rooms = [*call.directory.members]
     async for room in call.paced(rooms):
-        if room is not None and not is_hidden(call, room):
+        if room is not None and not is_unlisted(call, room):
             await _send_names(call, room)
     call.reply("366", channels or "*", "End of /NAMES list")
 
@@ -289,7 +289,7 @@ async def list_(call: Call) -> None:
             is_visible = room_exists(call, room)
             user_count = summary.people
         else:
-            is_visible = not is_hidden(call, room)
+            is_visible = not is_unlisted(call, room)
             user_count = len(call.directory.members.get(room, ()))
         is_listed = is_visible and not summary.is_archived
         if is_listed and _passes_filters(room, user_count, filters):

@@ -46,7 +46,7 @@ def room_exists(call: Call, room: Room) -> bool:
     return has_modes or room in call.directory.members
 
 
-def is_hidden(call: Call, room: Room) -> bool:
+def is_unlisted(call: Call, room: Room) -> bool:
     """Return whether a room is private or secret, and the caller has not joined it."""
     if room in call.user.rooms:
         return False

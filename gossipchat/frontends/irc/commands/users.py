@@ -9,7 +9,7 @@ from gossipchat.chat.model.masks import matches
 from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.frontends.irc.call import Call, Command
 from gossipchat.frontends.irc.commands.targets import (
-    is_hidden,
+    is_unlisted,
     parse_room,
     resolve_person,
 )
@@ -49,7 +49,7 @@ async def who(call: Call) -> None:
 def _candidates(call: Call, room: Room | None) -> Iterable[User]:
     if room is None:
         return list(call.directory.users.values())
-    return [] if is_hidden(call, room) else call.directory.room_users(call.user, room)
+    return [] if is_unlisted(call, room) else call.directory.room_users(call.user, room)
 
 
 def _matches_mask(call: Call, mask: str, user: User) -> bool:

@@ -334,7 +334,7 @@ def test_person_with_too_many_feeds_is_removed_only_if_the_loss_is_accepted(
     roster = team.roster()
     assert flooder.person not in roster.people
     kept = len(roster.former_devices[flooder.person, flooder.device].tips)
-    assert f"hide up to {20 * (7000 - kept):,} messages" in str(refusal.value)
+    assert f"discard up to {20 * (7000 - kept):,} messages" in str(refusal.value)
     assert roster.former_devices[honest.person, honest.device].tips
 
 

@@ -106,7 +106,7 @@ export async function jumpToLatest(conversationId) {
 }
 
 /**
- * Hide the messages of muted people, except in the direct conversation with them.
+ * Leave out the messages of muted people, except in the direct conversation with them.
  *
  * @param {Message} message
  */
@@ -129,7 +129,7 @@ function reloadTimelines() {
   }
 }
 
-// Removing a device can hide messages, which changes their conversation's revision.
+// Removing a device can discard messages, which changes their conversation's revision.
 effect(() => {
   let isStale = false;
   for (const { id, revision } of conversations.values()) {

@@ -1,11 +1,11 @@
 """
-Hide the stored messages of a device that was removed from a team, or restore them.
+Discard the stored messages of a device that was removed from a team, or restore them.
 
 A removal lists the device's entries that stay valid. All of its other messages are
-hidden, and are restored if the roster later makes them valid.
+discarded, and are restored if the roster later makes them valid.
 
-A hidden message moves from ``entries`` to ``future``, with ``is_hidden`` set. No query
-reads that table, and retention, erasure and forks already take care of its rows.
+A discarded message moves from ``entries`` to ``future``, with ``is_discarded`` set. No
+query reads that table, and retention, erasure and forks already take care of its rows.
 Clearing the flag makes the message due, so that it is revealed with a new arrival
 number. The batches themselves never change.
 
@@ -37,13 +37,13 @@ from gossipchat.store.rows import SELECT_MESSAGES, message_from_row
 from gossipchat.types import AuthorKey, FeedId
 
 MAX_ROWS_PER_STEP = 256
-"""Maximum number of messages and feeds that are processed in one step of hiding."""
+"""Maximum number of messages and feeds that are processed in one step of discarding."""
 
 MAX_BYTES_PER_STEP = 256 * 1024
 
 MAX_NAMES_PER_DEVICE = 1024
 """Maximum number of people on one device whose names are reloaded after its entries
-have been hidden or restored."""
+have been discarded or restored."""
 
 MAX_BRANCH_RECORDS = 65_536
 """Maximum number of private-room records that are read from a device's forked feeds.
@@ -61,16 +61,16 @@ _IS_ACTION = """EXISTS (
 _ALL_ENTRIES = span(1, MAX_SEQ)
 
 
-class HidingStep:
+class DiscardStep:
     """
-    A size-limited database update that hides or restores a device's messages.
+    A size-limited database update that discards or restores a device's messages.
 
-    When a device is removed from a team, its messages are hidden, except those that the
-    removal lists as still valid. A later roster change can restore them. The work is
-    split into steps so that it does not hold up other writes.
+    When a device is removed from a team, its messages are discarded, except those that
+    the removal lists as still valid. A later roster change can restore them. The work
+    is split into steps so that it does not hold up other writes.
 
     Attributes:
-        hidden: The messages that were removed from the ``entries`` table.
+        discarded: The messages that were removed from the ``entries`` table.
         written_bytes: The size of the rows that were written for them.
     """
 
@@ -78,12 +78,12 @@ class HidingStep:
         self._database = database
         self._request = request
         self._rows_left = MAX_ROWS_PER_STEP
-        self.hidden: list[ChatMessage] = []
+        self.discarded: list[ChatMessage] = []
         self.written_bytes = 0
 
     def run(self) -> int | None:
         """
-        Hide or restore the next few messages of the device.
+        Discard or restore the next few messages of the device.
 
         The result is the row ID of the feed at which the next step resumes, or None if
         all feeds have been processed.
@@ -122,9 +122,9 @@ class HidingStep:
     def _update_feed(self, feed_row: int, valid: Ranges) -> None:
         for first, last in _ALL_ENTRIES.minus(valid):
             self._move_out(feed_row, first, last)
-            self._set_flag(feed_row, first, last, is_hidden=True)
+            self._set_flag(feed_row, first, last, is_discarded=True)
         for first, last in valid:
-            self._set_flag(feed_row, first, last, is_hidden=False)
+            self._set_flag(feed_row, first, last, is_discarded=False)
 
     def _move_out(self, feed_row: int, first: int, last: int) -> None:
         execute = self._database.execute
@@ -145,7 +145,7 @@ class HidingStep:
                 encoded = msgpack.encode(message)
                 self.written_bytes += len(encoded)
                 rows.append((feed_row, message.id.seq, encoded))
-                self.hidden.append(message.as_void())
+                self.discarded.append(message.as_void())
                 moved.append(message)
         cursor.close()
         if not numbers:
@@ -158,7 +158,7 @@ class HidingStep:
         ).fetchall()
         for message in moved:
             self._drop_placeholder(message)
-        # A room that only hidden messages mention must not be listed.
+        # A room that only discarded messages mention must not be listed.
         self._database.executemany(
             "DELETE FROM conversations WHERE id = ?1"
             " AND NOT EXISTS (SELECT 1 FROM entries WHERE conversation = ?1)",
@@ -167,7 +167,7 @@ class HidingStep:
 
     def _drop_placeholder(self, redaction: ChatMessage) -> None:
         """
-        Delete the row of an erased message whose only redaction has been hidden.
+        Delete the row of an erased message whose only redaction has been discarded.
 
         The text cannot return. Nodes that join later have no placeholder for it either,
         because they build that from the redaction.
@@ -196,27 +196,27 @@ class HidingStep:
         )
 
     def _set_flag(
-        self, feed_row: int, first: int, last: int, *, is_hidden: bool
+        self, feed_row: int, first: int, last: int, *, is_discarded: bool
     ) -> None:
         if self._is_finished:
             return
         # A held reply stops waiting. If it is restored, its parent is looked up again.
         updated = self._database.execute(
             """
-            UPDATE future SET is_hidden = ?1, parent = NULL
+            UPDATE future SET is_discarded = ?1, parent = NULL
             WHERE rowid IN (
                 SELECT rowid FROM future INDEXED BY future_by_state
-                WHERE feed = ?2 AND is_hidden = 1 - ?1 AND seq BETWEEN ?3 AND ?4
+                WHERE feed = ?2 AND is_discarded = 1 - ?1 AND seq BETWEEN ?3 AND ?4
                 LIMIT ?5
             )
             """,
-            (is_hidden, feed_row, first, last, self._rows_left),
+            (is_discarded, feed_row, first, last, self._rows_left),
         )
         self._rows_left -= updated.rowcount
 
 
 def read_restricted_devices(database: sqlite3.Connection) -> tuple[AuthorKey, ...]:
-    """Return the devices whose messages may be hidden because they left the team."""
+    """Return the devices whose messages may be discarded because they left the team."""
     rows = database.execute("SELECT DISTINCT author FROM feeds WHERE is_restricted")
     return tuple(author for (author,) in rows)
 
