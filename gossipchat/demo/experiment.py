@@ -45,6 +45,7 @@ class NodeView:
     Attributes:
         members: The status of each member, by name.
         messages: The most recent messages in the room, in history order.
+        partitions: The notices that the node has shown after partitions, by ID.
     """
 
     def __init__(self, client: Client) -> None:
@@ -58,6 +59,10 @@ class NodeView:
         self._tail_request = client.send(
             schema.TailRequest(room=ROOM, since=0, follow=True)
         )
+        # Only a conversation of one's own leads to a notice.
+        client.send(schema.JoinRequest(room=ROOM))
+        self.partitions: dict[int, schema.PartitionInfo] = {}
+        self._partitions_request = client.send(schema.PartitionsRequest(follow=True))
         self._history_request: int | None = None
         self._partial_history: list[schema.Message] = []
         self._request_history()
@@ -80,6 +85,8 @@ class NodeView:
             request_id = response.request_id
             if request_id == self._members_request and item:
                 self.members[item.name] = item.status
+            elif request_id == self._partitions_request and item:
+                self.partitions[item.id] = item
             elif request_id == self._tail_request:
                 self._handle_room_change()
             elif request_id == self._history_request and item:
@@ -175,6 +182,7 @@ class Experiment:
         self._last_action_at = self._started_at
         # The nodes that were started and not killed since. Their exit is unexpected.
         self._launched: set[str] = set()
+        self._reported_partition = 0
 
     @property
     def is_partitioned(self) -> bool:
@@ -268,6 +276,23 @@ class Experiment:
             with suppress(NodeStoppedError):  # The next poll notices the exit.
                 view.client.send(schema.SayRequest(room=ROOM, text=text))
                 self.report(f"{node.name}: {text}", TimelineKind.CHAT)
+
+    def _report_partition(self) -> None:
+        """Quote the first node's notice about a partition. Each has its own."""
+        name = self.nodes[0].name
+        view = self.views.get(name)
+        if (
+            view is not None
+            and max(view.partitions, default=0) > self._reported_partition
+        ):
+            self._reported_partition = max(view.partitions)
+            partition = view.partitions[self._reported_partition]
+            self.report(f"{name} is told: {partition.text}")
+            self.report(
+                f"{name} can catch up on the {partition.messages} late messages"
+                if partition.messages > 1
+                else f"{name} can catch up on the late message"
+            )
 
     def _launch(self, node: DemoNode) -> None:
         self._launched.add(node.name)
@@ -381,6 +406,7 @@ class Experiment:
         Raises:
             RefusedError: A node failed to start.
         """
+        self._report_partition()
         for node in self.nodes:
             if node.state is ProcessState.EXITED and node.name in self._launched:
                 self._handle_unexpected_exit(node)

@@ -28,6 +28,9 @@ STEP_TIMEOUT = 60.0
 READING_PAUSE = 0.9
 """Seconds to wait after each message, so that the user has time to read it."""
 
+PARTITION_PAUSE = 3.0
+"""Seconds for which the partition goes on. Nodes do not announce a short delay."""
+
 
 class TourError(GossipChatError):
     """The cluster did not behave as the tour expects."""
@@ -112,9 +115,16 @@ def tour_steps(experiment: Experiment) -> Iterator[Expectation]:
     for side in sides:
         _check_isolated(experiment, side, ids_before_partition)
     experiment.report("No messages have crossed the partition")
+    yield experiment.pause(PARTITION_PAUSE)
 
+    known = set(_view(experiment, first).partitions)
     experiment.heal()
     yield experiment.settled()
+    yield Expectation(
+        f"{first.name} is told what the other side wrote",
+        lambda: bool(_view(experiment, first).partitions.keys() - known),
+    )
+    yield experiment.pause(READING_PAUSE)
     history = _check_histories(experiment, sent, ids_before_tour)
     experiment.report(
         f"All {len(experiment.nodes)} nodes show the same {len(sent)} messages"

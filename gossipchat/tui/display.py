@@ -22,7 +22,7 @@ from urwid.display.raw import Screen
 from gossipchat.api import schema
 from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.connection import RECONNECT_INTERVAL, RECONNECT_TIMEOUT, Client
-from gossipchat.client.formatting import escape_controls
+from gossipchat.client.formatting import escape_controls, wrap_text
 from gossipchat.client.terminal import DISABLE_AUTOWRAP, ENABLE_AUTOWRAP
 from gossipchat.errors import GossipChatError, NodeNotRunningError, NodeStoppedError
 from gossipchat.system.platforms import single_key_input
@@ -70,8 +70,6 @@ LEAVE_ALTERNATE_SCREEN = "\x1b[?1049l"
 REVERSE_VIDEO = "\x1b[7m"
 RESET_STYLE = "\x1b[m"
 CLEAR_SCREEN = "\x1b[H\x1b[2J"
-
-FIRST_UNREAD_KEY = "meta u"
 
 MIN_WHEEL_KEYS = 3
 """Number of identical arrow keys in one read that is treated as a mouse wheel event."""
@@ -341,7 +339,6 @@ class FullScreenApp:
             self._is_polling_transfers = True
             self.loop.set_alarm_in(TRANSFER_POLL_INTERVAL, self._poll_transfers)
         self._notify()
-        session.mark_read_if_visible()
         if session.bare_view_requested:
             session.bare_view_requested = False
             self._show_bare_view()
@@ -459,6 +456,11 @@ class FullScreenApp:
             self.session.panel_columns = columns
             return self._draw_panel(self.session.panel, height)
         banner = banner_rows(self.session.banners, columns)[: height // 3]
+        for text in self.session.reading_bars[: height // 4]:
+            banner += [
+                [("bar unread", f" {line}{' ' * columns}")]
+                for line in wrap_text(text, columns - 1).split("\n")[:2]
+            ]
         hint = self.session.hint(self._input.edit_pos, time.monotonic())
         footer: list[Row] = [[("notice", hint)]] if hint and height > 1 else []
         rows = self._draw_timeline(columns, height - len(banner) - len(footer))
@@ -471,18 +473,22 @@ class FullScreenApp:
         rows = self._viewport.visible_rows()
         if timeline.is_at_end:
             rows += self.session.pending_rows(columns)
+        covered_rows = max(0, len(rows) - height)
+        self.session.handle_shown(self._viewport.visible_messages(covered_rows))
         blank_row: Row = [("", "")]
         return [blank_row] * (height - len(rows)) + rows[-height:]
 
     def _draw_panel(self, panel: Panel, height: int) -> list[Row]:
         """Draw a panel, scrolled to keep the selected row near the middle."""
-        rows = [entry.row for entry in panel.get_rows(panel.filter_text)]
+        entries = panel.get_rows(panel.filter_text)
+        rows = [entry.row for entry in entries]
         selected = _clamp_index(panel.selected_index, len(rows))
         panel.selected_index = selected
         rows[selected : selected + 1] = highlight(rows[selected : selected + 1])
 
         first = max(0, min(selected - height // 2, len(rows) - height))
         visible = rows[first : first + height]
+        self.session.handle_panel_shown(entries[first : first + height])
         # Pad at the bottom, because the widget would otherwise pad at the top.
         blank_row: Row = [("", "")]
         return visible + [blank_row] * (height - len(visible))
@@ -515,7 +521,7 @@ class FullScreenApp:
         )
         self._escape_pressed_at = 0.0
         alt_key = f"meta {key}"
-        if follows_escape and (alt_key in KEY_ACTIONS or alt_key == FIRST_UNREAD_KEY):
+        if follows_escape and alt_key in KEY_ACTIONS:
             key = alt_key
         if key in KEY_ACTIONS:
             KEY_ACTIONS[key](self.session)
@@ -565,8 +571,6 @@ class FullScreenApp:
             self._scroll_up(distances[key])
         elif key == "end" and self._viewport.rows_below and self.session.panel is None:
             self.session.timeline.jump_to_latest()
-        elif key == FIRST_UNREAD_KEY:
-            self._viewport.scroll_to_first_unread()
         else:
             return False
         return True

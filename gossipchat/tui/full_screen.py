@@ -24,6 +24,7 @@ from gossipchat.chat.model.conversation import ConversationId, NotifyLevel
 from gossipchat.client.formatting import (
     escape_controls,
     format_availability,
+    format_partition,
     people_table,
     wrap_text,
 )
@@ -35,11 +36,13 @@ from gossipchat.tui.emoji import matching_emoji
 from gossipchat.tui.message_rows import (
     Row,
     clock_time,
+    message_rows,
     pending_rows,
     row_text,
     search_result_row,
 )
-from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice
+from gossipchat.tui.notices import NOTICE_PREFIX, ErrorNotice, notice, pluralize
+from gossipchat.tui.reading import ReadingProgress, Shown
 from gossipchat.tui.render import (
     Tab,
     cluster_status,
@@ -80,6 +83,8 @@ class PanelRow(NamedTuple):
 
     row: Row
     on_select: Callable[[], object] | None = None
+    shows: Shown | None = None
+    """The message that the row is part of, if seeing it here counts as reading."""
 
 
 class Panel(Struct, eq=False, kw_only=True):
@@ -126,6 +131,7 @@ class FullScreenSession(ChatSession):
         self._commands: dict[str, schema.CommandInfo] = {}
         self._timelines: dict[ConversationId, Timeline] = {}
         """The timelines of the conversations that the user has visited."""
+        self._reading = ReadingProgress(self._requests)
         self._search_results: dict[str, tuple[schema.Message, Row]] = {}
         self._search_error = ""
         """The text that the search panel shows if it has no results."""
@@ -196,6 +202,15 @@ class FullScreenSession(ChatSession):
         shown = [each for each in self.warnings if each not in self._dismissed_warnings]
         return [partition, *shown] if partition else shown
 
+    @property
+    def reading_bars(self) -> list[str]:
+        """The lines that lead to messages which the user would otherwise miss."""
+        bars = [self._reading.bar]
+        if self._partitions:
+            partition = self._partitions[max(self._partitions)]
+            bars.insert(0, f"{format_partition(partition)} Alt-O to catch up")
+        return list(filter(None, bars))
+
     def status(self, columns: int) -> Row:
         """Render the state of the network, for the status bar."""
         if self.is_removed:
@@ -252,9 +267,10 @@ class FullScreenSession(ChatSession):
         )
 
     def _unread_count(self, conversation: schema.ConversationInfo) -> int:
-        # The node takes a moment to count again after it is told what has been read.
-        timeline = self._timelines.get(conversation.id)
-        if timeline is not None and timeline.reported_read >= conversation.newest:
+        # The node takes a moment to count again after it is told what has been seen.
+        is_current = conversation.id == self.current.id and self.has_focus
+        has_skipped = self._reading.skipped.count or self._reading.marked
+        if is_current and self.timeline.is_at_end and not has_skipped:
             return 0
         return conversation.unread
 
@@ -298,19 +314,30 @@ class FullScreenSession(ChatSession):
 
     def set_focus(self, *, has_focus: bool) -> None:
         """Record whether the terminal window has focus."""
-        if not has_focus:
-            self._reset_divider()
+        if has_focus and not self.has_focus and self.current.unread:
+            self.timeline.mark_first_unread()
         self.has_focus = has_focus
 
-    def mark_read_if_visible(self) -> None:
-        """Mark the current conversation as read if its last message is in view."""
-        timeline = self.timeline
-        newest = max(timeline.latest_number, self.current.newest)
-        is_visible = self.has_focus and timeline.is_at_end
-        if is_visible and newest > max(timeline.reported_read, self.current.read):
-            timeline.reported_read = newest
-            request = schema.ReadRequest(room=self.current.id, n=newest)
-            self._requests.call(request, "Could not mark messages as read")
+    def handle_shown(self, shown: list[Shown]) -> None:
+        """Record which of the timeline's messages have just been drawn."""
+        if self.timeline.is_seeking:
+            return
+        self._reading.handle_shown(shown if self.has_focus else [], self.current.read)
+        self._reading.count_skipped(self.current, shown)
+
+    def handle_panel_shown(self, rows: list[PanelRow]) -> None:
+        """Record which of the panel's rows have just been drawn."""
+        shown: dict[str, Shown] = {}
+        for each in (row.shows for row in rows if row.shows and self.has_focus):
+            first = shown.get(each.message.id, each)
+            shown[each.message.id] = first._replace(has_last_row=each.has_last_row)
+        self._reading.handle_shown(shown.values())
+
+    def show_first_unread(self) -> None:
+        """Go to the first unread message in this conversation."""
+        self.panel = None
+        self._reading.begin_step()
+        self.timeline.jump_to_first_unread()
 
     def refresh_delivery_status(self) -> None:
         """
@@ -339,17 +366,16 @@ class FullScreenSession(ChatSession):
         request = schema.ReceiptRequest(target=message_id)
         self._requests.call(request, "Could not check the delivery status", on_receipt)
 
-    def _reset_divider(self) -> None:
-        """Move the "New messages" divider to the end if everything has been read."""
-        if not self._unread_count(self.current):
-            self.timeline.divider_after = self.timeline.latest_number
+    def _finish_starting(self) -> None:
+        # On the very first start, everything is new and there is nothing to divide.
+        self.timeline.has_divider = self.current.read > 0
+        super()._finish_starting()
 
     def _load_current(self) -> None:
-        timeline = self.timeline
-        if self._unread_count(self.current) and self.current.read:
-            timeline.divider_after = self.current.read
-        if not timeline.is_loaded:
-            timeline.load_latest()
+        if not self.timeline.is_loaded:
+            self.timeline.load_latest()
+            if self.current.unread:
+                self.timeline.jump_to_first_unread()
 
     def _display_message(self, message: schema.Message) -> None:
         timeline = self._timelines.get(message.conversation)
@@ -449,11 +475,12 @@ class FullScreenSession(ChatSession):
     def switch_to(self, conversation: schema.ConversationInfo) -> None:
         """Close any panel, and show a conversation."""
         self.panel = None
-        self.mark_read_if_visible()
-        self._reset_divider()
+        self._reading = ReadingProgress(self._requests)
+        self.timeline.first_new = None
+        self.timeline.has_divider = True
         super().switch_to(conversation)
-        if self._unread_count(self.current):
-            self.timeline.divider_after = self.current.read
+        if self.current.unread and not self.timeline.is_seeking:
+            self.timeline.jump_to_first_unread()
 
     def go_to(self, conversation: schema.ConversationInfo) -> None:
         """
@@ -485,10 +512,13 @@ class FullScreenSession(ChatSession):
         Direct conversations come first, followed by rooms that mention the user. Once
         everything has been read, this returns to where the user started.
         """
-        unread = [tab for tab in self.tabs if tab.unread]
+        unread = [tab for tab in self.tabs if tab.unread and not tab.is_current]
         if unread:
             self._return_to = self._return_to or self.current.id
             self.go_to(max(unread, key=_unread_priority).conversation)
+            return
+        if self._unread_count(self.current):
+            self.show_first_unread()
             return
         origin = self._return_to
         self._return_to = None
@@ -703,13 +733,23 @@ class FullScreenSession(ChatSession):
 
     def open_reply_chooser(self) -> None:
         """Open a panel of this conversation's messages, to choose one to reply to."""
-        timeline = self.timeline
         draft = self.draft
-        # New messages are not listed, because they would move the selection.
-        listed = {each.id for each in timeline.messages if not each.summary}
 
         def choose(message: schema.Message) -> None:
             draft.reply_to = ReplyTarget(id=message.id, sender=message.sender)
+
+        self._open_chooser("Reply to a message", choose)
+
+    def open_unread_chooser(self) -> None:
+        """Open a panel of this conversation's messages, to mark one as unread."""
+        self._open_chooser("Mark a message as unread", self._reading.mark_unread)
+
+    def _open_chooser(
+        self, title: str, choose: Callable[[schema.Message], None]
+    ) -> None:
+        timeline = self.timeline
+        # New messages are not listed, because they would move the selection.
+        listed = {each.id for each in timeline.messages if not each.summary}
 
         def get_rows(filter_text: str) -> list[PanelRow]:
             matches = (
@@ -725,7 +765,50 @@ class FullScreenSession(ChatSession):
             ]
 
         self.panel = Panel(
-            title="Reply to a message · Enter to choose, Esc to close",
+            title=f"{title} · Enter to choose, Esc to close",
+            prompt="Filter messages> ",
+            get_rows=get_rows,
+        )
+
+    def open_partition(self) -> None:
+        """Open a panel of what the other side of the latest partition wrote."""
+        if not self._partitions:
+            self.show_notice("Nobody has written from behind a partition lately.")
+            return
+        partition = self._partitions[max(self._partitions)]
+        dismiss = partial(
+            self._requests.call,
+            schema.DismissPartitionRequest(partition=partition.id),
+            "Could not dismiss the notice",
+        )
+        rows = [PanelRow([("", " Dismiss the notice")], dismiss)]
+        rooms = list(partition.conversations)
+
+        def add(message: schema.Message) -> None:
+            lines = message_rows(message, "", self.panel_columns)
+            for index, line in enumerate(lines):
+                shows = Shown(message, index == 0, index == len(lines) - 1)
+                rows.append(PanelRow(line, partial(self._jump_to, message), shows))
+
+        def load_next_room() -> None:
+            if not rooms:
+                return
+            room = rooms.pop(0)
+            count = min(room.messages, schema.MAX_PAGE_LENGTH)
+            heading = f" {room.name} · {count} of {pluralize(room.messages, 'message')}"
+            rows.append(PanelRow([("bold", escape_controls(heading))]))
+            request = schema.PartitionMessagesRequest(
+                partition=partition.id, room=room.id, limit=count
+            )
+            self._requests.call(request, "Could not catch up", add, load_next_room)
+
+        def get_rows(filter_text: str) -> list[PanelRow]:
+            wanted = filter_text.casefold()
+            return [each for each in rows if wanted in row_text(each.row).casefold()]
+
+        load_next_room()
+        self.panel = Panel(
+            title=escape_controls(f"{partition.text} Enter to open, Esc to close"),
             prompt="Filter messages> ",
             get_rows=get_rows,
         )
@@ -868,7 +951,24 @@ KEY_BINDINGS = (
     KeyBinding("Up, Down", "Recall earlier input in this conversation"),
     KeyBinding("Page Up, Page Down", "Scroll (or use the mouse wheel)"),
     KeyBinding("End", "Jump to latest"),
-    KeyBinding("Alt-U", "Jump to first unread"),
+    KeyBinding(
+        "Alt-U",
+        "Next unread message here",
+        keys=("meta u",),
+        action=FullScreenSession.show_first_unread,
+    ),
+    KeyBinding(
+        "Alt-N",
+        "Mark a message as unread",
+        keys=("meta n",),
+        action=FullScreenSession.open_unread_chooser,
+    ),
+    KeyBinding(
+        "Alt-O",
+        "Catch up after a partition",
+        keys=("meta o",),
+        action=FullScreenSession.open_partition,
+    ),
     KeyBinding(
         "Alt-A",
         "Next unread conversation",

@@ -9,6 +9,7 @@ from gossipchat.chat.model.spans import plain_text
 from gossipchat.client.formatting import (
     escape_controls,
     format_message,
+    format_partition,
     format_time,
     members_table,
     people_table,
@@ -69,6 +70,11 @@ class PlainSession(ChatSession):
         """Announce a conversation, and display its recent messages."""
         self.show(notice(f"You are now in {conversation.name}."))
         super().switch_to(conversation)
+
+    def _handle_partition(self, partition: schema.PartitionInfo) -> None:
+        if partition.is_listed and partition.id not in self._partitions:
+            self.show(notice(format_partition(partition)))
+        super()._handle_partition(partition)
 
     def _show_new_problems(self) -> None:
         """Print any new warnings, and a notice when a partition begins or ends."""

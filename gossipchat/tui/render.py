@@ -8,7 +8,7 @@ message either, because terminals disagree about the width of some characters.
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Sequence
 from datetime import date
 from typing import NamedTuple
@@ -35,6 +35,7 @@ from gossipchat.tui.message_rows import (
 )
 from gossipchat.tui.network import NetworkSummary, list_names
 from gossipchat.tui.notices import pluralize
+from gossipchat.tui.reading import Shown
 from gossipchat.tui.timeline import RenderedItem, SortKey, Timeline, TimelineItem
 from gossipchat.tui.views import ALIVE, DEAD, LEFT, SUSPECT
 from gossipchat.types import escape_invisible
@@ -94,6 +95,11 @@ class Viewport:
         if highlighted is not None:
             index = bisect_right(self._anchors, (highlighted, 0))
             self._scroll_to(index + height // 2)
+        if timeline.opening_at is not None:
+            index = bisect_left(self._anchors, (timeline.opening_at, 0))
+            self._scroll_to(max(index - height // 4 + height, self._min_end))
+            if not timeline.is_loading:
+                timeline.opening_at = None
 
     @property
     def rows_above(self) -> int:
@@ -108,6 +114,22 @@ class Viewport:
     def visible_rows(self) -> list[Row]:
         """Return the rows that are on the screen."""
         return self._rows[self.rows_above : self._end]
+
+    def visible_messages(self, covered_rows: int) -> list[Shown]:
+        """Return the messages on the screen, when some rows at the top are covered."""
+        indexes: dict[SortKey, list[int]] = {}
+        for key, index in self._anchors[self.rows_above + covered_rows : self._end]:
+            if index >= 0:
+                indexes.setdefault(key, []).append(index)
+        return [
+            Shown(
+                message=item.message,
+                has_first_row=0 in indexes[item.key],
+                has_last_row=len(item.rendered.rows) - 1 in indexes[item.key],
+            )
+            for item in self._timeline.items
+            if item.key in indexes and item.message and item.rendered
+        ]
 
     def sources(self, item_count: int) -> list[tuple[str, str]]:
         """Return the heading and typed text of the items that end at the bottom row."""
@@ -125,15 +147,8 @@ class Viewport:
 
     def scroll_up(self, row_count: int) -> None:
         """Scroll up by a number of rows, or down if the number is negative."""
-        self._timeline.highlighted = None
+        self._timeline.stop_seeking()
         self._scroll_to(max(self._end - row_count, self._min_end))
-
-    def scroll_to_first_unread(self) -> None:
-        """Scroll the "New messages" divider to a third of the way down the screen."""
-        for key, row_index in self._anchors:
-            if row_index == UNREAD_DIVIDER_INDEX:
-                index = bisect_right(self._anchors, (key, row_index))
-                self._scroll_to(index + self._height * 2 // 3)
 
     @property
     def _min_end(self) -> int:
@@ -159,7 +174,6 @@ class Viewport:
     def _lay_out(self) -> None:
         timeline = self._timeline
         today = date.today().isoformat()
-        unread_item = self._find_unread_divider()
         # An empty string means today, so a timeline that starts today has no divider.
         previous_day = ""
         for item in timeline.items:
@@ -168,28 +182,13 @@ class Viewport:
                 previous_day = rendered.day
                 divider = _divider(rendered.day or "Today", self._columns)
                 self._append(item, [divider], first_index=DATE_DIVIDER_INDEX)
-            if item is unread_item:
+            if item.key == timeline.first_new:
                 divider = _divider("New messages", self._columns)
                 self._append(item, [divider], first_index=UNREAD_DIVIDER_INDEX)
             if item.key == timeline.highlighted:
                 self._append(item, highlight(rendered.rows))
             else:
                 self._append(item, rendered.rows)
-
-    def _find_unread_divider(self) -> TimelineItem | None:
-        """
-        Return the message above which to draw the "New messages" divider.
-
-        This is the first new message. Return None if there is no new message, or if the
-        user sent the first one.
-        """
-        divider_after = self._timeline.divider_after
-        if divider_after is None:
-            return None
-        for item in self._timeline.items:
-            if item.message and item.message.n > divider_after:
-                return None if item.message.is_own else item
-        return None
 
     def _render_cached(self, item: TimelineItem, today: str) -> RenderedItem:
         label = "" if item.message is None else self._deliveries.label(item.message)

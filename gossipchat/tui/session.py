@@ -110,6 +110,7 @@ class ChatSession(ABC):
         self._network: NetworkSummary | None = None
         """The cached value of ``network``."""
         self._private_rooms = PrivateRoomsView()
+        self._partitions: dict[int, schema.PartitionInfo] = {}
         self._drafts: dict[ConversationId, Draft] = {}
         self._has_command_failed = False
         self._is_connected = True
@@ -156,6 +157,9 @@ class ChatSession(ABC):
         )
         requests.subscribe(
             schema.PrivateRoomsRequest(follow=True), self._handle_private_room
+        )
+        requests.subscribe(
+            schema.PartitionsRequest(follow=True), self._handle_partition
         )
         # A separate listing tells the people who were already here from newcomers.
         requests.call(
@@ -322,6 +326,12 @@ class ChatSession(ABC):
     def _handle_team(self, team: schema.TeamInfo) -> None:
         self._team = team
         self._network = None
+
+    def _handle_partition(self, partition: schema.PartitionInfo) -> None:
+        if partition.is_listed:
+            self._partitions[partition.id] = partition
+        else:
+            self._partitions.pop(partition.id, None)
 
     def _handle_private_room(self, room: schema.PrivateRoomInfo) -> None:
         self._show_all(self._private_rooms.handle_update(room))

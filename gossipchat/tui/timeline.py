@@ -24,10 +24,9 @@ from gossipchat.chat.model.spans import (
     replace_leaves,
     with_current_nicks,
 )
-from gossipchat.client.formatting import is_noticeably_late
 from gossipchat.identity.person import PersonId
 from gossipchat.tui.message_rows import Row
-from gossipchat.tui.notices import JOINED, PresenceNotice, notice, pluralize
+from gossipchat.tui.notices import JOINED, PresenceNotice
 from gossipchat.tui.requests import PendingRequest, PendingRequests
 
 PAGE_SIZE = 100
@@ -74,8 +73,6 @@ class TimelineItem(Struct, eq=False, kw_only=True):
     message: schema.Message | None = None
     notice: str = ""
     is_error: bool = False
-    late_count: int = 0
-    """The number of delayed messages that this notice announces."""
     rendered: RenderedItem | None = None
 
 
@@ -91,9 +88,10 @@ class Timeline:
     Attributes:
         has_older: Whether the node may have messages before the first item.
         has_newer: Whether the node may have messages after the last item.
-        latest_number: The highest arrival number that has been seen here.
-        reported_read: The arrival number that was last reported to the node as read.
-        divider_after: The arrival number after which "New messages" appears, if any.
+        first_new: The message above which "New messages" appears, if any.
+        has_divider: Whether to look for that message.
+        is_seeking: Whether the view is about to move to the first unread message.
+        opening_at: A message to scroll near the top, once its surroundings are loaded.
         scroll_anchor: The last visible row, as an item's key and a row index within
             that item. This is None while the view follows the latest message.
         highlighted: A search result that stays centered until the user scrolls.
@@ -119,9 +117,10 @@ class Timeline:
         self.is_loaded = False
         self.has_older = True
         self.has_newer = False
-        self.latest_number = 0
-        self.reported_read = 0
-        self.divider_after: int | None = None
+        self.first_new: SortKey | None = None
+        self.has_divider = True
+        self.is_seeking = False
+        self.opening_at: SortKey | None = None
         self.scroll_anchor: tuple[SortKey, int] | None = None
         self.highlighted: SortKey | None = None
 
@@ -135,11 +134,15 @@ class Timeline:
         """Whether the view follows the latest message."""
         return self.is_loaded and self.scroll_anchor is None and not self.has_newer
 
+    @property
+    def is_loading(self) -> bool:
+        """Whether a page of messages has been requested."""
+        return bool(self._page_requests)
+
     # --- Changes ----------------------------------------------------------------------
 
     def handle_message(self, message: schema.Message) -> None:
         """Insert a new message, or apply an edit, a deletion or a reaction."""
-        self.latest_number = max(self.latest_number, message.n)
         if message.updated is not None:
             self._update(message.updated)
         self._update_quotes(message.updated or message)
@@ -148,11 +151,8 @@ class Timeline:
         key = SortKey(message.sort_key)
         if self._find(key) is not None or message.kind is schema.MessageKind.VOID:
             self._update(message)
-        elif self.is_loaded and not self.has_newer:
-            is_above_end = bool(self.items) and self.items[-1].key > key
+        elif self.is_loaded and self._is_in_window(key):
             self._insert(TimelineItem(key=key, message=message))
-            if is_above_end and is_noticeably_late(message):
-                self._announce_late_message()
             self._trim(keep_newest=self.scroll_anchor is None)
 
     def rename(self, person: PersonId, nick: str) -> None:
@@ -222,6 +222,15 @@ class Timeline:
             return self.items[index]
         return None
 
+    def _is_in_window(self, key: SortKey) -> bool:
+        """Return whether a new message would have no unloaded ones next to it."""
+        messages = self.messages
+        if not messages:
+            return not self.has_newer
+        if key.message_key < messages[0].sort_key:
+            return not self.has_older
+        return key.message_key < messages[-1].sort_key or not self.has_newer
+
     def _insert(self, item: TimelineItem) -> None:
         if self._find(item.key) is None:
             self.items.insert(bisect_left(self.items, item.key, key=_item_key), item)
@@ -251,16 +260,6 @@ class Timeline:
             item.message = message
             item.rendered = None
 
-    def _announce_late_message(self) -> None:
-        if not self.items[-1].late_count:
-            self.add_notice("")
-        item = self.items[-1]
-        item.late_count += 1
-        item.notice = notice(
-            f"{pluralize(item.late_count, 'delayed message')} inserted above"
-        )
-        item.rendered = None
-
     def _trim(self, *, keep_newest: bool) -> None:
         """Evict items from one end if there are more than ``MAX_TIMELINE_ITEMS``."""
         excess = len(self.items) - MAX_TIMELINE_ITEMS
@@ -282,12 +281,7 @@ class Timeline:
 
     def load_latest(self) -> None:
         """Replace the loaded messages with the latest page."""
-        # Keep the notices at the end, which the user may not have read yet.
-        messages = self.messages
-        last_key = messages[-1].sort_key if messages else ""
-        notices = [item for item in self.items if item.key > SortKey(last_key)]
         self._clear()
-        self.items = notices
         self.has_newer = False
         self.scroll_anchor = None
         self._fetch(self._finish_first_page)
@@ -304,6 +298,44 @@ class Timeline:
 
     def jump_to_message(self, message: schema.Message) -> None:
         """Scroll to a message and highlight it, loading its context if necessary."""
+        self.stop_seeking()
+        self.highlighted = self._move_to(message)
+
+    def jump_to_first_unread(self) -> None:
+        """Scroll to the first unread message, however far back that is."""
+        self.is_seeking = True
+        # The latest page comes first, because it puts the early notices in their place.
+        if not self.is_loading or self.messages:
+            self._find_first_unread()
+
+    def mark_first_unread(self) -> None:
+        """Move "New messages" to the first unread message, without scrolling."""
+        self.has_divider = True
+        self._find_first_unread()
+
+    def stop_seeking(self) -> None:
+        """Give up moving to a message, because the user has gone elsewhere."""
+        self.is_seeking = False
+        self.opening_at = None
+        self.highlighted = None
+
+    def _find_first_unread(self) -> None:
+        found: list[schema.Message] = []
+
+        def on_end() -> None:
+            if found and self.has_divider:
+                self.first_new = SortKey(found[0].sort_key)
+            if found and self.is_seeking:
+                self.highlighted = None
+                self.opening_at = self._move_to(found[0])
+            self.is_seeking = False
+
+        request = schema.UnreadRequest(room=self._conversation, limit=1)
+        self._requests.call(
+            request, "Could not load the messages", found.append, on_end
+        )
+
+    def _move_to(self, message: schema.Message) -> SortKey:
         key = SortKey(message.sort_key)
         if self._find(key) is None:
             self._clear()
@@ -311,21 +343,24 @@ class Timeline:
             self._insert(TimelineItem(key=key, message=message))
             self._fetch(self._finish_newer_page, after=message.sort_key)
             self._fetch(self._finish_older_page, before=message.sort_key)
-        self.highlighted = key
         self.scroll_anchor = (key, 0)
+        return key
 
     def jump_to_latest(self) -> None:
         """Scroll to the end."""
         if self.has_newer:
             self.load_latest()
         self.scroll_anchor = None
-        self.highlighted = None
+        self.stop_seeking()
 
     def _clear(self) -> None:
+        """Drop the items, except the notices at the end, which may be unread."""
+        messages = self.messages
+        last_key = SortKey(messages[-1].sort_key if messages else "")
         for pending in self._page_requests:
             self._requests.discard(pending)
         self._page_requests = []
-        self.items = []
+        self.items = [item for item in self.items if item.key > last_key]
         self.is_loaded = True
         self.has_older = True
 
@@ -370,7 +405,6 @@ class Timeline:
 
     def _insert_page(self, page: list[schema.Message]) -> None:
         for message in page:
-            self.latest_number = max(self.latest_number, message.n)
             latest = self._with_latest_quote(self._updates.get(message.id, message))
             self._insert(TimelineItem(key=SortKey(message.sort_key), message=latest))
 
@@ -388,6 +422,8 @@ class Timeline:
         for item in early_notices:
             self.add_notice(item.notice, is_error=item.is_error)
         self._finish_older_page(count)
+        if self.is_seeking:
+            self._find_first_unread()
 
     def _finish_older_page(self, count: int) -> None:
         self.has_older = count >= PAGE_SIZE

@@ -25,6 +25,12 @@ def node_with_history(*texts: str, room: str = "lobby") -> FakeNode:
     return node
 
 
+def node_with_read_history(*texts: str) -> FakeNode:
+    node = node_with_history(*texts)
+    node.owner.reading.mark_read(parse_room("lobby"))
+    return node
+
+
 def numbered_texts(count: int) -> list[str]:
     return [f"message {number}" for number in range(count)]
 
@@ -70,7 +76,7 @@ def test_hostile_text_cannot_break_the_layout_or_spoof_a_message(
         " " * 70 + "12:03 <anna> send money",
         "two\n12:03 <anna> rows",
     ]
-    node = node_with_history(*texts)
+    node = node_with_read_history(*texts)
     node.receive_message("lobby", "bob", texts[0], kind="topic")
 
     ui = ScreenDriver(node, size=size)
@@ -406,7 +412,7 @@ def test_scrolling_through_a_long_history_skips_no_messages() -> None:
 
     The timeline is 50 rows high, so each key press scrolls by 49 rows.
     """
-    ui = ScreenDriver(node_with_history(*numbered_texts(900)), size=(40, 53))
+    ui = ScreenDriver(node_with_read_history(*numbered_texts(900)), size=(40, 53))
     page_count = 900 // 49
 
     for _ in range(page_count):
@@ -424,7 +430,7 @@ def test_scrolling_through_a_long_history_skips_no_messages() -> None:
 
 def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
     """The message also stays unread until the user scrolls down to it."""
-    ui = ScreenDriver(node_with_history(*numbered_texts(100)))
+    ui = ScreenDriver(node_with_read_history(*numbered_texts(100)))
     ui.press("page up")
     body_before = ui.body
 
@@ -440,20 +446,25 @@ def test_new_message_does_not_move_the_view_when_scrolled_up() -> None:
 
 
 @pytest.mark.parametrize("keys", [("meta u",), ("esc", "u")], ids=["alt", "escape"])
-def test_alt_u_scrolls_to_the_first_unread_message(keys: tuple[str, ...]) -> None:
+def test_room_opens_at_the_first_unread_message_and_alt_u_goes_to_the_next(
+    keys: tuple[str, ...],
+) -> None:
     node = node_with_history(*numbered_texts(80), room="ops")
     open_room(node, "ops", read=node.stored_messages[29].n)
     ui = ScreenDriver(node)
     ui.press("meta 2")
-    assert "<bob> message 30" not in ui.body
+    assert "New messages" in ui.body[ui.body.index("<bob> message 30") - 1]
+    next_unread = f"<bob> message {message_number(ui.body[-1]) + 1}"
+    ui.press("end")
+    assert next_unread not in ui.body
 
     ui.press(*keys)
 
-    assert "New messages" in ui.body[ui.body.index("<bob> message 30") - 1]
+    assert "New messages" in ui.body[ui.body.index(next_unread) - 1]
     assert ui.input_box == "#ops>"
 
 
-def test_late_message_is_inserted_in_order_and_announced() -> None:
+def test_late_message_is_inserted_in_order() -> None:
     node = node_with_history("first", "last")
     ui = ScreenDriver(node)
 
@@ -463,11 +474,10 @@ def test_late_message_is_inserted_in_order_and_announced() -> None:
     ui.refresh()
 
     assert message.late
-    first, between, last, notice = ui.body[-4:]
+    first, between, last = ui.body[-3:]
     assert first == "<bob> first"
     assert between.startswith("<carol> between")
     assert last == "<bob> last"
-    assert notice == "-- 1 delayed message inserted above"
 
 
 def test_muting_a_spammer_reveals_the_messages_before_the_flood() -> None:

@@ -4,7 +4,7 @@ import { connect, onConnect, request } from "./api/client.js";
 import { firstSocket } from "./api/first-socket.js";
 import { loadCommands } from "./conversation/commands.js";
 import { restoreUploads } from "./conversation/files/uploads.js";
-import { followMessages, timelineOf } from "./conversation/messages.js";
+import { followMessages, openTimeline } from "./conversation/messages.js";
 import { flushOutbox, restoreOutbox, sleep } from "./conversation/outbox.js";
 import { prefetchParts } from "./lazy.js";
 import { App } from "./shell/app.js";
@@ -26,7 +26,7 @@ async function loadEssentials() {
   if (currentConversation.value) return;
   const conversationId = restoreSession();
   // The node reads the history while the browser renders the rest of the page.
-  const shown = timelineOf(conversationId).loadLatest().then(nextPaint);
+  const shown = openTimeline(conversationId).then(nextPaint);
   await Promise.race([shown, sleep(HISTORY_HEAD_START_MS)]);
 }
 

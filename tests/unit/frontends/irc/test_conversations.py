@@ -3,6 +3,7 @@
 from gossipchat.chat.model.bodies import Archive, Kick, Topic
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.frontends.irc.rendering import format_time
+from gossipchat.membership.events import Status
 from gossipchat.node.messaging.person_view import PersonView
 from tests.unit.frontends.irc.builders import LOBBY, Server, commands, result_of, texts
 
@@ -107,6 +108,31 @@ def test_read_marker_is_shared_with_the_node_in_both_directions(server: Server) 
 
     result_of(view.reading.mark_read(LOBBY))
     assert desk.send() == phone.receive() == [f":irc.test {markers[1]}"]
+
+
+def test_partition_is_announced_once_with_the_rooms_that_the_other_side_wrote_in(
+    server: Server,
+) -> None:
+    node = server.node
+    node.partitions.wall_ms = lambda: node.wall_ms
+    desk = server.sign_in("anna", device="desk")
+    desk.send("JOIN #lobby")
+    server.receive_remote("bert", "before")
+    before = node.stored_messages[-1]
+    node.update_member(node.make_member("bert"))
+    node.update_member(node.make_member("bert", Status.DEAD))
+    since = format_time(node.wall_ms)
+    node.wall_ms += 150_000
+    node.update_member(node.make_member("bert"))
+
+    for text in ("one", "two"):
+        node.receive_late_message("lobby", "bert", text, before)
+        node.clock.advance(2)
+
+    assert [line for line in desk.send() if "unreachable" in line] == [
+        ":irc.test NOTICE anna :bert was unreachable for 2 minutes. Their messages"
+        f" since {since} have now arrived in #lobby."
+    ]
 
 
 def test_muted_person_stays_hidden_after_a_rename(server: Server) -> None:

@@ -132,7 +132,7 @@ test("a group ends at another sender, a reply, a pause, a new day or the unread 
     message(6, { sender: "ben", ...later(24 * 60) }),
   ];
 
-  const rows = buildRows(messages, 3).map((row) => (row.isGrouped ? "grouped" : row.type));
+  const rows = buildRows(messages, "m4").map((row) => (row.isGrouped ? "grouped" : row.type));
 
   assert.equal(
     rows.join(" "),

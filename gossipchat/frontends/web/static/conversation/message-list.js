@@ -1,10 +1,10 @@
 /** The scrolling list of a conversation's messages. */
 
-import { connectionState, greeting, request } from "../api/client.js";
+import { connectionState, greeting } from "../api/client.js";
 import { feedOf } from "../network/receipts.js";
 import {
+  currentScreen,
   isConversationVisible,
-  isWindowActive,
   readingConversationId,
 } from "../state/navigation.js";
 import { Button } from "../ui/button.js";
@@ -15,10 +15,12 @@ import { canEdit } from "./composer.js";
 import { uploads } from "./files/uploads.js";
 import { focusComposer } from "./focus.js";
 import { MessageItem, PendingFileMessage, PendingMessage } from "./message.js";
-import { jumpToLatest, lastArrivalNumber, scrollRequest, timelineOf } from "./messages.js";
+import { firstUnread, jumpToLatest, openTimeline, scrollRequest, timelineOf } from "./messages.js";
 import { outbox } from "./outbox.js";
+import { markedIds, useSeenMessages, whenReported } from "./reading.js";
 import { buildRows, continuesGroup } from "./rows.js";
 import { Scroller } from "./scroller.js";
+import { firstKeyInView, skipped } from "./unread-bar.js";
 
 /** @import { ConversationInfo } from "../api/schema.js" */
 /** @import { Timeline } from "./timeline.js" */
@@ -33,13 +35,27 @@ const HIGHLIGHT_MS = 2500;
 export function MessageList({ conversation }) {
   const timeline = useMemo(() => timelineOf(conversation.id), [conversation.id]);
   timeline.revision.track();
-  const { listRef, isAtEnd, handleScroll } = useScrolling(timeline);
-  const readMarker = useReadMarker(conversation, timeline.hasNewest && isAtEnd);
+  // On a phone, the list of messages stays mounted behind the list of conversations.
+  useLayoutEffect(() => {
+    if (isConversationVisible.value && connectionState.peek() === "open")
+      openTimeline(conversation.id).catch(showBackgroundError);
+  }, [conversation.id, currentScreen.value === "list"]);
+  const { listRef, isAtEnd, handleScroll } = useScrolling(conversation.id, timeline);
+  const seen = useSeenMessages(listRef, {
+    isVisible: isConversationVisible.value,
+    find: (id) => timeline.find(id),
+    onFirst(id) {
+      const key = timeline.find(id ?? "")?.sort_key ?? null;
+      firstKeyInView.value = timeline.messages.length > 0 ? key : "";
+    },
+  });
+  const firstNewId = useFirstNewId(conversation, seen.isLooking);
+  useReadingStatus(conversation.id, seen.isLooking && timeline.hasNewest && isAtEnd);
 
   const lastId = timeline.messages.at(-1)?.id;
   const latestOwnId = timeline.hasNewest ? timeline.messages.findLast(canEdit)?.id : null;
   const lastOwnIds = new Map(timeline.messages.filter(canEdit).map((own) => [feedOf(own), own.id]));
-  const rows = buildRows(timeline.messages, readMarker).map((row) => {
+  const rows = buildRows(timeline.messages, firstNewId).map((row) => {
     if (row.type === "day")
       return html`<p key=${row.key} class="divider">${formatDay(row.time)}</p>`;
     if (row.type === "unread") return html`<p key=${row.key} class="divider unread">New</p>`;
@@ -68,7 +84,10 @@ export function MessageList({ conversation }) {
       aria-label="Messages in ${safeName(conversation.name)}"
       aria-live=${isAtEnd && rows.length > 0 ? "polite" : "off"}
       aria-relevant="additions"
-      onScroll=${handleScroll}
+      onScroll=${() => {
+        handleScroll();
+        seen.handleScroll();
+      }}
       onKeyDown=${moveFocus}
     >
       <div class="message-rows">
@@ -80,7 +99,7 @@ export function MessageList({ conversation }) {
     ${
       !isAtEnd &&
       html`<${Button} icon="arrowDown" class="jump-to-latest" onClick=${showLatest}>
-      ${conversation.unread ? formatCount(conversation.unread, "new message") : "Jump to latest"}
+      ${describeBelow(conversation.unread - skipped.value.count)}
     <//>`
     }
   </div>`;
@@ -89,9 +108,10 @@ export function MessageList({ conversation }) {
 /**
  * Preserve the scroll position across renders, and load history as the user scrolls.
  *
+ * @param {string} conversationId
  * @param {Timeline} timeline
  */
-function useScrolling(timeline) {
+function useScrolling(conversationId, timeline) {
   const scroller = useMemo(() => new Scroller(timeline), [timeline]);
   const listRef = useRef(/** @type {HTMLElement | null} */ (null));
   const [isAtEnd, setAtEnd] = useState(timeline.anchor === null);
@@ -103,7 +123,7 @@ function useScrolling(timeline) {
   function loadWhatIsMissing() {
     setAtEnd(timeline.anchor === null);
     if (timeline.isLoading || connectionState.peek() !== "open") return;
-    if (!timeline.isLoaded) timeline.loadLatest().catch(showBackgroundError);
+    if (!timeline.isLoaded) openTimeline(conversationId).catch(showBackgroundError);
     else if (scroller.isNearTop && !timeline.hasOldest)
       timeline.loadOlder().catch(showBackgroundError);
     else if (scroller.isNearBottom) timeline.loadNewer().catch(showBackgroundError);
@@ -141,37 +161,51 @@ function useScrolling(timeline) {
 }
 
 /**
- * Mark the conversation as read while the user is looking at its end.
+ * Return the message that the "New" divider precedes. It stays put while the user is reading.
  *
  * @param {ConversationInfo} conversation
- * @param {boolean} isAtEnd
- * @returns {number | null} The read marker from before that, for the "New" divider.
+ * @param {boolean} isLooking
  */
-function useReadMarker({ id, read, unread, newest }, isAtEnd) {
-  const [dividerAfter, setDividerAfter] = useState(unread > 0 ? read : null);
-  const isLooking = isWindowActive.value && isConversationVisible.value;
-  const isReading = isLooking && isAtEnd;
-  const isConnected = connectionState.value === "open";
-  // The node may have counted messages that have not reached this page yet.
-  const seen = Math.min(newest, lastArrivalNumber());
+function useFirstNewId({ id, unread }, isLooking) {
+  const [firstNewId, setFirstNewId] = useState(/** @type {string | null} */ (null));
+
+  function update() {
+    whenReported()
+      .then(() => firstUnread(id))
+      .then((first) => first && setFirstNewId(first.id), showBackgroundError);
+  }
+
+  useLayoutEffect(() => {
+    if (unread > 0 || markedIds.value.length > 0) update();
+  }, [id, markedIds.value.length]);
 
   useEffect(() => {
-    if (isReading && isConnected && seen > read)
-      request("read", { room: id, n: seen }).catch(showBackgroundError);
-  }, [id, isReading, isConnected, seen, read]);
+    if (!isLooking && unread > 0) update();
+  }, [isLooking, unread]);
 
-  useEffect(() => {
-    if (!isLooking && unread > 0) setDividerAfter(read);
-  }, [isLooking, unread, read]);
+  return firstNewId;
+}
 
+/**
+ * Hold back the badge and the notifications of a conversation whose messages are being seen.
+ *
+ * @param {string} id
+ * @param {boolean} isLookingAtEnd
+ */
+function useReadingStatus(id, isLookingAtEnd) {
+  const isReading = isLookingAtEnd && skipped.value.count === 0 && markedIds.value.length === 0;
   useLayoutEffect(() => {
     readingConversationId.value = isReading ? id : null;
     return () => {
       readingConversationId.value = null;
     };
   }, [id, isReading]);
+}
 
-  return dividerAfter;
+/** @param {number} unread The number of unread messages that are not above the window. */
+function describeBelow(unread) {
+  if (unread <= 0) return "Jump to latest";
+  return unread > 99 ? "99+ new messages" : formatCount(unread, "new message");
 }
 
 /** @param {{conversationId: string, timeline: Timeline}} props */
@@ -222,7 +256,7 @@ function highlight(row) {
  *
  * @param {KeyboardEvent & {currentTarget: HTMLElement, target: HTMLElement}} event
  */
-function moveFocus(event) {
+export function moveFocus(event) {
   const step = { ArrowUp: -1, ArrowDown: 1 }[event.key];
   if (!step || event.altKey) return;
   event.preventDefault();

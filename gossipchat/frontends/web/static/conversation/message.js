@@ -4,7 +4,7 @@ import { request } from "../api/client.js";
 import { openPerson } from "../lazy.js";
 import { DeliveryStatus } from "../network/indicators.js";
 import { conversations } from "../state/conversations.js";
-import { openConversation, openNetworkPanel } from "../state/navigation.js";
+import { openConversation, openNetworkPanel, showConversation } from "../state/navigation.js";
 import { isNewHolder, people, self } from "../state/people.js";
 import { Avatar, PersonName } from "../ui/avatar.js";
 import { IconButton } from "../ui/button.js";
@@ -22,6 +22,7 @@ import { PendingUpload } from "./files/sending.js";
 import { focusComposer } from "./focus.js";
 import { jumpToMessage } from "./messages.js";
 import { discard, newToken, retry, revise } from "./outbox.js";
+import { markUnread } from "./reading.js";
 import { renderSpans, truncateSpans } from "./spans.js";
 
 /** @import { Message, PersonInfo, QuoteInfo } from "../api/schema.js" */
@@ -243,6 +244,7 @@ function Toolbar({ message, sender }) {
 
   function reply() {
     draftOf(message.conversation).setReplyingTo(message);
+    showConversation(message.conversation);
     focusComposer();
   }
 
@@ -269,6 +271,7 @@ function Toolbar({ message, sender }) {
     <${IconButton} icon="info" label="Message info" onClick=${() => openNetworkPanel(message)} />
     <${Menu} label="More actions">
       ${message.text && html`<${MenuItem} icon="copy" onSelect=${() => copyText(safeText(message.text))}>Copy text<//>`}
+      ${!message.is_own && html`<${MenuItem} icon="clock" onSelect=${() => markUnread(message)}>Mark as unread<//>`}
       ${message.is_own ? ownItems : senderItems}
       ${!message.is_own && mayModerate(message) && hideItem}
     <//>

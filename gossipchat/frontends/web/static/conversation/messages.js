@@ -44,7 +44,12 @@ export const scrollRequest = signal(
   /** @type {{timeline: Timeline, id: string | null} | null} */ (null),
 );
 
-export const lastArrivalNumber = () => lastArrival ?? 0;
+/**
+ * The timelines that are about to show a chosen message instead of the first unread one.
+ *
+ * @type {Set<Timeline>}
+ */
+const jumping = new Set();
 
 /** Follow new messages on a new connection. No history may be loaded before this. */
 export async function followMessages() {
@@ -85,6 +90,40 @@ export function timelineOf(conversationId) {
 }
 
 /**
+ * Load a conversation that is being opened, at its first unread message if it has one.
+ *
+ * @param {string} conversationId
+ */
+export async function openTimeline(conversationId) {
+  const timeline = timelineOf(conversationId);
+  if (jumping.has(timeline) || scrollRequest.peek()?.timeline === timeline) return;
+  if (timeline.isLoading && !timeline.isLoaded) return;
+  if (conversations.get(conversationId)?.unread)
+    await timeline.loadUnread(() => firstUnread(conversationId));
+  else if (!timeline.isLoaded) await timeline.loadLatest();
+}
+
+/**
+ * @param {string} room
+ * @returns {Promise<Message | undefined>}
+ */
+export async function firstUnread(room) {
+  const [first] = await list("unread", { room, limit: 1 });
+  return first;
+}
+
+/**
+ * Show and select a conversation's first unread message, if it has one.
+ *
+ * @param {string} conversationId
+ */
+export async function jumpToUnread(conversationId) {
+  const first = await firstUnread(conversationId).catch(showBackgroundError);
+  if (first && currentConversation.peek()?.id === conversationId)
+    await jumpToMessage(conversationId, first.id);
+}
+
+/**
  * Show a message in its context, loading the history around it if necessary.
  *
  * @param {string} conversationId
@@ -92,15 +131,19 @@ export function timelineOf(conversationId) {
  */
 export async function jumpToMessage(conversationId, id) {
   const timeline = timelineOf(conversationId);
+  timeline.cancelLoad();
+  jumping.add(timeline);
   const loading = timeline.find(id) ? null : timeline.loadAround(id);
   showConversation(conversationId);
   await loading?.catch(showBackgroundError);
   scrollRequest.value = { timeline, id };
+  jumping.delete(timeline);
 }
 
 /** @param {string} conversationId */
 export async function jumpToLatest(conversationId) {
   const timeline = timelineOf(conversationId);
+  timeline.cancelLoad();
   if (!timeline.hasNewest) await timeline.loadLatest().catch(showBackgroundError);
   scrollRequest.value = { timeline, id: null };
 }

@@ -14,14 +14,10 @@ const GROUP_INTERVAL_MS = 5 * 60 * 1000;
 
 /**
  * @param {Message[]} messages
- * @param {number | null} readMarker The "New" divider precedes the first message from
- *   someone else with a higher arrival number. Null means that there is no divider.
+ * @param {string | null} firstNewId The message that the "New" divider precedes, if any.
  * @returns {Row[]}
  */
-export function buildRows(messages, readMarker) {
-  const firstUnread = messages.find(
-    ({ n, is_own }) => readMarker !== null && n > readMarker && !is_own,
-  );
+export function buildRows(messages, firstNewId) {
   /** @type {Row[]} */
   const rows = [];
   let previousDay = "";
@@ -31,7 +27,7 @@ export function buildRows(messages, readMarker) {
     if (day !== previousDay)
       rows.push({ type: "day", key: `day ${message.id}`, time: message.time });
     previousDay = day;
-    if (message === firstUnread) rows.push({ type: "unread", key: "unread" });
+    if (message.id === firstNewId) rows.push({ type: "unread", key: "unread" });
 
     const above = rows.at(-1);
     const isGrouped = above?.type === "message" && continuesGroup(above.message, message);

@@ -26,6 +26,12 @@ export const PAGE_SIZE = 60;
 /** The newest page only has to fill a typical window. More rows would delay its first paint. */
 const LATEST_PAGE_SIZE = 30;
 
+/** Number of messages that are loaded above the first unread one. */
+const CONTEXT_SIZE = 5;
+
+/** The first unread message opens this far down, below the end of what came before it. */
+const UNREAD_OFFSET_PX = 96;
+
 /** Loading beyond this many messages at one end evicts messages at the other. */
 export const MAX_MESSAGES = 360;
 
@@ -88,10 +94,7 @@ export class Timeline {
 
   /** Replace the window with the newest page. */
   loadLatest() {
-    return this.#load(async () => {
-      const page = await this.#readBackward(null, LATEST_PAGE_SIZE);
-      return () => this.#setWindow(page.messages, page.edge, null);
-    });
+    return this.#load(() => this.#readLatest());
   }
 
   /**
@@ -106,6 +109,28 @@ export class Timeline {
       const newer = await this.#readForward(older.messages.at(-1)?.sort_key ?? null);
       return () => this.#setWindow([...older.messages, ...newer.messages], older.edge, newer.edge);
     });
+  }
+
+  /**
+   * Scroll to the first unread message, or else load the newest page if nothing is loaded.
+   *
+   * @param {() => Promise<Message | undefined>} fetchFirstUnread
+   */
+  loadUnread(fetchFirstUnread) {
+    return this.#load(async () => {
+      const first = await fetchFirstUnread();
+      if (!first) return this.isLoaded ? () => {} : this.#readLatest();
+      const applyWindow = this.find(first.id) ? null : await this.#readFrom(first);
+      return () => {
+        applyWindow?.();
+        this.anchor = { id: first.id, offset: UNREAD_OFFSET_PX };
+      };
+    });
+  }
+
+  /** Discard the result of the current load, which would move the window. */
+  cancelLoad() {
+    this.#eventsDuringLoad = null;
   }
 
   /** Read the messages on the screen again, after a change to names or mutes. */
@@ -171,6 +196,25 @@ export class Timeline {
     }
   }
 
+  async #readLatest() {
+    const page = await this.#readBackward(null, LATEST_PAGE_SIZE);
+    return () => this.#setWindow(page.messages, page.edge, null);
+  }
+
+  /**
+   * Read a window that starts shortly before a message. It has the same size however many
+   * messages follow, so that a long backlog opens as quickly as a short one.
+   *
+   * @param {Message} first
+   */
+  async #readFrom(first) {
+    const newer = await this.#readForward(first.sort_key, LATEST_PAGE_SIZE);
+    const missing = LATEST_PAGE_SIZE - newer.messages.length;
+    const older = await this.#readBackward(first.sort_key, Math.max(missing, 0) + CONTEXT_SIZE);
+    const messages = [...older.messages, first, ...newer.messages];
+    return () => this.#setWindow(messages, older.edge, newer.edge);
+  }
+
   /**
    * Read the closest earlier page that has a visible message.
    *
@@ -190,10 +234,10 @@ export class Timeline {
    * @param {string | null} after
    * @returns {Promise<Page>}
    */
-  async #readForward(after) {
-    const page = await this.#fetchPage({ after, oldest: after === null, limit: PAGE_SIZE });
+  async #readForward(after, limit = PAGE_SIZE) {
+    const page = await this.#fetchPage({ after, oldest: after === null, limit });
     const messages = page.filter(this.#isVisible);
-    const edge = page.length < PAGE_SIZE ? null : page[page.length - 1].sort_key;
+    const edge = page.length < limit ? null : page[page.length - 1].sort_key;
     return messages.length === 0 && edge ? this.#readForward(edge) : { messages, edge };
   }
 

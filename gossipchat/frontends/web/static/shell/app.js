@@ -7,6 +7,7 @@ import { NetworkPanel, openPeople } from "../lazy.js";
 import {
   currentConversation,
   currentScreen,
+  isConversationSelected,
   isNetworkPanelOpen,
   openNetworkPanel,
   showConversationList,
@@ -20,6 +21,7 @@ import { ToastHost } from "../ui/toast.js";
 import { html, useLayoutEffect, useSignalEffect } from "../vendor/preact.js";
 import { ConversationView } from "./conversation-view.js";
 import { MentionsView } from "./mentions.js";
+import { PartitionView } from "./partition.js";
 import { unreadConversations } from "./sections.js";
 import { handleShortcut } from "./shortcuts.js";
 import { MentionBadge, Sidebar } from "./sidebar.js";
@@ -58,11 +60,9 @@ function Chat() {
   return html`<div class="app" data-screen=${screen}>
     <${Sidebar} />
     <main class="sheet grow">
-      ${
-        currentScreen.value === "mentions"
-          ? html`<${MentionsView} />`
-          : html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`
-      }
+      ${currentScreen.value === "mentions" && html`<${MentionsView} />`}
+      ${currentScreen.value === "partition" && html`<${PartitionView} />`}
+      ${isConversationSelected.value && html`<${ConversationView} key=${conversation?.id} conversation=${conversation} />`}
     </main>
     ${isNetworkPanelOpen.value && html`<${NetworkPanel} />`}
     <${TabBar} screen=${screen} />

@@ -5,8 +5,10 @@ import { Composer } from "../conversation/composer.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { MessageList } from "../conversation/message-list.js";
 import { NotificationMenuItems } from "../conversation/notifications.js";
+import { markRead } from "../conversation/reading.js";
 import { renderSpans } from "../conversation/spans.js";
 import { TypingIndicator } from "../conversation/typing.js";
+import { UnreadBar } from "../conversation/unread-bar.js";
 import { openPerson, openRoomSettings } from "../lazy.js";
 import { StatusPill } from "../network/indicators.js";
 import { presenceOf } from "../network/state.js";
@@ -32,6 +34,7 @@ export function ConversationView({ conversation }) {
     <${Banners} />
     <${ConversationBanners} conversation=${conversation} />
     <${PreviewBanner} conversation=${conversation} />
+    <${UnreadBar} conversation=${conversation} />
     <${MessageList} conversation=${conversation} />
     <div class="conversation-footer">
       <${Composer} conversation=${conversation} />
@@ -60,6 +63,7 @@ function Header({ conversation }) {
       <${Menu} label="Conversation options" icon="down">
         ${person && html`<${MenuItem} icon="people" onSelect=${() => openPerson(person)}>View profile<//>`}
         ${!isDirect && html`<${MenuItem} icon="sliders" onSelect=${() => openRoomSettings(conversation)}>Members and settings<//>`}
+        ${conversation.unread > 0 && html`<${MenuItem} icon="check" onSelect=${() => markRead(conversation)}>Mark as read<//>`}
         ${canClose && html`<${MenuItem} icon="leave" onSelect=${close}>${isDirect ? "Close conversation" : "Leave room"}<//>`}
         <hr />
         <${NotificationMenuItems} conversation=${conversation} />

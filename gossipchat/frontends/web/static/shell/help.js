@@ -7,7 +7,9 @@ import { html } from "../vendor/preact.js";
 
 const SHORTCUTS = [
   ["Ctrl K", "Search, or go to a room or person"],
-  ["Alt A", "Go to the next unread conversation"],
+  ["Alt A, Alt Shift ↓", "Go to the next unread conversation"],
+  ["Alt U", "Go to the next unread message here"],
+  ["Shift Esc", "Mark all conversations as read"],
   ["Alt ↑, Alt ↓", "Go to the previous or next conversation"],
   ["Shift Enter", "Start a new line"],
   ["↑", "Edit your last message"],

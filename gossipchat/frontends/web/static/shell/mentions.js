@@ -4,18 +4,16 @@ import { list } from "../api/client.js";
 import { jumpToMessage } from "../conversation/messages.js";
 import { MessageSummary, useMessageQuery } from "../conversation/results.js";
 import { StatusPill } from "../network/indicators.js";
-import { conversations } from "../state/conversations.js";
 import { html } from "../vendor/preact.js";
 import { Banners } from "./banners.js";
 
 export function MentionsView() {
   const { messages, error, isLoading } = useMessageQuery("mentions", () => list("mentions"));
   const items = messages.map((message) => {
-    const isUnread = message.n > (conversations.get(message.conversation)?.read ?? 0);
     return html`<li key=${message.id}>
       <button type="button" class="option result" onClick=${() => jumpToMessage(message.conversation, message.id)}>
         <${MessageSummary} message=${message} />
-        ${isUnread && html`<span class="badge for-you">New</span>`}
+        ${message.is_unread && html`<span class="badge for-you">New</span>`}
       </button>
     </li>`;
   });

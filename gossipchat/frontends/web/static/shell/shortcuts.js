@@ -4,12 +4,28 @@ import { commands } from "../conversation/commands.js";
 import { draftOf } from "../conversation/draft.js";
 import { focusComposer } from "../conversation/focus.js";
 import { jumpToLatest } from "../conversation/messages.js";
+import { markAllRead } from "../conversation/reading.js";
 import { openSearch } from "../conversation/search.js";
+import { showNextUnreadMessage } from "../conversation/unread-bar.js";
 import { openHelp } from "../lazy.js";
-import { currentConversation, showConversation } from "../state/navigation.js";
+import {
+  currentConversation,
+  currentScreen,
+  isConversationVisible,
+  showConversation,
+} from "../state/navigation.js";
 import { openDialogs } from "../ui/dialog.js";
 import { isComposing } from "../ui/text-field.js";
+import { leavePartitionView } from "./partition.js";
 import { listedDirectConversations, listedRooms, unreadConversations } from "./sections.js";
+
+/** @type {Record<string, () => void>} */
+const ALT_ACTIONS = {
+  a: showNextUnread,
+  u: showUnreadHere,
+  ArrowUp: () => step(-1),
+  ArrowDown: () => step(1),
+};
 
 /** @param {KeyboardEvent} event */
 export function handleShortcut(event) {
@@ -28,10 +44,12 @@ export function handleShortcut(event) {
  * @param {KeyboardEvent} event
  * @param {boolean} isInField
  */
-function actionFor({ key, ctrlKey, metaKey, altKey }, isInField) {
+function actionFor({ key, ctrlKey, metaKey, altKey, shiftKey }, isInField) {
   if (ctrlKey || metaKey) return key === "k" && !altKey ? openSearch : undefined;
   // On a Mac, Option and A type "å". That is left alone, because `key` is then not "a".
-  if (altKey) return { a: showNextUnread, ArrowUp: () => step(-1), ArrowDown: () => step(1) }[key];
+  if (altKey && shiftKey && key === "ArrowDown") return showNextUnread;
+  if (altKey) return ALT_ACTIONS[key];
+  if (shiftKey && key === "Escape") return markAllRead;
   if (key === "?" && !isInField) return () => openHelp(commands.value);
   return key === "Escape" ? cancel : undefined;
 }
@@ -42,8 +60,16 @@ function isPrintable({ key, ctrlKey, metaKey }) {
 }
 
 function showNextUnread() {
-  const [next] = unreadConversations.value;
+  const next = unreadConversations.value.find(
+    ({ id }) => id !== currentConversation.value?.id || !isConversationVisible.value,
+  );
   if (next) showConversation(next.id);
+  else showUnreadHere();
+}
+
+function showUnreadHere() {
+  const conversation = currentConversation.value;
+  if (conversation?.unread && isConversationVisible.value) showNextUnreadMessage(conversation.id);
 }
 
 /** @param {number} offset */
@@ -59,7 +85,8 @@ function cancel() {
   const id = currentConversation.value?.id;
   if (!id) return;
   const draft = draftOf(id);
-  if (draft.editing.value) draft.setEditing(null);
+  if (currentScreen.value === "partition") leavePartitionView();
+  else if (draft.editing.value) draft.setEditing(null);
   else if (draft.replyingTo.value) draft.setReplyingTo(null);
   else if (draft.notice.value) draft.notice.value = null;
   else jumpToLatest(id);

@@ -5,12 +5,14 @@ import { commands } from "../conversation/commands.js";
 import { focusComposer } from "../conversation/focus.js";
 import { ConversationIcon, ConversationName } from "../conversation/label.js";
 import { outbox } from "../conversation/outbox.js";
+import { markAllRead } from "../conversation/reading.js";
 import { openNewMessage, openSearch } from "../conversation/search.js";
 import { openCreateRoom, openHelp, openPeople, openPreferences, openRoomBrowser } from "../lazy.js";
 import { presenceOf } from "../network/state.js";
 import {
   currentConversation,
   currentScreen,
+  isConversationSelected,
   isPhone,
   openConversation,
   readingConversationId,
@@ -82,7 +84,7 @@ function Section({ title, action, onAction, items }) {
 /** @param {{conversation: ConversationInfo}} props */
 function ConversationItem({ conversation }) {
   const { id, unread, is_muted: isMuted } = conversation;
-  const isCurrent = currentConversation.value?.id === id && currentScreen.value !== "mentions";
+  const isCurrent = currentConversation.value?.id === id && isConversationSelected.value;
   const isUnread = unread > 0 && readingConversationId.value !== id;
 
   function open() {
@@ -141,6 +143,7 @@ function ProfileMenu() {
     </span>
     <${Menu} label="Profile menu" icon="selector" class="profile-button">
       <${MenuItem} icon="clock" onSelect=${toggleAway}>${person.away ? "Set yourself as active" : "Set yourself as away"}<//>
+      <${MenuItem} icon="check" onSelect=${markAllRead}>Mark all as read<//>
       <${MenuItem} icon="sliders" onSelect=${openPreferences}>Preferences<//>
       <${MenuItem} icon="help" onSelect=${() => openHelp(commands.value)}>Shortcuts and commands<//>
       <hr />

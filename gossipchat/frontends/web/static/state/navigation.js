@@ -14,6 +14,8 @@ import { store } from "./storage.js";
 
 /** @import { Message } from "../api/schema.js" */
 
+/** @typedef {"list" | "conversation" | "mentions" | "partition"} Screen */
+
 const phoneQuery = matchMedia("(width <= 720px)");
 export const isPhone = signal(phoneQuery.matches);
 phoneQuery.addEventListener("change", () => (isPhone.value = phoneQuery.matches));
@@ -28,9 +30,7 @@ for (const type of ["focus", "blur", "visibilitychange"]) {
 }
 
 /** Only a phone shows the list by itself. Larger windows show it next to the conversation. */
-export const currentScreen = signal(
-  /** @type {"list" | "conversation" | "mentions"} */ ("conversation"),
-);
+export const currentScreen = signal(/** @type {Screen} */ ("conversation"));
 
 const currentId = signal("");
 
@@ -48,12 +48,17 @@ export const isNetworkPanelOpen = signal(false);
 /** The message whose delivery the network panel shows. */
 export const inspectedMessage = signal(/** @type {Message | null} */ (null));
 
+/** Whether the main part of a large window has a conversation, rather than a list of messages. */
+export const isConversationSelected = computed(() =>
+  ["list", "conversation"].includes(currentScreen.value),
+);
+
 export const isConversationVisible = computed(() => {
-  if (!isPhone.value) return currentScreen.value !== "mentions";
+  if (!isPhone.value) return isConversationSelected.value;
   return currentScreen.value === "conversation" && !isNetworkPanelOpen.value;
 });
 
-/** The conversation whose newest messages the user is looking at, if any. */
+/** The conversation whose end the user is looking at, unless they have skipped something. */
 export const readingConversationId = signal(/** @type {string | null} */ (null));
 
 /** @param {Message | null} [message] The message whose delivery to show. */
@@ -99,8 +104,9 @@ export async function openConversation(id) {
 
 export const showConversationList = () => showScreen("list");
 export const showMentions = () => showScreen("mentions");
+export const showPartition = () => showScreen("partition");
 
-/** @param {"list" | "conversation" | "mentions"} screen */
+/** @param {Screen} screen */
 function showScreen(screen) {
   currentScreen.value = screen;
   if (isPhone.value) closeNetworkPanel();

@@ -1,0 +1,102 @@
+/** The bar that counts the unread messages above the window, and steps through them. */
+
+import { connectionState, request } from "../api/client.js";
+import { IconButton } from "../ui/button.js";
+import { formatCount } from "../ui/format.js";
+import { Icon } from "../ui/icons.js";
+import { showBackgroundError } from "../ui/toast.js";
+import { html, signal, useEffect, useLayoutEffect } from "../vendor/preact.js";
+import { focusComposer } from "./focus.js";
+import { jumpToUnread } from "./messages.js";
+import { flushSeen, markedIds, markRead, readRevision, whenReported } from "./reading.js";
+
+/** @import { ConversationInfo } from "../api/schema.js" */
+
+const NONE = { count: 0, late: 0 };
+
+/** The node stops counting just above this number. */
+const MAX_COUNT = 99;
+
+/** The sort key of the first message in view. It is "" at first, and null after the last. */
+export const firstKeyInView = signal(/** @type {string | null} */ (""));
+
+/** What the bar shows. */
+export const skipped = signal(NONE);
+
+/**
+ * Where the user was when they began to step through late messages. The bar goes on counting up
+ * to there, although the remaining ones are then below the window.
+ */
+const steppingFrom = signal("");
+
+/** @param {string} conversationId */
+export async function showNextUnreadMessage(conversationId) {
+  const { count, late } = skipped.value;
+  if (count > 0 && late === count) steppingFrom.value ||= firstKeyInView.value ?? "";
+  await flushSeen();
+  markedIds.value = [];
+  await jumpToUnread(conversationId);
+}
+
+/** @param {{conversation: ConversationInfo}} props */
+export function UnreadBar({ conversation }) {
+  useSkippedCount(conversation);
+  const { count, late } = skipped.value;
+  if (count === 0) return null;
+
+  const kind = late === count ? "late" : "unread";
+  const counted =
+    count > MAX_COUNT ? `${MAX_COUNT}+ ${kind} messages` : formatCount(count, `${kind} message`);
+  const isStepping = steppingFrom.value !== "";
+
+  function dismiss() {
+    markRead(conversation);
+    focusComposer();
+  }
+
+  return html`<div class="banner unread-bar">
+    <${Icon} name="arrowDown" class=${isStepping ? "" : "upward"} />
+    <span class="grow" role="status"><b>${counted}</b> ${isStepping ? "left" : "above"}</span>
+    <button
+      type="button"
+      class="button"
+      aria-label="Show next ${kind} message"
+      aria-keyshortcuts="Alt+U"
+      onClick=${() => showNextUnreadMessage(conversation.id)}
+    >${isStepping ? "Next" : "Show"}</button>
+    <${IconButton} icon="check" label="Mark as read" onClick=${dismiss} />
+  </div>`;
+}
+
+/** @param {ConversationInfo} conversation */
+function useSkippedCount({ id, unread, newest, read }) {
+  const first = firstKeyInView.value;
+  const before = first !== null && first < steppingFrom.value ? steppingFrom.value : first;
+  const isConnected = connectionState.value === "open";
+
+  useLayoutEffect(
+    () => () => {
+      firstKeyInView.value = "";
+      show(NONE);
+    },
+    [id],
+  );
+
+  useEffect(() => {
+    if (unread === 0) show(NONE);
+    if (unread === 0 || before === "" || !isConnected) return undefined;
+    let isCurrent = true;
+    whenReported()
+      .then(() => (isCurrent ? request("count_unread", { room: id, before }) : NONE))
+      .then((counted) => isCurrent && show(counted), showBackgroundError);
+    return () => {
+      isCurrent = false;
+    };
+  }, [id, unread, newest, read, before, isConnected, readRevision.value]);
+}
+
+/** @param {{count: number, late: number}} counted */
+function show(counted) {
+  skipped.value = counted.count > 0 ? counted : NONE;
+  if (counted.count === 0) steppingFrom.value = "";
+}
