@@ -318,7 +318,8 @@ def _newly_read(
         stored = Ranges(read_ranges(reader.database, part.feed))
         # A reply that waits for its parent is stored, but nobody has seen it.
         held = reader.database.execute(
-            "SELECT seq, seq FROM future WHERE feed = ? AND is_hidden = 0", (part.feed,)
+            "SELECT seq, seq FROM future WHERE feed = ? AND is_discarded = 0",
+            (part.feed,),
         )
         gaps = span(part.floor + 1, last).minus(stored)
         gaps = gaps.union(Ranges(held)).union(unread.get(part.feed, NO_RANGES))
