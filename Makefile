@@ -9,7 +9,7 @@
 #   make test-as-macos                 the same, without the facilities that macOS lacks
 #   make test-windows                  run the Windows tests under Wine (needs micromamba)
 #   make test-all                      run the unit tests on other Python versions
-#   make lint                          run ruff, mypy, Biome and tsc
+#   make lint                          run ruff, import-linter, mypy, Biome and tsc
 #   make docs                          build the documentation site (in build/docs)
 #   make soak                          run the long versions of the fault tests
 #   make chaos SEEDS=10000             simulate new random fault scenarios
@@ -86,6 +86,7 @@ test-all: .venv/tested
 lint: .venv/linted lint-web
 	$(BIN)/python -m ruff check .
 	$(BIN)/python -m ruff format --check .
+	$(BIN)/lint-imports --no-logo --no-cache
 	$(BIN)/python -m mypy
 	$(BIN)/python -m mypy --platform darwin --cache-dir .mypy_cache/darwin gossipchat
 	$(BIN)/python -m mypy --platform win32 --cache-dir .mypy_cache/win32 gossipchat

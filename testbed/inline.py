@@ -10,15 +10,19 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, Future
 from functools import partial
 from math import inf
+from pathlib import Path
 from queue import SimpleQueue
+from types import SimpleNamespace
 from typing import Any, cast
 
-from twisted.internet.defer import Deferred, execute
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from twisted.internet.defer import Deferred, execute, fail
 from twisted.internet.task import Clock
+from twisted.python.failure import Failure
 
 from gossipchat import effects
 from gossipchat.chat.core import events as chat_events
-from gossipchat.chat.core.events import Effect, Event
+from gossipchat.chat.core.events import Effect, Event, SendRequest
 from gossipchat.chat.machine import Chat
 from gossipchat.effects import (
     BatchesArrived,
@@ -27,15 +31,27 @@ from gossipchat.effects import (
     RegisterChanged,
     RosterChanged,
 )
-from gossipchat.errors import UsageError
+from gossipchat.errors import GossipChatError, UsageError
 from gossipchat.log.batch import Batch
 from gossipchat.log.feed import REGISTERS, Feed, Segment
+from gossipchat.membership.events import (
+    QueryReply,
+)
+from gossipchat.memory import MemoryCap
+from gossipchat.node.async_utils import Watchers
+from gossipchat.node.config.settings import NodeSettings
+from gossipchat.node.monitoring.log_events import LogOutput
+from gossipchat.node.runtime.driver import Driver
+from gossipchat.node.runtime.member import RunningMember
+from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.peer import CHAT, REPLICATION, ROUTES
 from gossipchat.replication.machine import Replication
 from gossipchat.store.store import Store
 from gossipchat.team_peer import ROSTER_FOLLOWERS
-from gossipchat.types import AuthorKey, EntryId, FeedId
+from gossipchat.types import AuthorKey, EntryId, FeedId, NodeName
 from gossipchat.wire.datagrams import SendDatagram
+
+_NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
 
 
 class InlineReactor(Clock):
@@ -259,3 +275,71 @@ class LogPeer:
                 else:
                     result.append(effect)
         return result
+
+
+class FakeDriver(Driver):
+    """A driver that can be made to fail the next message, or to stall."""
+
+    next_error: GossipChatError | None = None
+    stalled: list[Deferred[Any]] | None = None
+    """If set, requests are not carried out, and their results are added here."""
+
+    def request(
+        self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
+    ) -> Deferred[Any]:
+        if self.stalled is not None:
+            self.stalled.append(Deferred())
+            return self.stalled[-1]
+        error = self.next_error
+        if error is None or not isinstance(request, SendRequest):
+            return super().request(request, on_reply)
+        self.next_error = None
+        return fail(error)
+
+
+class InlineStorage(ChatStorage):
+    """A ``ChatStorage`` with an ``InlineStore``, and without transfer connections."""
+
+    def __init__(self, member: RunningMember, path: Path, wall_ms: int) -> None:
+        super().__init__(member.settings)
+        self._reactor = member.reactor
+        self.transfers = cast(Any, _NO_TRANSFERS)
+        self.store = InlineStore(path)
+        self.stored = self.store.open(wall_ms, member.key)
+
+
+class InlineMember(RunningMember):
+    """A member without sockets, to which a test gives a peer with ``run``."""
+
+    name = NodeName("")
+
+    def __init__(self, name: str, data_dir: Path, clock: Any) -> None:
+        super().__init__(NodeSettings(data_dir), clock, cast(Any, None), _reraise)
+        self.name = NodeName(name)
+        self.log = LogOutput(None)
+        self.transport = cast(Any, InlineTransport(clock))
+
+    def use_identity(self, identity: Ed25519PrivateKey) -> None:
+        cast(Any, self.transport).identity = identity
+        self.key = AuthorKey(identity.public_key().public_bytes_raw())
+
+    def run(self, peer: Any, store: Store) -> FakeDriver:
+        """Create the driver for a peer, and forget the services of an earlier run."""
+        self.observers = Watchers()
+        self.warning_sources.clear()
+        self.memory_sources.clear()
+        self.peer = peer
+        self.driver = FakeDriver(
+            peer=peer,
+            transport=self.transport,
+            remember=store.remember,
+            keys=cast(Any, None),
+            on_event=self.handle_event,
+            on_crash=_reraise,
+        )
+        return self.driver
+
+
+def _reraise() -> None:
+    """Let the test see the exception with which the node has crashed."""
+    Failure().raiseException()

@@ -4,7 +4,7 @@ A node for testing frontends and clients without a cluster.
     node = FakeNode()
     frontend = MyFrontend(node)
     node.receive_message("#lobby", "bob", "hello")
-    node.update_member(FakeNode.member("bob", Status.DEAD))
+    node.update_member(FakeNode.make_member("bob", Status.DEAD))
 """
 
 from __future__ import annotations
@@ -21,7 +21,6 @@ from hashlib import sha256
 from itertools import count
 from pathlib import Path
 from tempfile import TemporaryDirectory, mkdtemp
-from types import SimpleNamespace
 from typing import Any, cast
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -38,9 +37,10 @@ from gossipchat.chat.model.conversation import Conversation, parse_room
 from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
 from gossipchat.chat.model.message import ChatMessage
 from gossipchat.chat.model.presence_types import SessionsChanged, SessionState
-from gossipchat.effects import MemberIdentified, Publish, Started
+from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
 from gossipchat.errors import GossipChatError, RefusedError
 from gossipchat.identity.person import PersonId, PersonKind
+from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -52,16 +52,10 @@ from gossipchat.membership.events import (
     Reachability,
     Status,
 )
-from gossipchat.memory import MemoryCap
-from gossipchat.node.async_utils import Unsubscribe, Watchers
+from gossipchat.node.async_utils import Unsubscribe
 from gossipchat.node.chat_node import ChatNode
-from gossipchat.node.config.settings import NodeSettings
 from gossipchat.node.messaging.person_view import PersonView
-from gossipchat.node.monitoring.log_events import LogOutput
 from gossipchat.node.runtime.changes import UserEvent
-from gossipchat.node.runtime.driver import Driver
-from gossipchat.node.runtime.member import RunningMember
-from gossipchat.node.storage.chat_storage import ChatStorage
 from gossipchat.node.team.enrollment import Enrollment
 from gossipchat.node.team.invites import InviteManager
 from gossipchat.peer import Peer
@@ -69,7 +63,6 @@ from gossipchat.routing.events import Route, RouteKind
 from gossipchat.status import MemoryStatus, NodeStatus, StatusWarning, StoreStatus
 from gossipchat.store.config import StoreConfig
 from gossipchat.store.startup import StoredState
-from gossipchat.store.store import Store
 from gossipchat.types import Address, AuthorKey, EntryId, NodeName, room_name
 from gossipchat.wire.datagrams import DatagramMessage, SendDatagram
 from gossipchat.wire.keyring import KeyRing, format_key
@@ -77,11 +70,13 @@ from testbed.inline import (
     ChatOnlyPeer,
     CompleteLog,
     InlineExecutor,
+    InlineMember,
     InlineReactor,
+    InlineStorage,
     InlineStore,
-    InlineTransport,
 )
 from testbed.simulator.encryption import encryption_key_for
+from testbed.team_builder import TeamBuilder
 
 MAX_STORED = 10_000
 """Number of messages and of events that a fake node records for inspection."""
@@ -94,8 +89,7 @@ NODES_PER_COLLECTION = 30
 """Discarded nodes keep their files open until they are garbage collected."""
 
 _node_numbers = count(1)
-
-_NO_TRANSFERS = SimpleNamespace(buffers=MemoryCap[int]("transfer_buffers", 1))
+_team_epochs = count(1)
 
 CHAT_CONFIG = ChatConfig(say_rate=0, signing_interval=0, reply_wait=0, speaker_linger=0)
 """Settings with which every message is sent and shown immediately."""
@@ -123,69 +117,6 @@ def identity_of(name: str) -> Ed25519PrivateKey:
 def key_of(name: str) -> AuthorKey:
     """Derive a node's public key from its name."""
     return AuthorKey(identity_of(name).public_key().public_bytes_raw())
-
-
-class FakeDriver(Driver):
-    """A driver that can be made to fail the next message, or to stall."""
-
-    next_error: GossipChatError | None = None
-    stalled: list[Deferred[Any]] | None = None
-    """If set, requests are not carried out, and their results are added here."""
-
-    def request(
-        self, request: Any, on_reply: Callable[[QueryReply], None] | None = None
-    ) -> Deferred[Any]:
-        if self.stalled is not None:
-            self.stalled.append(Deferred())
-            return self.stalled[-1]
-        error = self.next_error
-        if error is None or not isinstance(request, SendRequest):
-            return super().request(request, on_reply)
-        self.next_error = None
-        return fail(error)
-
-
-class InlineStorage(ChatStorage):
-    """A ``ChatStorage`` with an ``InlineStore``, and without transfer connections."""
-
-    def __init__(self, member: RunningMember, path: Path, wall_ms: int) -> None:
-        super().__init__(member.settings)
-        self._reactor = member.reactor
-        self.transfers = cast(Any, _NO_TRANSFERS)
-        self.store = InlineStore(path)
-        self.stored = self.store.open(wall_ms, member.key)
-
-
-class InlineMember(RunningMember):
-    """A member without sockets, to which a test gives a peer with ``run``."""
-
-    name = NodeName("")
-
-    def __init__(self, name: str, data_dir: Path, clock: Any) -> None:
-        super().__init__(NodeSettings(data_dir), clock, cast(Any, None), _reraise)
-        self.name = NodeName(name)
-        self.log = LogOutput(None)
-        self.transport = cast(Any, InlineTransport(clock))
-
-    def use_identity(self, identity: Ed25519PrivateKey) -> None:
-        cast(Any, self.transport).identity = identity
-        self.key = AuthorKey(identity.public_key().public_bytes_raw())
-
-    def run(self, peer: Any, store: Store) -> FakeDriver:
-        """Create the driver for a peer, and forget the services of an earlier run."""
-        self.observers = Watchers()
-        self.warning_sources.clear()
-        self.memory_sources.clear()
-        self.peer = peer
-        self.driver = FakeDriver(
-            peer=peer,
-            transport=self.transport,
-            remember=store.remember,
-            keys=cast(Any, None),
-            on_event=self.handle_event,
-            on_crash=_reraise,
-        )
-        return self.driver
 
 
 class FakeMember(InlineMember):
@@ -365,9 +296,13 @@ class FakeNode(ChatNode):
 
     Args:
         name: The node's name, from which its key is derived.
-        nick: The handle of its owner.
+        nick: The handle of its owner, or None to leave it at its default.
         reactor: A reactor to use instead of a clock that is advanced by hand.
         config: The chat settings.
+        team: The node's team, in which it is the device called ``name``.
+
+    Attributes:
+        roster: The roster that the node knows, if it is in a team.
     """
 
     member: FakeMember
@@ -375,14 +310,21 @@ class FakeNode(ChatNode):
     def __init__(
         self,
         name: str = "alice",
-        nick: str = "alice",
+        nick: str | None = "alice",
         reactor: Any = None,
         config: ChatConfig = CHAT_CONFIG,
+        team: TeamBuilder | None = None,
     ) -> None:
+        self._nick = nick
+        self._chat_config = config
+        self._identity = team.identities[name] if team else identity_of(name)
+        self._person = team.person(name) if team else None
+        self._log = CompleteLog()
+        self.roster: Any = team and team.roster
         self.clock: Any = reactor or InlineReactor()
         data_dir = Path(mkdtemp(dir=_TEMP_DIR.name))
         self.member = FakeMember(self, name, data_dir)
-        self.member.use_identity(identity_of(name))
+        self.member.use_identity(self._identity)
         self.name = self.member.name
         self.wall_ms = 1_700_000_000_000
         self._cluster: dict[str, FakeNode] = {name: self}
@@ -409,43 +351,61 @@ class FakeNode(ChatNode):
         """The number of times that a real node would have restarted."""
         self.has_left = False
 
-        self._start_chat(nick, config)
+        self._start_chat()
         self.invites = InviteManager(self.member, self.revocations, self.people.all)
         self.enrollment = Enrollment(
             self.member, None, self.member.settings, self._count_restart
         )
 
-    def _start_chat(self, nick: str, config: ChatConfig) -> None:
+    def _start_chat(self) -> None:
         if next(_node_numbers) % NODES_PER_COLLECTION == 0:
             gc.collect()
         data_dir = self.member.settings.data
-        storage = InlineStorage(self.member, data_dir / "messages.db", self.wall_ms)
+        storage = InlineStorage(self.member, data_dir / "messages.db", self._now_ms())
         self.store = cast(InlineStore, storage.store)
         weakref.finalize(self, _discard, self.store, data_dir)
-        peer = self._make_peer(storage.stored, nick, config)
+        stored = storage.stored
+        self.author = Author(
+            self._identity, self._next_epoch(), resume=stored.local_end
+        )
+        peer = self._make_peer(stored)
         self.driver = self.member.run(peer, self.store)
         super().__init__(self.member, storage, InlineExecutor)
-        # The finalizer holds the store, which therefore must not refer to the node.
+        # The finalizer holds the store, which therefore must not keep the node alive.
+        node = weakref.proxy(self)
         self.store.on_erased = _ignore
+        if self.roster is not None:
+            self.store.on_erased = lambda erased: node._batches_erased(erased)
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
         self.file_service.start()
 
-    def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
-        author = Author(identity_of(self.name), EPOCH, resume=stored.local_end)
-        introduction = AuthorIntroduction(self.name)
-        self._log = CompleteLog()
+    def _make_peer(self, stored: StoredState) -> Any:
+        chat = self._make_chat(stored, self._log, self.name)
+        return ChatOnlyPeer(chat, self._log, self._now_ms, self._transmit)
+
+    def _make_chat(self, stored: StoredState, log: Any, host_name: str) -> Chat:
         chat = Chat(
-            author,
-            introduction,
-            config,
+            self.author,
+            AuthorIntroduction(host_name),
+            self._chat_config,
             stored,
             os.urandom,
-            log=self._log,
-            encryption_key=encryption_key_for(author.signing_key),
+            log=log,
+            encryption_key=encryption_key_for(self._identity),
+            roster=self.roster,
+            person=self._person,
         )
-        chat.people.name_owner(nick)
-        return ChatOnlyPeer(chat, self._log, lambda: self.wall_ms, self._transmit)
+        if self._nick is not None:
+            chat.people.name_owner(self._nick)
+        return chat
+
+    def _next_epoch(self) -> int:
+        """Choose the epoch for a new feed. In a team, no two starts get the same."""
+        return next(_team_epochs) if self.roster else EPOCH
+
+    def _now_ms(self) -> int:
+        return self.wall_ms
 
     def _handle_message(self, message: ChatMessage) -> None:
         self.stored_messages.append(message)
@@ -530,6 +490,24 @@ class FakeNode(ChatNode):
     @next_error.setter
     def next_error(self, error: GossipChatError | None) -> None:
         self.driver.next_error = error
+
+    def learn(self, roster: TeamRoster) -> None:
+        """Give the node a new roster."""
+        change = RosterChanged(roster=roster, previous=self.roster)
+        self.roster = roster
+        self.driver.feed(change)
+
+    def stop(self) -> None:
+        """Simulate a crash by canceling all timers and closing the store."""
+        self.driver.stop()
+        self.store.close()
+        for call in self.clock.getDelayedCalls():
+            call.cancel()
+
+    def restart(self) -> None:
+        """Crash, and start again from the data directory."""
+        self.stop()
+        self._start_chat()
 
     def remote(self, nick: str, node: str | None = None) -> RemotePerson:
         """
@@ -684,11 +662,6 @@ class RemotePerson:
 
 def _ignore(event: object) -> None:
     pass
-
-
-def _reraise() -> None:
-    """Let the test see the exception with which the node has crashed."""
-    Failure().raiseException()
 
 
 def _discard(store: InlineStore, data_dir: Path) -> None:

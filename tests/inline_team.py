@@ -7,7 +7,6 @@ roster. Everything runs in the calling thread, on clocks that ``run`` advances.
 
 from __future__ import annotations
 
-import os
 from collections import Counter, deque
 from collections.abc import Iterable
 from itertools import combinations, count
@@ -18,12 +17,9 @@ from msgspec import msgpack
 
 from gossipchat import effects
 from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.machine import Chat
 from gossipchat.chat.model.bodies import Say, SendableBody
-from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind, MessagePayload
-from gossipchat.effects import RosterChanged
+from gossipchat.chat.model.entries import EntryKind, MessagePayload
 from gossipchat.identity.roster.edits import RosterEdit, RosterEditor
-from gossipchat.identity.roster.evaluation import TeamRoster
 from gossipchat.log.batch import Batch
 from gossipchat.log.entry import Entry
 from gossipchat.log.feed import Author
@@ -35,7 +31,6 @@ from gossipchat.store.startup import StoredState
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.frames import Batches, Frame
 from testbed.inline import LogPeer
-from testbed.simulator.encryption import encryption_key_for
 from testbed.team_builder import TeamBuilder
 from tests.fakes import CHAT_CONFIG, FakeNode
 from tests.unit.api.builders import InMemoryClient
@@ -55,16 +50,13 @@ class TeamNode(FakeNode):
     One device of an ``InlineTeam``. It also acts as its own transport for links.
 
     Attributes:
-        roster: The roster that the node knows.
         closed_links: The reason for each link that the node has closed.
     """
 
     def __init__(self, team: InlineTeam, name: str, nick: str | None) -> None:
         self._inline_team = team
-        self._nick = nick
-        self.roster = team.builder.roster
         self.closed_links: list[str] = []
-        super().__init__(name, config=team.config)
+        super().__init__(name, nick, config=team.config, team=team.builder)
 
     @property
     def api(self) -> InMemoryClient:
@@ -81,21 +73,11 @@ class TeamNode(FakeNode):
         messages = self.api.items_of("history", room=room, limit=1000)
         return [message["text"] for message in messages]
 
-    def learn(self, roster: TeamRoster) -> None:
-        """Give the node a new roster."""
-        change = RosterChanged(roster=roster, previous=self.roster)
-        self.roster = roster
-        self.driver.feed(change)
-
     def restart(self, nick: str | None = None) -> None:
         """Restart the node from its database and roster, without any links."""
         self._inline_team.disconnect(self.name)
         self._nick = nick
-        self.driver.stop()
-        self.store.close()
-        for call in self.clock.getDelayedCalls():
-            call.cancel()
-        self._start_chat("", self._inline_team.config)
+        super().restart()
 
     def send(self, link: int, frames: Iterable[Frame]) -> bool:
         self._inline_team.transmit(self.name, link, frames)
@@ -104,17 +86,13 @@ class TeamNode(FakeNode):
     def end(self, link: int, reason: str) -> None:
         self.closed_links.append(reason)
 
-    def _start_chat(self, nick: str, config: ChatConfig) -> None:
-        self.member.use_identity(self._inline_team.builder.identities[self.name])
-        super()._start_chat(nick, config)
-        self.store.on_erased = self.driver.feed
+    def _next_epoch(self) -> int:
+        return next(self._inline_team.epochs)
 
-    def _make_peer(self, stored: StoredState, nick: str, config: ChatConfig) -> Any:
+    def _make_peer(self, stored: StoredState) -> Any:
         team = self._inline_team
         transport: Any = self.member.transport
         transport.links = self
-        identity = team.builder.identities[self.name]
-        self.author = Author(identity, next(team.epochs), resume=stored.local_end)
         replication = Replication(
             self.key,
             team.replication_config,
@@ -124,19 +102,10 @@ class TeamNode(FakeNode):
             roster=self.roster,
             received=stored.received,
         )
-        chat = Chat(
-            self.author,
-            AuthorIntroduction(f"{self.name}-host"),
-            config,
-            stored,
-            os.urandom,
-            log=replication,
-            encryption_key=encryption_key_for(identity),
-            roster=self.roster,
-            person=team.builder.person(self.name),
-        )
-        chat.people.name_owner(self._nick or "default", is_default=self._nick is None)
-        return LogPeer(replication, chat, lambda: self.wall_ms)
+        chat = self._make_chat(stored, replication, f"{self.name}-host")
+        if self._nick is None:
+            chat.people.name_owner("default", is_default=True)
+        return LogPeer(replication, chat, self._now_ms)
 
 
 class InlineTeam:

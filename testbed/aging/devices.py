@@ -45,12 +45,13 @@ from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.frames import Batches, Frame, Have, encode_frame, take_frame
 from testbed.inline import (
     InlineExecutor,
+    InlineMember,
     InlineReactor,
+    InlineStorage,
     InlineStore,
     LogPeer,
 )
 from testbed.simulator.encryption import encryption_key_for
-from tests.fakes import InlineMember, InlineStorage
 
 T = TypeVar("T")
 

@@ -103,7 +103,10 @@ class Browser:
         for argument in (*CHROMIUM_ARGUMENTS, profile, *arguments):
             options.add_argument(argument)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        self.driver = webdriver.Chrome(options, Service(DRIVER))
+        # Linux divides the CPUs among sessions. Each node has one, so a browser that
+        # shared the session of all the test workers would be starved.
+        service = Service(DRIVER, popen_kw={"start_new_session": True})
+        self.driver = webdriver.Chrome(options, service)
         # A page that is loaded again does not get the focus until it is clicked.
         focus = {"enabled": True}
         self.driver.execute_cdp_cmd("Emulation.setFocusEmulationEnabled", focus)

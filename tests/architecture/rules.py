@@ -1,109 +1,37 @@
 """
-The import rules described in docs/explanation/architecture.md.
+The rules of docs/explanation/architecture.md that import-linter cannot express.
 
-Each rule takes parsed source files and yields one message per violation.
+Its contracts are in pyproject.toml. Each rule here takes parsed source files and yields
+one message per violation.
 """
 
 import ast
 import sys
+import tomllib
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
-from graphlib import CycleError, TopologicalSorter
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 
-LAYERS = (
-    ("types", "errors", "memory", "token_bucket"),
-    ("status",),
-    ("wire", "log"),
-    ("identity",),
-    ("effects",),
-    ("files",),
-    ("membership", "replication", "chat", "team"),
-    ("routing", "admission"),
-    ("peer",),
-    ("team_peer",),
-    ("system",),
-    ("store",),
-    ("net",),
-    ("node",),
-    ("api",),
-    ("cluster", "frontends", "client"),
-    ("tap",),
-    ("cli", "tui", "demo"),
-)
-"""The components of the package (its direct children), from the lowest layer up."""
+_PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))
+CONTRACTS = _PROJECT["tool"]["importlinter"]["contracts"]
 
-LAYER_OF = {name: layer for layer, names in enumerate(LAYERS) for name in names}
+LAYERS = {
+    contract["containers"][0]: [layer.split(" | ") for layer in contract["layers"]]
+    for contract in CONTRACTS
+    if "containers" in contract
+}
+"""For each package that has layers, its direct children from the top layer down."""
 
-SHARED = (
-    "gossipchat.types",
-    "gossipchat.errors",
-    "gossipchat.memory",
-    "gossipchat.status",
-    "gossipchat.__version__",
-)
-"""Modules that every component may import."""
-
-SHARED_BY_SERVERS = (
-    "gossipchat.frontends.admission",
-    "gossipchat.frontends.http",
-    "gossipchat.frontends.tls",
-)
-"""The limits on anonymous clients, which every server for clients applies."""
-
-PLATFORMS = "gossipchat.system.platforms"
+LAYER_OF = {
+    name: layer
+    for layer, names in enumerate(reversed(LAYERS["gossipchat"]))
+    for name in names
+}
 
 SCHEMA = "gossipchat.api.requests"
-
-SCHEMA_VALUES = (
-    "gossipchat.chat.model.bodies",
-    "gossipchat.chat.model.conversation",
-    "gossipchat.chat.model.conversation_info",
-    "gossipchat.chat.model.file_status",
-    "gossipchat.chat.model.replies",
-    "gossipchat.chat.model.spans",
-    "gossipchat.identity.person",
-    "gossipchat.team.admission_mode",
-)
-"""The plain values of the chat model. Apart from ``SHARED``, they are all that the
-schema may import, so that clients can load it without Twisted or the node."""
-
-API_TYPES = (SCHEMA, "gossipchat.api.schema", *SCHEMA_VALUES)
-"""What a program needs to build requests and to render their results."""
-
-RESTRICTED_IMPORTS = {
-    "client": (
-        "gossipchat.api.handshake",
-        "gossipchat.api.protocol",
-        "gossipchat.system.locks",
-        *API_TYPES,
-    ),
-    "tui": ("gossipchat.client", "gossipchat.api.slash.lookalikes", *API_TYPES),
-    "demo": (
-        "gossipchat.client",
-        *API_TYPES,
-        # The demo partitions its nodes by filtering their datagrams.
-        "gossipchat.net.transport.UdpPort",
-    ),
-    "cli": (
-        *API_TYPES,
-        # `gossipchat say` refuses text that looks like /msg.
-        "gossipchat.api.slash.lookalikes",
-        "gossipchat.client",
-        "gossipchat.tui",
-        "gossipchat.demo",
-        # `gossipchat node` runs the twistd plugin.
-        "gossipchat.tap",
-        "gossipchat.system.signals",
-        # `gossipchat account` edits a file, so it works while the node is stopped.
-        "gossipchat.node.people.preferences.Accounts",
-    ),
-}
-"""Components that may import only the listed names and ``platforms``, instead of every
-lower layer."""
 
 SANS_IO = {name for name, layer in LAYER_OF.items() if layer <= LAYER_OF["team_peer"]}
 SANS_IO.add("testbed")
@@ -195,64 +123,12 @@ def is_within(name: str, module: str) -> bool:
     return name == module or name.startswith(module + ".")
 
 
-def layer_violations(source: Source) -> Iterator[str]:
-    """Report imports of a higher layer, or of another component in the same layer."""
-    if source.module == "gossipchat":
-        return  # The package root only re-exports the library.
-    if source.component not in LAYER_OF:
-        yield f"{source.path}: {source.component!r} is not assigned to a layer"
-        return
+def library_imports(source: Source) -> Iterator[str]:
+    """Report uses of the top of the package, which re-exports the library."""
     for line, name in source.imports:
-        if is_within(source.module, SCHEMA):
-            is_allowed = _may_schema_import(name)
-        else:
-            is_allowed = not is_within(name, "gossipchat") or _may_import(source, name)
-        if not is_allowed:
+        allowed = (*LAYER_OF, "__version__")
+        if is_within(name, "gossipchat") and component_of(name) not in allowed:
             yield f"{source.path}:{line}: must not import {name}"
-
-
-def _may_schema_import(name: str) -> bool:
-    if name.partition(".")[0] in sys.stdlib_module_names:
-        return True
-    return any(is_within(name, module) for module in ("msgspec", *API_TYPES, *SHARED))
-
-
-def _may_import(source: Source, name: str) -> bool:
-    if source.component == "frontends" and any(
-        is_within(name, module)
-        for module in (*SHARED_BY_SERVERS, "gossipchat.frontends.listening")
-    ):
-        return True
-    # Frontends are independent of each other, so each counts as a component.
-    depth = 3 if source.component == "frontends" else 2
-    own_package = ".".join(source.module.split(".")[:depth])
-    if any(is_within(name, module) for module in (own_package, *SHARED)):
-        return True
-    if source.component in RESTRICTED_IMPORTS:
-        allowed = (*RESTRICTED_IMPORTS[source.component], PLATFORMS)
-        return any(is_within(name, module) for module in allowed)
-    imported = component_of(name)
-    return imported in LAYER_OF and LAYER_OF[imported] < LAYER_OF[source.component]
-
-
-def find_import_cycle(sources: Iterable[Source]) -> list[str]:
-    """Return the modules in one import cycle, or an empty list if there is none."""
-    by_module = {source.module: source for source in sources}
-    graph: dict[str, set[str]] = {}
-    for module, source in by_module.items():
-        graph[module] = set()
-        for _, name in source.imports:
-            # The version is read from a file; it does not load the library.
-            if name == "gossipchat.__version__":
-                continue
-            imported = name if name in by_module else name.rpartition(".")[0]
-            if imported in by_module and imported != module:
-                graph[module].add(imported)
-    try:
-        TopologicalSorter(graph).prepare()
-    except CycleError as exc:
-        return sorted(set(exc.args[1]))
-    return []
 
 
 def io_violations(source: Source) -> Iterator[str]:

@@ -9,7 +9,7 @@ import pytest
 from gossipchat.node.config.settings import TABLES, table_config
 from tests.architecture.commands_page import render_commands_page
 from tests.architecture.requests_page import render_requests_page
-from tests.architecture.rules import ROOT
+from tests.architecture.rules import LAYERS, ROOT
 from tests.architecture.settings_page import render_settings_page
 
 PACKAGE = ROOT / "gossipchat"
@@ -62,6 +62,16 @@ def test_architecture_page_lists_every_component() -> None:
     modules = [path.name for path in PACKAGE.glob("*.py") if path.stem != "__init__"]
     page = read(DOCS / "explanation" / "architecture.md")
     assert [name for name in [*packages, *modules] if name not in page] == []
+
+
+def test_architecture_page_shows_the_layers_that_are_enforced() -> None:
+    page = read(DOCS / "explanation" / "architecture.md")
+    tree = page.partition("\n    gossipchat/\n")[2].partition("\n\nSans-I/O")[0]
+    layers = [
+        sorted(re.findall(r"^ {6}(\w+)", block, re.MULTILINE))
+        for block in tree.split("\n\n")
+    ]
+    assert layers == [sorted(names) for names in LAYERS["gossipchat"]]
 
 
 def test_settings_cited_in_the_docs_exist() -> None:

@@ -9,9 +9,8 @@ import pytest
 from tests.architecture.rules import (
     Source,
     duplicate_class_names,
-    find_import_cycle,
     io_violations,
-    layer_violations,
+    library_imports,
     reactor_violations,
     read_sources,
 )
@@ -28,12 +27,10 @@ def module(path: str, text: str) -> Source:
     return Source(path=f"gossipchat/{path}", text=text)
 
 
-def test_modules_import_only_from_lower_layers() -> None:
-    assert violations(layer_violations, *PACKAGE) == []
-
-
-def test_package_and_simulator_have_no_import_cycles() -> None:
-    assert find_import_cycle([*PACKAGE, *SIMULATOR]) == []
+def test_modules_do_not_bypass_the_layers_through_the_top_of_the_package() -> None:
+    assert violations(library_imports, *PACKAGE) == []
+    bypass = module("wire/frames.py", "from gossipchat import Cluster")
+    assert len(violations(library_imports, bypass)) == 1
 
 
 def test_protocol_core_and_simulator_do_no_io() -> None:
@@ -69,82 +66,13 @@ def test_command_line_starts_without_importing_twisted() -> None:
 
 
 @pytest.mark.parametrize(
-    ("path", "text"),
-    [
-        ("wire/memberlist.py", "from gossipchat.membership import events"),
-        ("wire/memberlist.py", "import gossipchat.node.chat_node"),
-        (
-            "membership/machine.py",
-            "from gossipchat.chat.core.events import ChatMessage",
-        ),
-        ("membership/machine.py", "from ..replication import events"),
-        ("wire/go_codec.py", "def f():\n    from gossipchat import peer"),
-        ("frontends/irc/server.py", "from gossipchat.frontends.web import server"),
-        ("api/requests/people.py", "from gossipchat.node.chat_node import ChatNode"),
-        ("api/requests/people.py", "from twisted.internet import defer"),
-        ("client/connection.py", "from gossipchat.api.handlers import people"),
-        ("api/dispatch.py", "from gossipchat.client import connection"),
-        ("client/connection.py", "from gossipchat.node import api"),
-        ("cli/main.py", "from gossipchat.api import handlers"),
-        ("cli/main.py", "from gossipchat.node import api"),
-        ("tui/main.py", "from gossipchat.cli import main"),
-        ("tap.py", "from gossipchat.cli import node"),
-        ("node/daemon/service.py", "from gossipchat.tap import Options"),
-        ("unknown/module.py", "import json"),
-        ("wire/memberlist.py", "from gossipchat import unknown"),
-    ],
-)
-def test_layer_rule_rejects_upward_and_sideways_imports(path: str, text: str) -> None:
-    assert len(violations(layer_violations, module(path, text))) == 1
-
-
-@pytest.mark.parametrize(
-    ("path", "text"),
-    [
-        ("peer.py", "from gossipchat.wire.packets import Packet"),
-        ("membership/machine.py", "from . import events"),
-        ("types.py", "from gossipchat.errors import UsageError"),
-        ("frontends/irc/server.py", "from gossipchat.node.chat_node import ChatNode"),
-        ("frontends/web/server.py", "from gossipchat.api.connection import Connection"),
-        ("cli/main.py", "from gossipchat.client.connection import Client"),
-        ("cli/main.py", "from gossipchat import __version__"),
-        ("__init__.py", "from gossipchat.cluster import Cluster"),
-    ],
-)
-def test_layer_rule_allows_downward_imports(path: str, text: str) -> None:
-    assert violations(layer_violations, module(path, text)) == []
-
-
-@pytest.mark.parametrize(
-    "closing_import",
-    [
-        "from gossipchat.chat.a import A",
-        "from . import a",
-        "import gossipchat.chat.a",
-        "if TYPE_CHECKING:\n    from gossipchat.chat.a import A",
-        "def f():\n    from gossipchat.chat import a",
-    ],
-)
-def test_import_cycle_is_detected_for_every_import_style(closing_import: str) -> None:
-    chain = [
-        module("chat/a.py", "from gossipchat.chat.b import B"),
-        module("chat/b.py", "from gossipchat.chat import c"),
-    ]
-    assert find_import_cycle([*chain, module("chat/c.py", "")]) == []
-
-    cycle = find_import_cycle([*chain, module("chat/c.py", closing_import)])
-
-    assert cycle == ["gossipchat.chat.a", "gossipchat.chat.b", "gossipchat.chat.c"]
-
-
-@pytest.mark.parametrize(
     ("text", "expected_count"),
     [
         ("import time", 1),
         ("from os import urandom", 1),
         ("from random import choice", 1),
         ("from twisted.internet import defer", 1),
-        ("import handlers", 1),
+        ("import requests", 1),
         ("def f():\n    import socket", 1),
         ("open('x')", 1),
         ("Ed25519PrivateKey.generate()", 1),

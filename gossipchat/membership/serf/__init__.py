@@ -1,1 +1,1 @@
-"""Serf's layer on memberlist: intents, user events, queries, keys and coordinates."""
+"""Serf's layer on memberlist: intents, user events, queries and keys."""

@@ -7,44 +7,36 @@ partitions need no setup.
 
 from __future__ import annotations
 
-import os
 import shutil
 from collections.abc import Iterable
-from itertools import count
-from pathlib import Path
-from typing import TypeVar, cast
-
+from gossipchat.chat.model.bodies import HISTORY_KINDS
+from gossipchat.chat.model.bodies import Say
+from gossipchat.chat.model.conversation import Conversation
+from gossipchat.chat.model.conversation import DirectConversation
+from gossipchat.chat.model.conversation_info import ConversationInfo
+from gossipchat.chat.model.entries import EntryKind
+from gossipchat.effects import MemberIdentified
+from gossipchat.effects import Publish
+from gossipchat.log.batch import Batch
+from gossipchat.log.entry import Entry
+from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.feed import REGISTERS
+from gossipchat.membership.events import Status
+from gossipchat.types import Address
+from gossipchat.types import EntryId
+from gossipchat.wire.datagrams import SendDatagram
 from msgspec.structs import replace
+from pathlib import Path
+from testbed.inline import CompleteLog
+from testbed.team_builder import TeamBuilder
+from tests.fakes import FakeNode
 from twisted.internet.defer import Deferred
 from twisted.trial.unittest import SynchronousTestCase
+from typing import TypeVar
 
-from gossipchat.chat.config import ChatConfig
-from gossipchat.chat.machine import Chat
-from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
-from gossipchat.chat.model.conversation import Conversation, DirectConversation
-from gossipchat.chat.model.conversation_info import ConversationInfo
-from gossipchat.chat.model.entries import AuthorIntroduction, EntryKind
-from gossipchat.effects import MemberIdentified, Publish, RosterChanged, Started
-from gossipchat.log.batch import Batch
-from gossipchat.log.entry import MAX_SEQ, Entry
-from gossipchat.log.feed import REGISTERS, Author
-from gossipchat.membership.events import Status
-from gossipchat.node.chat_node import ChatNode
-from gossipchat.types import Address, EntryId
-from gossipchat.wire.datagrams import SendDatagram
-from testbed.inline import (
-    ChatOnlyPeer,
-    CompleteLog,
-    InlineExecutor,
-    InlineStore,
-)
-from testbed.simulator.encryption import encryption_key_for
-from testbed.team_builder import TeamBuilder
-from tests.fakes import FakeNode, InlineStorage
+
 
 T = TypeVar("T")
-
-_EPOCHS = count(1)
 
 
 class _WallClock:
@@ -71,51 +63,15 @@ class Device(FakeNode):
 
     def __init__(self, team: TeamBuilder, name: str) -> None:
         self._builder = team
-        self._roster = team.roster
-        self._log = CompleteLog()
         self._registers: dict[int, Batch] = {}
-        super().__init__(name, name)
+        super().__init__(name, nick=None, team=team)
 
-    def _start_chat(self, nick: str, config: ChatConfig) -> None:
-        self._config = config
-        identity = self._builder.identities[self.name]
-        self.member.use_identity(identity)
-        path = self.member.settings.data / "messages.db"
-        storage = InlineStorage(self.member, path, _WALL_CLOCK.read())
-        self.store = cast(InlineStore, storage.store)
-        stored = storage.stored
-        chat = Chat(
-            Author(identity, next(_EPOCHS), resume=stored.local_end),
-            AuthorIntroduction(self.name),
-            config,
-            stored,
-            os.urandom,
-            log=self._log,
-            encryption_key=encryption_key_for(identity),
-            roster=self._roster,
-            person=self._builder.person(self.name),
-        )
-        peer = ChatOnlyPeer(chat, self._log, _WALL_CLOCK.read, self._transmit)
-        self.driver = self.member.run(peer, self.store)
-        ChatNode.__init__(self, self.member, storage, InlineExecutor)
-        self.partitions.wall_ms = _WALL_CLOCK.read
-        self.driver.feed(Started())
-        self.file_service.start()
+    def _now_ms(self) -> int:
+        return _WALL_CLOCK.read()
 
     def _transmit(self, effect: Publish | SendDatagram) -> None:
         if isinstance(effect, Publish) and effect.batch.feed.epoch in REGISTERS:
             self._registers[effect.batch.feed.epoch] = effect.batch
-
-    def stop(self) -> None:
-        """Simulate a crash by canceling all timers and closing the store."""
-        for call in self.clock.getDelayedCalls():
-            call.cancel()
-        self.store.close()
-
-    def restart(self) -> None:
-        """Crash, and start again from the data directory."""
-        self.stop()
-        self._start_chat(self.name, self._config)
 
     def restore(self, backup: Path) -> None:
         """Crash, and start again from a copy of the data directory."""
@@ -135,9 +91,7 @@ class Device(FakeNode):
 
     def learn_roster(self) -> None:
         """Update this device to the team's current roster."""
-        previous = self._roster
-        self._roster = self._builder.roster
-        self.driver.feed(RosterChanged(roster=self._roster, previous=previous))
+        self.learn(self._builder.roster)
 
     def batches(self) -> list[Batch]:
         """Return the stored batches in order of arrival."""
