@@ -8,8 +8,8 @@ from twisted.python.failure import Failure
 
 from gossipchat.api import schema
 from gossipchat.api.caller import Caller
+from gossipchat.api.chat_handlers import HANDLERS
 from gossipchat.api.connection import ApiConnection
-from gossipchat.api.handlers.all import HANDLERS
 from gossipchat.api.message_streams import MessageTotals
 from gossipchat.api.pacing import Pacer
 from gossipchat.api.uploads import IncomingFile, UploadRegistry

@@ -37,7 +37,7 @@ from gossipchat.membership.pacing import WorkDue
 from gossipchat.membership.push_pull import Purpose, PushPullStream
 from gossipchat.membership.roster import handle_roster_changed
 from gossipchat.membership.serf import intents, serf
-from gossipchat.membership.serf.state import MAX_EVENT_BYTES
+from gossipchat.membership.serf_state import MAX_EVENT_BYTES
 from gossipchat.membership.state import (
     Callback,
     Check,

@@ -19,11 +19,11 @@ from msgspec import Struct
 from gossipchat.effects import Notify, StartTimer, WarningRaised
 from gossipchat.membership.broadcasts import Broadcasts
 from gossipchat.membership.config import MembershipConfig
+from gossipchat.membership.coordinates import Coordinates
 from gossipchat.membership.events import Effect
 from gossipchat.membership.members import LocalNode, MemberRecord, Members
 from gossipchat.membership.pacing import NEVER, Cooldowns, WorkQueue
-from gossipchat.membership.serf.coordinates import Coordinates
-from gossipchat.membership.serf.state import SerfLayer
+from gossipchat.membership.serf_state import SerfLayer
 from gossipchat.types import (
     Address,
     AuthorKey,

@@ -22,7 +22,7 @@ from gossipchat.membership import events
 from gossipchat.membership.events import Effect, QueryRequest, SendPacket
 from gossipchat.membership.identity import verified_key
 from gossipchat.membership.serf import filters
-from gossipchat.membership.serf.state import KeyTally, NameVote, QueryId, RunningQuery
+from gossipchat.membership.serf_state import KeyTally, NameVote, QueryId, RunningQuery
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.types import Address, NodeName
 from gossipchat.wire import serf as wire

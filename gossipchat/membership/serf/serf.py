@@ -23,12 +23,12 @@ from math import inf
 from gossipchat.effects import Count, Notify, RequestCompleted, RequestRejected
 from gossipchat.errors import DecodeError, RefusedError, UsageError
 from gossipchat.membership import events
+from gossipchat.membership.coordinates import distance
 from gossipchat.membership.events import Effect, Status
 from gossipchat.membership.members import SerfStatus
 from gossipchat.membership.pacing import Step
 from gossipchat.membership.refutation import change_tags
 from gossipchat.membership.serf import queries
-from gossipchat.membership.serf.coordinates import distance
 from gossipchat.membership.serf.intents import handle_intent
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName, batched

@@ -17,7 +17,7 @@ from itertools import product
 import pytest
 
 from gossipchat.api import schema
-from gossipchat.api.handlers.all import HANDLERS
+from gossipchat.api.chat_handlers import HANDLERS
 from gossipchat.api.protocol import JsonObject
 from gossipchat.api.slash.table import COMMANDS_BY_NAME
 from gossipchat.chat.model.conversation import DirectConversation

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from gossipchat.membership.events import PersistCounter, UserEventReceived
 from gossipchat.membership.serf.serf import local_state
-from gossipchat.membership.serf.state import (
+from gossipchat.membership.serf_state import (
     CLOCK_RESERVE,
     MIN_LTIME_LIMIT,
     LamportClock,

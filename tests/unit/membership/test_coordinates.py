@@ -10,14 +10,14 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from gossipchat.errors import RefusedError
-from gossipchat.membership.members import (
-    MemberRecord,
-)
-from gossipchat.membership.serf.coordinates import (
+from gossipchat.membership.coordinates import (
     ORIGIN,
     Coordinates,
     distance,
     is_plausible,
+)
+from gossipchat.membership.members import (
+    MemberRecord,
 )
 from gossipchat.membership.serf.serf import estimate_rtt
 from gossipchat.types import NodeName
