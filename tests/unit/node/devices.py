@@ -9,32 +9,27 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Iterable
-from gossipchat.chat.model.bodies import HISTORY_KINDS
-from gossipchat.chat.model.bodies import Say
-from gossipchat.chat.model.conversation import Conversation
-from gossipchat.chat.model.conversation import DirectConversation
+from pathlib import Path
+from typing import TypeVar
+
+from msgspec.structs import replace
+from twisted.internet.defer import Deferred
+from twisted.trial.unittest import SynchronousTestCase
+
+from gossipchat.chat.model.bodies import HISTORY_KINDS, Say
+from gossipchat.chat.model.conversation import Conversation, DirectConversation
 from gossipchat.chat.model.conversation_info import ConversationInfo
 from gossipchat.chat.model.entries import EntryKind
-from gossipchat.effects import MemberIdentified
-from gossipchat.effects import Publish
+from gossipchat.effects import MemberIdentified, Publish
 from gossipchat.log.batch import Batch
-from gossipchat.log.entry import Entry
-from gossipchat.log.entry import MAX_SEQ
+from gossipchat.log.entry import MAX_SEQ, Entry
 from gossipchat.log.feed import REGISTERS
 from gossipchat.membership.events import Status
-from gossipchat.types import Address
-from gossipchat.types import EntryId
+from gossipchat.types import Address, EntryId
 from gossipchat.wire.datagrams import SendDatagram
-from msgspec.structs import replace
-from pathlib import Path
 from testbed.inline import CompleteLog
 from testbed.team_builder import TeamBuilder
 from tests.fakes import FakeNode
-from twisted.internet.defer import Deferred
-from twisted.trial.unittest import SynchronousTestCase
-from typing import TypeVar
-
-
 
 T = TypeVar("T")
 
@@ -65,6 +60,10 @@ class Device(FakeNode):
         self._builder = team
         self._registers: dict[int, Batch] = {}
         super().__init__(name, nick=None, team=team)
+
+    def _start_chat(self) -> None:
+        super()._start_chat()
+        self.partitions.wall_ms = _WALL_CLOCK.read
 
     def _now_ms(self) -> int:
         return _WALL_CLOCK.read()
