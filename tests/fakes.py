@@ -300,9 +300,6 @@ class FakeNode(ChatNode):
         reactor: A reactor to use instead of a clock that is advanced by hand.
         config: The chat settings.
         team: The node's team, in which it is the device called ``name``.
-
-    Attributes:
-        roster: The roster that the node knows, if it is in a team.
     """
 
     member: FakeMember
@@ -320,7 +317,7 @@ class FakeNode(ChatNode):
         self._identity = team.identities[name] if team else identity_of(name)
         self._person = team.person(name) if team else None
         self._log = CompleteLog()
-        self.roster: Any = team and team.roster
+        self._roster = team.roster if team else None
         self.clock: Any = reactor or InlineReactor()
         data_dir = Path(mkdtemp(dir=_TEMP_DIR.name))
         self.member = FakeMember(self, name, data_dir)
@@ -374,7 +371,7 @@ class FakeNode(ChatNode):
         # The finalizer holds the store, which therefore must not keep the node alive.
         node = weakref.proxy(self)
         self.store.on_erased = _ignore
-        if self.roster is not None:
+        if self._roster is not None:
             self.store.on_erased = lambda erased: node._batches_erased(erased)
         self.store.enforce(StoreConfig(), on_floor=_ignore)
         self.driver.feed(Started())
@@ -393,7 +390,7 @@ class FakeNode(ChatNode):
             os.urandom,
             log=log,
             encryption_key=encryption_key_for(self._identity),
-            roster=self.roster,
+            roster=self._roster,
             person=self._person,
         )
         if self._nick is not None:
@@ -402,7 +399,7 @@ class FakeNode(ChatNode):
 
     def _next_epoch(self) -> int:
         """Choose the epoch for a new feed. In a team, no two starts get the same."""
-        return next(_team_epochs) if self.roster else EPOCH
+        return next(_team_epochs) if self._roster else EPOCH
 
     def _now_ms(self) -> int:
         return self.wall_ms
@@ -491,10 +488,21 @@ class FakeNode(ChatNode):
     def next_error(self, error: GossipChatError | None) -> None:
         self.driver.next_error = error
 
+    @property
+    def roster(self) -> TeamRoster:
+        """The roster that the node knows."""
+        assert self._roster is not None, "the node is not in a team"
+        return self._roster
+
+    @roster.setter
+    def roster(self, roster: TeamRoster) -> None:
+        """Set the roster for the next start, without telling the running node."""
+        self._roster = roster
+
     def learn(self, roster: TeamRoster) -> None:
         """Give the node a new roster."""
         change = RosterChanged(roster=roster, previous=self.roster)
-        self.roster = roster
+        self._roster = roster
         self.driver.feed(change)
 
     def stop(self) -> None:
