@@ -150,6 +150,7 @@ class MemberIdentified(Struct, frozen=True):
     """Whether the member left the cluster gracefully."""
     has_log: bool = True
     """Whether the member has chat enabled and therefore stores logs."""
+    is_suspect: bool = False
 
 
 class MemberForgotten(Struct, frozen=True):

@@ -267,6 +267,8 @@ class Peer:
 
     def _route(self, source: str, effect: Any, moment: Moment) -> list[Effect]:
         """Route an effect to other state machines, and return the driver's effects."""
+        if source == MEMBERSHIP and self._is_withheld(effect):
+            return []
         destination = ROUTES.get(type(effect))
         if destination is not None:
             return self._deliver(effect, moment, destination)
@@ -285,6 +287,12 @@ class Peer:
             case Notify():
                 return self._route_notification(effect, moment)
         return [effect]
+
+    def _is_withheld(self, effect: object) -> bool:
+        """Return whether a frame could announce an address that is still untested."""
+        if self._routing is None or type(effect) is not effects.SendOverLinks:
+            return False
+        return self._routing.is_quiet
 
     def _route_notification(self, notify: Notify, moment: Moment) -> list[Effect]:
         event = notify.event
@@ -432,6 +440,7 @@ class Peer:
             reachable=current.status in REACHABLE,
             left=current.status is Status.LEFT,
             has_log=KIND_TAG not in current.tags,
+            is_suspect=current.status is Status.SUSPECT,
         )
         # Chat tracks only members that have chat enabled.
         if identified.has_log:

@@ -44,6 +44,9 @@ MAX_REQUEST_BYTES = 256 * 1024
 MAX_PENDING_REQUESTS = 512
 """Number of pending requests at which the node stops reading from the connection."""
 
+BURST_GAP_MS = 5
+"""Milliseconds between two responses below which they belong to one burst."""
+
 MAX_STREAMS = 16
 """Maximum number of open streams per connection."""
 
@@ -85,7 +88,7 @@ class ApiConnection(LineReceiver):
         """True while requests are paused because this reactor turn is used up."""
         self._input_closed = False
         self._disconnected = False
-        self._last_flush_ms = 0
+        self._last_response_ms = 0
 
     def connectionMade(self) -> None:
         """Send the greeting, which identifies the node and the API version."""
@@ -289,7 +292,7 @@ class ApiConnection(LineReceiver):
 
     def _send(self, response: JsonObject) -> None:
         """
-        Write a response, flushing the transport at most once per millisecond.
+        Write a response, flushing the transport unless it continues a burst.
 
         A lone response is sent without delay. The rest of a burst is buffered and
         written together on the next turn of the reactor.
@@ -298,8 +301,9 @@ class ApiConnection(LineReceiver):
             return
         self.transport.write(_encode_response(response) + b"\n")
         now_ms = self._wall_ms()
-        if now_ms != self._last_flush_ms:
-            self._last_flush_ms = now_ms
+        is_in_burst = abs(now_ms - self._last_response_ms) < BURST_GAP_MS
+        self._last_response_ms = now_ms
+        if not is_in_burst:
             self._flush()
 
     def _flush(self) -> None:

@@ -9,7 +9,9 @@ plain functions that update one ``MembershipState`` (see ``state``) and return e
 - **Recovery.** ``heal`` finds members that were declared dead but are still running,
   and brings them back into the cluster.
 - **Dissemination.** ``updates`` applies incoming claims to the member list
-  (``members``). ``gossip`` and ``push_pull`` spread them to other nodes.
+  (``members``). ``flood``, ``gossip`` and ``push_pull`` spread them to other nodes.
+- **Load.** ``pacing`` limits the rate of all this work, and slows it down when the
+  node runs late.
 
 The package uses a few terms of its own:
 

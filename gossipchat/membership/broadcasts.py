@@ -209,12 +209,10 @@ class Broadcasts:
         """Return whether the encoded messages fit in one packet."""
         return self._room_after(parts) >= 0
 
-    def put_claim(
-        self, claim: Alive | Suspect | Dead, *, urgent: bool = False
-    ) -> BroadcastQueued:
+    def put_claim(self, claim: Alive | Suspect | Dead) -> BroadcastQueued:
         """Queue an alive, suspect or dead message, replacing any about that member."""
         self.put(self.claims, encode(claim), about=claim.node)
-        return BroadcastQueued(about=claim.node, urgent=urgent)
+        return BroadcastQueued()
 
     def put(
         self, queue: BroadcastQueue, body: bytes, about: NodeName | None = None

@@ -68,12 +68,13 @@ class MembershipConfig:
     that its host still accepts connections. The limit is at least twice the minimum
     suspicion timeout. Set it to 0 to treat a paused process like a vanished host."""
 
-    max_verifications: int = 64
-    """Maximum number of suspicions that this node verifies at the same time."""
+    max_verifications: int = 16
+    """Maximum number of suspicions that this node verifies at the same time. The others
+    wait for their turn."""
 
-    urgent_gossip: bool = True
-    """Forward deaths and refutations immediately instead of waiting for the next round
-    of gossip."""
+    flood: bool = True
+    """Send changes to the member list over the links, instead of only gossiping
+    them."""
 
     gossip_interval: float = field(default=0.2, metadata={"least": 0.01})
     """Seconds between rounds of gossip. Nothing is sent while there are no updates."""
@@ -105,8 +106,8 @@ class MembershipConfig:
     These pings detect the end of a partition."""
 
     heal: bool = True
-    """After a partition, ask all affected members to refute their deaths at the same
-    time, instead of leaving them to find out one by one."""
+    """After a partition, bring back all affected members at the same time, instead of
+    leaving them to refute their deaths one by one."""
 
     check_deaths: bool = True
     """Ping a member before accepting another node's report that it is dead."""

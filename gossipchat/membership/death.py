@@ -10,8 +10,8 @@ which is both faster and less prone to false positives. There are three kinds of
    suspect for ``verification_window`` seconds: directly, indirectly and over TCP. There
    is no vote. Any one verifier can declare the suspect dead (see ``_verifies_death``).
    All nodes also run SWIM's timer, and verify the suspect themselves if it expires.
-2. **Death check.** A node that concludes or is told that a suspect is dead pings it for
-   a moment longer, in case the cause was a partition that has just ended.
+2. **Death check.** A node that concludes that a suspect is dead, or gets a report that
+   may be out of date, pings it for a moment longer, in case a partition has just ended.
 3. **Crash check.** When a process exits, its host starts refusing connections. If
    several members observe that, the member is declared dead without the other checks.
 
@@ -21,14 +21,19 @@ that is still running refutes it.
 
 A suspect gets more time if its process is only paused (see ``pause``), or if the path
 to it is slow (see ``round_trips``).
+
+A check advances by one step per timer, however late the timer fires. A stall of this
+node therefore neither counts against the suspect nor discards any evidence.
 """
 
 from itertools import pairwise
 
-from gossipchat.effects import Count, LinkLost, SendOverLinks
+from gossipchat.effects import Count, LinkLost, SendOverLinks, WantLink
 from gossipchat.membership import pause, probe, round_trips
-from gossipchat.membership.events import Effect, Status, StreamFailed, Suspected
+from gossipchat.membership.events import Effect, Spread, Status, StreamFailed, Suspected
+from gossipchat.membership.flood import without_spreading
 from gossipchat.membership.members import MemberRecord, ring_position
+from gossipchat.membership.pacing import Limit
 from gossipchat.membership.probe import MIN_TCP_TIMEOUT, TIMER_TOLERANCE, ping_suspect
 from gossipchat.membership.state import (
     Check,
@@ -42,8 +47,8 @@ from gossipchat.membership.state import (
 )
 from gossipchat.membership.updates import apply_dead, apply_suspect
 from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.frames import NONCE_BYTES, Claims, Verified, Verify
-from gossipchat.wire.memberlist import Dead, State, Suspect, encode
+from gossipchat.wire.frames import NONCE_BYTES, Verified, Verify
+from gossipchat.wire.memberlist import Dead, Ping, State, Suspect
 
 MIN_ATTEMPTS = 3
 """Number of pings that must fail before a verifier confirms a suspicion or declares the
@@ -63,20 +68,25 @@ HELPERS_PER_ATTEMPT = 2
 """Number of members that are asked to ping the suspect on each attempt after the
 first."""
 
-MAX_ACCUSERS = 64
-"""Maximum number of accusers recorded per suspect. Bounded because a malicious member
-can invent names."""
+
+MIN_SUSPICION_AGE = 0.5
+"""Seconds for which a member must have been suspect here for a flooded verdict to be
+accepted unchecked. A report that was held up by a partition arrives together with the
+suspicion instead."""
+
+UNSETTLED_PERIOD = 3.0
+"""Seconds after the start of a heal during which every report of a death is checked."""
 
 DISTRUST_PERIOD = 30.0
 """Seconds after a dead member returns during which its death reports are not
 trusted."""
 
-MAX_ACCUSED_PINGS = 20
-"""Maximum number of members pinged per second because another node reported them
-dead."""
+PROMPTS = Limit(name="prompts", per_second=10.0, burst=20)
+"""The rate at which members are asked to refute other nodes' reports."""
 
-MAX_DEATH_CHECKS = 64
-"""Maximum number of concurrent death checks. Further deaths are accepted unchecked."""
+DEATH_CHECKS = Limit(name="death checks", per_second=2.0, burst=8)
+"""The rate at which reports of a death are checked. Further reports wait for a
+verification."""
 
 MAX_FAST_DEATH_CHECK = 0.15
 """Maximum seconds that a death check takes on a fast path."""
@@ -167,47 +177,30 @@ def handle_suspected(
 
     accuser = event.suspicion.by
     check = state.verifications.get(suspect.name)
-    if check and _current_suspect(state, check) and not check.inconclusive:
-        if len(check.accusers) < MAX_ACCUSERS:
+    if check and _current_suspect(state, check):
+        if len(check.accusers) <= state.config.verifier_count + 1:
             check.accusers[accuser] = None
         return effects
     if accuser != state.local.name and state.local not in _verifiers(state, suspect):
         return effects
     if suspect.key is None:
         return effects + pause.check_agent(state, suspect, now)
-    return effects + _start_verification(state, suspect, now, overdue=False)
+    return effects + _verify(state, suspect, now, is_corroborated=False)
 
 
-def restart_suspicions(state: MembershipState, now: float) -> None:
+def discount_stall(state: MembershipState, gap: float, now: float) -> None:
     """
-    Restart every suspect's timeout, because we may have missed a refutation.
+    Leave a stall of this node out of the deadlines that are measured on the clock.
 
     The running timers are left alone and reschedule themselves when they fire. Starting
-    thousands of new timers after a process stall could cause another stall.
+    thousands of new timers after a stall could cause another one.
     """
+    state.pace.record_stall(gap, now)
+    probing = state.probing
+    probing.predecessor_seen_at = min(now, probing.predecessor_seen_at + gap)
     for suspect in state.members.suspects.values():
-        if suspect.suspicion:
-            suspect.suspicion.started_at = now
-
-
-def restart_checks(state: MembershipState, now: float) -> list[Effect]:
-    """Restart failure detection after a stall, during which we may have missed acks."""
-    state.probing.rounds.clear()
-    state.probing.blocking = None
-    state.probing.predecessor_seen_at = now
-    restart_suspicions(state, now)
-
-    effects = probe.probe_reported_member(state, now)
-    for verification in list(state.verifications.values()):
-        suspect = _current_suspect(state, verification)
-        if suspect and not suspect.is_paused and not verification.inconclusive:
-            overdue = verification.overdue
-            effects += _start_verification(state, suspect, now, overdue=overdue)
-    for check in list(state.death_checks.values()):
-        suspect = _current_suspect(state, check)
-        if suspect is not None and not check.answered:
-            effects += _start_death_check(state, suspect, check.claim, now)
-    return effects
+        if suspect.suspicion is not None:
+            suspect.suspicion.postpone(state.config, gap, now)
 
 
 def handle_check_answered(state: MembershipState, check: Check) -> list[Effect]:
@@ -230,6 +223,9 @@ def handle_tcp_failure(
             return _ask_witnesses(state, check)
         case CrashCheck():
             return _abandon_crash_check(state, check)
+        case Verification() if _may_have_missed_connection(state, check, failure):
+            check.tcp_repeated = True
+            return [probe.ping_over_tcp(state, check, check.window)]
         case Verification():
             check.tcp_failed = True
         case PauseCheck():
@@ -242,6 +238,19 @@ def handle_tcp_failure(
     if not pause.looks_paused(state, check, failure):
         return []
     return pause.mark_paused(state, suspect, now)
+
+
+def _may_have_missed_connection(
+    state: MembershipState, check: Verification, failure: StreamFailed
+) -> bool:
+    """
+    Return whether a TCP ping may have timed out only because this node stalled.
+
+    The ping is repeated just once, so that constant stalls cannot prevent a verdict.
+    """
+    has_result = failure.refused or failure.silent or check.answered
+    has_stalled = state.pace.stalled_at > check.started_at
+    return has_stalled and not has_result and not check.tcp_repeated
 
 
 def _start_suspicion_timer(
@@ -272,26 +281,22 @@ def _handle_suspicion_timeout(
         # A newer timer has replaced this one.
         return []
     if suspicion.deadline(state.config) > due:
-        # ``restart_suspicions`` has postponed the deadline.
+        # ``discount_stall`` has postponed the deadline.
         return _start_suspicion_timer(state, suspect, now)
     if not state.members.can_reach(suspect):
         # A relayed node hears of a Serf agent only secondhand, and may have missed its
         # refutation. The verdict is left to the members that can ping it.
         return []
     was_paused = suspect.is_paused
-    if not was_paused and not _needs_verification(state, suspect):
+    if not was_paused and not state.needs_verification(suspect):
         return apply_dead(state, state.death_of(suspect), now)
 
     suspicion.paused_until = None
     suspicion.started_at = now
     effects = _start_suspicion_timer(state, suspect, now)
     if was_paused:
-        claim = state.death_of(suspect)
-        return effects + _start_death_check(state, suspect, claim, now)
-    check = state.verifications.get(name)
-    if check and check.overdue and not check.inconclusive:
-        return effects
-    return effects + _start_verification(state, suspect, now, overdue=True)
+        return effects + _check_death(state, suspect, state.death_of(suspect), now)
+    return effects + _verify(state, suspect, now, is_corroborated=True)
 
 
 def _current_suspect(state: MembershipState, check: Check) -> MemberRecord | None:
@@ -320,15 +325,11 @@ def ping_old_suspect(state: MembershipState, now: float) -> list[Effect]:
     for suspect in suspects.values():
         if suspect.changed_at > cutoff or suspect.name in state.verifications:
             continue
-        if suspect.is_paused or _needs_verification(state, suspect):
+        if suspect.is_paused or state.needs_verification(suspect):
             # Move the suspect to the end of the dict, so that the others come first.
             suspects[suspect.name] = suspects.pop(suspect.name)
             return [ping_suspect(state, suspect)]
     return []
-
-
-def _needs_verification(state: MembershipState, suspect: MemberRecord) -> bool:
-    return suspect.key is not None and state.config.verifier_count > 0
 
 
 def _verifiers(state: MembershipState, suspect: MemberRecord) -> list[MemberRecord]:
@@ -338,76 +339,80 @@ def _verifiers(state: MembershipState, suspect: MemberRecord) -> list[MemberReco
     Nodes with the same member list choose the same verifiers. Including the incarnation
     in the hash gives each new suspicion of a member a different set.
     """
+    if suspect.key is not None and state.is_group_failure:
+        return []
     position = ring_position(f"{suspect.name} {suspect.incarnation}")
     count = state.config.verifier_count
     return state.members.successors(position, count, exclude=suspect)
 
 
-def _start_verification(
-    state: MembershipState, suspect: MemberRecord, now: float, *, overdue: bool
+def _verify(
+    state: MembershipState, suspect: MemberRecord, now: float, *, is_corroborated: bool
 ) -> list[Effect]:
-    """Start verifying a suspicion, replacing any earlier verification of the member."""
+    """Verify a suspicion as soon as there is room, unless that is under way."""
+    check = state.verifications.get(suspect.name)
+    if check is not None and _current_suspect(state, check):
+        check.is_corroborated |= is_corroborated
+        return []
     state.verifications.pop(suspect.name, None)
-    active = sum(not check.inconclusive for check in state.verifications.values())
-    if active >= state.config.max_verifications:
-        return [Count("verifications.skipped")]
+    was_corroborated = state.unverified.get(suspect.name, False)
+    state.unverified[suspect.name] = is_corroborated or was_corroborated
+    return _start_waiting_verifications(state, now)
 
-    slow_timeout = round_trips.slow_path_timeout(state, suspect)
-    check = Verification(
-        name=suspect.name,
-        address=suspect.address,
-        incarnation=suspect.incarnation,
-        started_at=now,
-        window=round_trips.verification_window(state, suspect),
-        interval=max(MIN_ATTEMPT_INTERVAL, slow_timeout / 2),
-        accusers=dict(suspect.suspicion.accusers) if suspect.suspicion else {},
-        overdue=overdue,
-    )
-    state.verifications[suspect.name] = check
-    return [Count("verifications.started"), *_attempt(state, check, suspect, now)]
+
+def _start_waiting_verifications(state: MembershipState, now: float) -> list[Effect]:
+    slowdown = state.pace.slowdown(now)
+    limit = state.config.max_verifications
+    effects: list[Effect] = []
+    while state.unverified and len(state.verifications) < limit:
+        name = next(iter(state.unverified))
+        is_corroborated = state.unverified.pop(name)
+        suspect = state.members.suspects.get(name)
+        if suspect is None or suspect.suspicion is None or suspect.is_paused:
+            continue
+        slow_timeout = round_trips.slow_path_timeout(state, suspect)
+        window = round_trips.verification_window(state, suspect)
+        check = Verification(
+            name=name,
+            address=suspect.address,
+            incarnation=suspect.incarnation,
+            started_at=now,
+            window=max(window, state.config.verification_window * slowdown),
+            interval=max(MIN_ATTEMPT_INTERVAL * slowdown, slow_timeout / 2),
+            accusers=dict(suspect.suspicion.accusers),
+            is_corroborated=is_corroborated,
+        )
+        state.verifications[name] = check
+        effects.append(Count("verifications.started"))
+        effects += _attempt(state, check, suspect, now)
+    return effects
 
 
 def _continue_verification(
     state: MembershipState, check: Verification, now: float
 ) -> list[Effect]:
-    """
-    Declare the suspect dead if there is enough evidence, or ping it again.
-
-    After two verification windows without a verdict, the verification is considered
-    inconclusive.
-    """
+    """Declare the suspect dead if there is enough evidence, or ping it again."""
     if state.verifications.get(check.name) is not check:
         return []
     suspect = _current_suspect(state, check)
-    if suspect is None or suspect.is_paused:
-        del state.verifications[check.name]
-        return []
+    effects: list[Effect] = []
+    if suspect is not None and not suspect.is_paused:
+        waited = check.waited + TIMER_TOLERANCE
+        if waited >= check.window and _verifies_death(state, check):
+            effects.append(Count("verifications.declared_dead"))
+            effects += _link_to_own_side(state, check)
+            effects += _start_death_check(state, suspect, state.death_of(suspect), now)
+        elif waited < 2 * check.window or _is_waiting_for_tcp(state, check):
+            return _attempt(state, check, suspect, now)
+        elif not check.answered:
+            # The result is inconclusive. Try again after the other suspects' turns.
+            state.unverified[check.name] = check.is_corroborated
+    del state.verifications[check.name]
+    return effects + _start_waiting_verifications(state, now)
 
-    elapsed = now - check.started_at + TIMER_TOLERANCE
-    if elapsed >= check.window and _verifies_death(state, check):
-        del state.verifications[check.name]
-        effects = _start_death_check(state, suspect, state.death_of(suspect), now)
-        return [Count("verifications.declared_dead"), *effects]
-    if elapsed < 2 * check.window:
-        return _attempt(state, check, suspect, now)
-    return _continue_inconclusive(state, check, suspect)
 
-
-def _continue_inconclusive(
-    state: MembershipState, check: Verification, suspect: MemberRecord
-) -> list[Effect]:
-    """
-    Ping the suspect once per probe period after an inconclusive verification.
-
-    This node may be the only one that is still prompting the suspect to refute.
-    """
-    check.inconclusive = True
-    inconclusive = sum(other.inconclusive for other in state.verifications.values())
-    if inconclusive > state.config.max_verifications:
-        del state.verifications[check.name]
-        return []
-    timer = after(state.config.probe_interval, _continue_verification, check)
-    return [ping_suspect(state, suspect, check), timer]
+def _is_waiting_for_tcp(state: MembershipState, check: Verification) -> bool:
+    return state.config.tcp_pings and not check.tcp_failed and not check.answered
 
 
 def _verifies_death(state: MembershipState, check: Verification) -> bool:
@@ -415,19 +420,20 @@ def _verifies_death(state: MembershipState, check: Verification) -> bool:
     Return whether a verification has found enough evidence that the suspect is dead.
 
     The suspect must have failed to respond on every path. Unless no other member is
-    alive, two more conditions apply: other members must have responded to us, and
-    either a second member must suspect it or its suspicion timeout must have expired.
+    alive, two more conditions apply: other members must have responded to us, and the
+    suspicion must be corroborated, normally by a second accuser.
     """
-    tcp_done = check.tcp_failed or not state.config.tcp_pings
-    if check.answered or check.pings < MIN_ATTEMPTS or not tcp_done:
+    if check.answered or check.pings < MIN_ATTEMPTS:
+        return False
+    if _is_waiting_for_tcp(state, check):
         return False
     alive_members = state.members.choose_alive(MIN_MEMBERS_REACHED)
     if not alive_members:
         return True
-    if len(check.reached) < len(alive_members) or check.inconclusive:
+    if len(check.reached) < len(alive_members):
         return False
     is_confirmed = any(name != state.local.name for name in check.accusers)
-    if is_confirmed or check.overdue:
+    if is_confirmed or check.is_corroborated:
         return True
     # Serf agents do not know a relayed member, so they can never confirm.
     is_relayed = check.address.is_relayed
@@ -438,12 +444,12 @@ def _attempt(
     state: MembershipState, check: Verification, suspect: MemberRecord, now: float
 ) -> list[Effect]:
     """Make one attempt to reach the suspect, and schedule the next."""
-    config = state.config
-    remaining = check.started_at + check.window - now
+    remaining = check.window - check.waited
     delay = check.interval
     if TIMER_TOLERANCE < remaining < delay:
         # Reach the verdict exactly at the end of the window.
         delay = remaining
+    check.waited += delay
     effects: list[Effect] = [
         ping_suspect(state, suspect, check),
         after(delay, _continue_verification, check),
@@ -453,10 +459,12 @@ def _attempt(
         return effects
 
     check.pings += 1
-    if check.pings == 2 and config.tcp_pings:
+    is_group = state.is_group_failure
+    check.is_corroborated |= is_group
+    if check.pings == 2 and state.config.tcp_pings:
         timeout = max(MIN_TCP_TIMEOUT, remaining - TIMER_TOLERANCE)
         effects.append(probe.ping_over_tcp(state, check, timeout))
-    if check.pings >= 2:
+    if check.pings >= 2 and (check.pings <= MIN_ATTEMPTS or not is_group):
         helpers = state.members.choose_alive(
             HELPERS_PER_ATTEMPT,
             lambda member: (
@@ -465,87 +473,79 @@ def _attempt(
         )
         check.helpers.update(helper.name for helper in helpers)
         effects += probe.ping_indirectly(state, check, helpers)
-    if check.pings == MIN_ATTEMPTS + 1:
+    if check.pings == MIN_ATTEMPTS + 1 and state.local.name not in check.accusers:
         # Enough pings have failed for this node to confirm the suspicion.
         check.accusers[state.local.name] = None
-        effects += apply_suspect(state, state.suspicion_of(suspect), now)
+        confirmation = state.suspicion_of(suspect)
+        effects += without_spreading(apply_suspect(state, confirmation, now))
     if state.local.name in check.accusers:
-        effects += _detect_isolation(state, check, now)
-        effects += _ping_other_verifiers(state, check, suspect)
+        effects += _ping_other_members(state, check, suspect)
     return effects
 
 
-def _detect_isolation(
-    state: MembershipState, check: Verification, now: float
-) -> list[Effect]:
-    """
-    Suspect the other members that this node pinged, if none of them responded.
-
-    This lets an isolated node notice its isolation within seconds. The node does not
-    gossip these suspicions, because they would spread when the partition ends, and the
-    whole cluster would have to verify and refute them.
-    """
-    if check.reached:
-        return []
-    effects: list[Effect] = []
-    for member in state.members.named(check.pinged):
-        # On a slow path, the latest pings cannot have been acked yet.
-        in_flight = int(round_trips.slow_path_timeout(state, member) / check.interval)
-        failed = check.pinged[member.name] - max(1, in_flight)
-        if failed >= MIN_ATTEMPTS and member.state is State.ALIVE:
-            effects += apply_suspect(state, state.suspicion_of(member), now)
-            state.broadcasts.claims.drop(member.name)
-            state.isolated = True
-    return effects
-
-
-def _ping_other_verifiers(
+def _ping_other_members(
     state: MembershipState, check: Verification, suspect: MemberRecord
 ) -> list[Effect]:
     """
     Send a ping and our suspicion to each other verifier that has not acked yet.
 
     The acks also show that our own network is working. If there are too few verifiers
-    for that, random members are pinged as well.
+    for that, or they do not respond, random members are pinged as well.
     """
     members = state.members
-    accusers = [member for member in members.named(check.accusers) if member.key]
-    targets = {
-        member.name: member
-        for member in [*accusers, *_verifiers(state, suspect)]
-        if member is not state.local
+    verifiers = _verifiers(state, suspect)
+    if verifiers:
+        verifiers += [member for member in members.named(check.accusers) if member.key]
+    suspicion = state.suspicion_of(suspect)
+    packets = {
+        member.name: member.packet(_test_ping(state, check, member), suspicion)
+        for member in dict.fromkeys(verifiers)
+        if member is not state.local and member.name not in check.reached
     }
-    if len(targets.keys() | check.reached) < MIN_MEMBERS_REACHED:
-        for member in members.choose_alive(MIN_MEMBERS_REACHED):
-            targets[member.name] = member
-
-    include_suspicion = not state.isolated
-    effects: list[Effect] = []
-    for name, member in targets.items():
-        if name in check.informed:
-            continue
-        check.pinged[name] += 1
-        callback = on_ack(_handle_verifier_ack, check, name, include_suspicion)
-        ping = state.ping(name, callback)
-        if include_suspicion:
-            effects.append(member.packet(ping, state.suspicion_of(suspect)))
-        else:
-            effects.append(member.packet(ping))
-    return effects
+    missing = MIN_MEMBERS_REACHED - len(check.reached)
+    if missing > 0 and (len(packets) < missing or check.pings > MIN_ATTEMPTS + 1):
+        for member in members.choose_alive(
+            MIN_MEMBERS_REACHED,
+            lambda other: other.name not in packets and other.name not in check.reached,
+        ):
+            # A random member may be on the other side of a partition that is ending,
+            # so it gets the suspicion only if it might be the second accuser.
+            ping = _test_ping(state, check, member)
+            messages = [ping] if check.is_corroborated else [ping, suspicion]
+            packets[member.name] = member.packet(*messages)
+    return [*packets.values()]
 
 
-def _handle_verifier_ack(
-    state: MembershipState,
-    check: Verification,
-    name: NodeName,
-    included_suspicion: bool,
-    now: float,
+def _test_ping(
+    state: MembershipState, check: Verification, member: MemberRecord
+) -> Ping:
+    return state.ping(member.name, on_ack(_handle_member_reached, check, member.name))
+
+
+def _handle_member_reached(
+    state: MembershipState, check: Verification, name: NodeName, now: float
 ) -> list[Effect]:
-    state.isolated = False
+    """Record that our network works, and spread our suspicion if it still holds."""
     check.reached.add(name)
-    if included_suspicion:
-        check.informed.add(name)
-    return []
+    suspect = _current_suspect(state, check)
+    if suspect is None or check.answered or check.is_spread:
+        return []
+    check.is_spread = True
+    return [Spread(state.suspicion_of(suspect))]
+
+
+def _link_to_own_side(state: MembershipState, check: Verification) -> list[Effect]:
+    """Open a link if all of this node's links seem to lead across a partition."""
+    has_heard_claims = state.flood.received_at > check.started_at
+    if has_heard_claims or not check.is_corroborated or not state.links:
+        return []
+    if not state.cooldowns.allows("link to own side", check.window, check.started_at):
+        return []
+    return [
+        WantLink(peer=member.key, address=member.address)
+        for member in state.members.named(sorted(check.reached)[:1])
+        if member.key is not None
+    ]
 
 
 # --- 2. Death check -------------------------------------------------------------------
@@ -555,13 +555,21 @@ def _handle_verifier_ack(
 # member.
 
 
-def handle_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]:
+def handle_dead(
+    state: MembershipState, claim: Dead, now: float, *, is_flooded: bool = False
+) -> list[Effect]:
     """
-    Handle a dead message that arrived in a packet.
+    Handle another node's report that a member is dead.
 
-    The node suspects the member and forwards the message immediately, but marks the
-    member as dead only after a death check of its own. Leave messages and reports about
-    Serf agents are not checked.
+    Leave messages and reports about Serf agents are accepted as they are, and so is a
+    verdict that the links have delivered promptly. Otherwise the node suspects the
+    member, and marks it as dead only after a death check of its own.
+
+    Args:
+        state: The membership state.
+        claim: The dead message.
+        now: The current time in seconds.
+        is_flooded: Whether the report arrived over a link instead of in a packet.
     """
     member = state.members.get(claim.node)
     is_trusted = claim.by in (claim.node, state.local.name)
@@ -571,15 +579,20 @@ def handle_dead(state: MembershipState, claim: Dead, now: float) -> list[Effect]
         return apply_dead(state, claim, now)
     if claim.incarnation < member.incarnation:
         return []
+    if member.is_paused:
+        # The accuser may be a Serf agent, which cannot tell a pause from a failure.
+        return [Count("dropped.paused_member")]
 
     effects: list[Effect] = []
     if member.state is State.ALIVE:
-        effects += ping_accused(state, member, claim.incarnation, now)
         if _was_recently_unreachable(state, claim.by, now):
-            return [Count("dropped.untrusted_accuser"), *effects]
+            prompt = ping_accused(state, member, claim.incarnation, now)
+            return [Count("dropped.untrusted_accuser"), *prompt]
         suspicion = Suspect(incarnation=claim.incarnation, node=claim.node, by=claim.by)
-        effects += apply_suspect(state, suspicion, now)
-    return effects + _check_reported_death(state, member, claim, now)
+        effects = without_spreading(apply_suspect(state, suspicion, now))
+    if member.key is None or (is_flooded and _is_current(state, member, claim, now)):
+        return effects + apply_dead(state, claim, now)
+    return effects + _check_death(state, member, claim, now)
 
 
 def ping_accused(
@@ -597,22 +610,16 @@ def ping_accused(
         incarnation: The incarnation in the report, which the member must exceed.
         now: The current time in seconds.
     """
-    # A Serf agent would refute a forged, huge incarnation and exhaust its counter.
-    if incarnation < member.incarnation or member.is_implausible(incarnation):
+    if incarnation < member.incarnation:
         return []
     if not state.cooldowns.allows(("accused", member.name), 1.0, now):
         return []
-    state.accused_ping_times = [
-        sent_at for sent_at in state.accused_ping_times if now - sent_at < 1.0
-    ]
-    if len(state.accused_ping_times) >= MAX_ACCUSED_PINGS:
+    if not state.pace.allows(PROMPTS, now):
         return []
-    state.accused_ping_times.append(now)
-    state.probing.reported.put(member.name, incarnation)
+    state.probing.doubtful.put(member.name, incarnation)
     suspicion = Suspect(incarnation=incarnation, node=member.name, by=state.local.name)
     prompt = member.packet(state.ping(member.name), suspicion)
-    # The timer lets the caller finish first, because it may suspect the member itself.
-    return [prompt, after(0, probe.probe_reported_member)]
+    return [prompt, *probe.probe_doubtful_members(state, now)]
 
 
 def _was_recently_unreachable(
@@ -630,31 +637,30 @@ def _was_recently_unreachable(
     return just_returned or not member.is_live
 
 
-def _check_reported_death(
-    state: MembershipState, member: MemberRecord, claim: Dead, now: float
-) -> list[Effect]:
-    """
-    Forward a report that a member is dead, and ping the member to check it.
+def _is_current(
+    state: MembershipState, suspect: MemberRecord, claim: Dead, now: float
+) -> bool:
+    """Return whether a verdict cannot be left over from a partition that has ended."""
+    suspicion = suspect.suspicion
+    accuser = state.members.get(claim.by)
+    if suspicion is None or now - suspicion.raised_at < MIN_SUSPICION_AGE:
+        return False
+    # A Serf agent's verdict rests on a timeout alone.
+    if accuser is None or accuser.key is None or accuser.state is not State.ALIVE:
+        return False
+    return now - state.healing.started_at > UNSETTLED_PERIOD
 
-    The report is applied without a check if the member is a Serf agent or if too many
-    checks are already running. It is ignored if the member is paused, because the
-    accuser may be a Serf agent, which cannot tell a pause from a failure.
-    """
-    if member.is_paused:
-        return [Count("dropped.paused_member")]
-    running = state.death_checks.get(member.name)
+
+def _check_death(
+    state: MembershipState, suspect: MemberRecord, claim: Dead, now: float
+) -> list[Effect]:
+    """Start a death check, or fall back on a verification if there are too many."""
+    running = state.death_checks.get(suspect.name)
     if running is not None and running.incarnation >= claim.incarnation:
         return []
-    at_limit = running is None and len(state.death_checks) >= MAX_DEATH_CHECKS
-    if member.key is None or at_limit or member.is_implausible(claim.incarnation):
-        # ``apply_dead`` drops and counts a claim with an implausible incarnation.
-        return apply_dead(state, claim, now)
-
-    effects: list[Effect] = []
-    if state.config.urgent_gossip:
-        recipients = state.members.choose_alive(state.config.gossip_nodes)
-        effects += [recipient.packet(claim) for recipient in recipients]
-    return effects + _start_death_check(state, member, claim, now)
+    if state.pace.allows(DEATH_CHECKS, now):
+        return _start_death_check(state, suspect, claim, now)
+    return _verify(state, suspect, now, is_corroborated=True)
 
 
 def _start_death_check(
@@ -666,13 +672,15 @@ def _start_death_check(
         incarnation=claim.incarnation,
         started_at=now,
         claim=claim,
-        delays=_death_check_delays(state, suspect),
+        delays=_death_check_delays(state, suspect, now),
     )
     state.death_checks[suspect.name] = check
     return [Count("death_checks.started"), *_continue_death_check(state, check, now)]
 
 
-def _death_check_delays(state: MembershipState, suspect: MemberRecord) -> list[float]:
+def _death_check_delays(
+    state: MembershipState, suspect: MemberRecord, now: float
+) -> list[float]:
     """
     Return the seconds to wait after each ping of a death check.
 
@@ -684,7 +692,7 @@ def _death_check_delays(state: MembershipState, suspect: MemberRecord) -> list[f
     duration = round_trips.ack_timeout(state, suspect)
     is_slow = round_trips.slow_path_timeout(state, suspect) > 0
     if state.config.adaptive_timeouts and not is_slow:
-        duration = min(duration, MAX_FAST_DEATH_CHECK)
+        duration = min(duration, MAX_FAST_DEATH_CHECK) * state.pace.slowdown(now)
     rtt = max(round_trips.expected_rtt(state, suspect) or 0.0, MIN_RTT)
 
     schedule = (duration, duration / 2, 1.5 * rtt, rtt, 0)
@@ -728,7 +736,7 @@ def handle_link_lost(
     state: MembershipState, event: LinkLost, now: float
 ) -> list[Effect]:
     """Record that a link closed, and check for a crash if the peer gave no reason."""
-    state.links.discard(event.peer)
+    state.links.pop(event.peer, None)
     if event.reason is not None:
         return []
     # A member that changed its name also has a dead record with the same key.
@@ -795,26 +803,18 @@ def handle_witness_response(
 
 
 def handle_confirmed_crash(
-    state: MembershipState, peer: AuthorKey, claim: Dead, now: float
+    state: MembershipState, claim: Dead, now: float
 ) -> list[Effect]:
     """
-    Apply and forward a crash confirmation that arrived over a link.
+    Apply a crash confirmation that arrived over a link.
 
-    The confirmation is not trusted if this node still has its own link to the member,
-    because a crash would have closed that link.
+    A crash would have closed any link of our own to the member. If one is open, a
+    firewall may be rejecting the other nodes, so this is just a report of a death.
     """
     member = state.members.get(claim.node)
     if member is not None and member.key in state.links and member.is_live:
-        return ping_accused(state, member, claim.incarnation, now)
-
-    effects = apply_dead(state, claim, now, crash_confirmed=True)
-    # Forward only a confirmation that was new and was applied, so that the flood ends.
-    if not effects or member is None:
-        return effects
-    if member.crash_confirmed and member.incarnation == claim.incarnation:
-        frame = Claims(messages=(encode(claim),))
-        effects.append(SendOverLinks(frame, exclude=peer))
-    return effects
+        return handle_dead(state, claim, now)
+    return apply_dead(state, claim, now, crash_confirmed=True)
 
 
 def _can_check_for_crash(state: MembershipState, member: MemberRecord) -> bool:
@@ -942,7 +942,6 @@ def _confirm_crash(
     return [
         Count("crash_checks.confirmed"),
         *apply_dead(state, claim, now, crash_confirmed=True),
-        SendOverLinks(Claims(messages=(encode(claim),))),
     ]
 
 

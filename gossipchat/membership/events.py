@@ -13,8 +13,15 @@ from msgspec import Struct, field
 from gossipchat import effects
 from gossipchat.effects import RosterChanged
 from gossipchat.types import Address, AuthorKey, NodeName
-from gossipchat.wire.frames import MembershipFrame
-from gossipchat.wire.memberlist import OUR_VSN, Alive, Message, Suspect
+from gossipchat.wire.frames import MembershipFrame, ShortClaim
+from gossipchat.wire.memberlist import (
+    OUR_VSN,
+    Alive,
+    Dead,
+    Message,
+    Suspect,
+    UserMessage,
+)
 
 # --- Members --------------------------------------------------------------------------
 
@@ -473,10 +480,22 @@ class QueryReceived(Struct, frozen=True):
 class BroadcastQueued(Struct, frozen=True):
     """A message was added to the gossip queues."""
 
-    about: NodeName | None = None
-    """The member that the message is about, if the message is a claim."""
-    urgent: bool = False
-    """Whether to send the message without waiting for the next round of gossip."""
+
+class Spread(Struct, frozen=True):
+    """A claim or an intent is new, so the other members must learn of it."""
+
+    message: Alive | Suspect | Dead | UserMessage
+    is_new_record: bool = False
+    """Whether this alive message adds a member or changes its address or tags."""
+    is_gossiped: bool = False
+    """Whether the message is already in a gossip queue, because it is our own."""
+
+
+class ClaimsRead(Struct, frozen=True):
+    """A peer has sent us claims, and therefore does not need them from us."""
+
+    peer: AuthorKey
+    items: tuple[Alive | UserMessage | ShortClaim, ...]
 
 
 class Suspected(Struct, frozen=True):
@@ -494,7 +513,7 @@ class MemberReturned(Struct, frozen=True):
 
 
 class MemberResponding(Struct, frozen=True):
-    """A member has joined, returned, moved or refuted a suspicion."""
+    """A member has joined, moved or refuted a suspicion."""
 
     name: NodeName
     refuted: bool
@@ -514,6 +533,8 @@ class NameVoteLost(Struct, frozen=True):
 
 FollowUp = (
     BroadcastQueued
+    | Spread
+    | ClaimsRead
     | Suspected
     | MemberResponding
     | MemberReturned

@@ -2,6 +2,7 @@
 Send the queued broadcasts to a few random members at regular intervals.
 
 The gossip timer runs only while there are queued messages and members to send them to.
+Between gossipchat nodes, most changes to the member list travel by ``flood`` instead.
 """
 
 from gossipchat.membership.events import Effect, SendPacket
@@ -11,17 +12,8 @@ from gossipchat.membership.state import MembershipState, after
 from gossipchat.wire.memberlist import State
 
 
-def start_gossip(state: MembershipState, now: float, *, urgent: bool) -> list[Effect]:
-    """
-    Make sure that newly queued messages get gossiped.
-
-    Normally this starts the gossip timer after a random delay, so that nodes do not
-    gossip in lockstep. An urgent update, which is another member's death or refutation,
-    is sent immediately. Most of the cluster then learns of it within a few round trips,
-    whereas in memberlist each hop waits for the next round of gossip.
-    """
-    if urgent and state.config.urgent_gossip:
-        return _send_gossip(state, now)
+def start_gossip(state: MembershipState, now: float) -> list[Effect]:
+    """Start the gossip timer if needed, with a random delay to avoid lockstep."""
     if state.gossip_scheduled or not state.broadcasts:
         return []
     if not _choose_recipients(state, 1, now):
@@ -44,9 +36,10 @@ def _send_gossip(state: MembershipState, now: float) -> list[Effect]:
         if parts:
             crc = member.supports_checksums
             effects.append(SendPacket(to=member.address, parts=parts, crc=crc))
-    if effects and state.broadcasts and not state.gossip_scheduled:
+    if effects and state.broadcasts:
         state.gossip_scheduled = True
-        effects.append(after(state.config.gossip_interval, _tick))
+        interval = state.config.gossip_interval * state.pace.slowdown(now)
+        effects.append(after(interval, _tick))
     return effects
 
 

@@ -7,54 +7,40 @@ In the SWIM paper, death is final. Here, as in memberlist, a member can refute i
 death by incrementing its incarnation, which it also does on every restart
 (``MemberRecord.from_local_node``). After a partition, each side believes that every
 member on the other side is dead. memberlist leaves those members to find out one at a
-time. This module notifies all of them together, in four steps that make up a *heal*:
+time. This module brings them all back at once, in three steps that make up a *heal*:
 
 1. **Contact.** Nodes ping dead members periodically. When a dead member responds, or
    pings us, we send it a suspicion so that it refutes, and we open a link to it.
-2. **Compare.** One push/pull with that member shows which members are alive on only one
-   side.
-3. **Request refutations.** Those members are listed in a ``Heal`` frame, which is
-   flooded over the links of both sides. Each listed member increments its incarnation.
-4. **Flood the refutations.** The new alive messages are also flooded over the links, in
-   ``Claims`` frames. A frame holds over a hundred of them; a gossip packet holds five.
+2. **Compare.** A push/pull with that member shows each of the two nodes which members
+   of its own side the other side has given up.
+3. **Vouch.** Each node increments the incarnations of those members on their behalf.
+   The new alive claims spread like any others (see ``flood``), so the other nodes learn
+   of the whole heal from a frame or two.
 
-Both floods stop the way gossip does: a node forwards only what is new to it. It is
-therefore safe for many members to make contact at the same time.
+Two nodes that vouch for the same member produce the same claim, so it is safe for many
+members to make contact at the same time.
 
 In a team, the two sides may have changed the cluster key, and cannot read each other's
 pings. Dead members are therefore dialed as well. A link needs no cluster key, and once
 it has carried the roster and the keys across, step 1 succeeds.
 """
 
-from collections.abc import Iterable
 from heapq import nlargest
-from itertools import islice
 from typing import NamedTuple
 
-from gossipchat.effects import Count, SendOverLinks, WantLink
-from gossipchat.errors import DecodeError
-from gossipchat.membership.death import (
-    MAX_ACCUSED_PINGS,
-    handle_confirmed_crash,
-    restart_suspicions,
-)
+from msgspec.structs import replace
+
+from gossipchat.effects import Count, WantLink
+from gossipchat.membership import flood
 from gossipchat.membership.events import Effect, SendPacket, Status
-from gossipchat.membership.members import MemberRecord
-from gossipchat.membership.pause import handle_pause_report
+from gossipchat.membership.members import MAX_INCARNATION, MemberRecord
 from gossipchat.membership.probe import ping_suspect
-from gossipchat.membership.push_pull import (
-    Purpose,
-    find_version_conflict,
-    merge,
-    start_push_pull,
-)
+from gossipchat.membership.push_pull import Purpose, start_push_pull
 from gossipchat.membership.refutation import raise_incarnation
-from gossipchat.membership.state import MembershipState, after, on_ack
+from gossipchat.membership.state import GROUP_SIZE, MembershipState, after, on_ack
 from gossipchat.membership.updates import apply_alive
-from gossipchat.types import Address, AuthorKey, NodeName, batched
-from gossipchat.wire import frames, memberlist
-from gossipchat.wire.frames import Claims, Heal
-from gossipchat.wire.memberlist import NO_NAME, Ping, PushPull, State, encode
+from gossipchat.types import Address, AuthorKey, NodeName
+from gossipchat.wire.memberlist import NO_NAME, NodeState, Ping, PushPull, State, encode
 
 RECENTLY_DEAD_COUNT = 16
 """Number of most recently dead members that share half of the pings to dead members."""
@@ -64,24 +50,19 @@ RETRY_INTERVAL = 1.0
 member lists or starting a heal. A step takes only a few round trips, so the previous
 attempt has finished by then."""
 
-HEAL_DURATION = 30.0
-"""Seconds after the start of a heal during which alive messages are flooded over links
-as well as gossiped."""
+HEAL_DURATION = 3.0
+"""Seconds within which the steps of one heal take place."""
 
-HEAL_REQUEST_TTL = 10.0
-"""Seconds for which a node remembers that a member was listed in a ``Heal`` frame.
-During that time it ignores duplicates and repeats the request on every new link."""
+STALE_LIST_PERIOD = 30.0
+"""Seconds after a long stall during which this node vouches for nobody, because members
+may have died without its knowledge."""
 
-FLOOD_INTERVAL = 0.01
-"""Seconds for which updates are collected between two rounds of flooding. With one
-frame per update, n members with k links each would send n * n * k frames."""
+MAX_SWEEP_PINGS = 20
+"""Maximum number of members that one node pings during a sweep."""
 
-MAX_MEMBERS_PER_NEW_LINK = 1024
-"""Maximum number of members announced on a link that opens during a heal. This is
-about 200 kB; the peer learns about any others from a push/pull."""
 
 SWEEP_DELAY = 0.3
-"""Seconds after the start of a heal until members that are still dead are pinged."""
+"""Seconds from the start of a heal until the sweep, in a small cluster."""
 
 MAX_SWEEP_CANDIDATES = 256
 """Maximum number of dead members that a sweep considers. This limits a sweep to a few
@@ -91,11 +72,11 @@ SMALL_CLUSTER_SIZE = 8
 """Largest cluster in which every node pings every dead member during a sweep. The worst
 case, four live and four dead members, takes 16 pings."""
 
-LINK_PING_DELAYS = (0.4, 0.8, 1.6, 3.2)
-"""Seconds after a link to a dead member opens at which the member is pinged again. The
-first ping may be lost or come too early: a node that has just started acks no relayed
-pings until it has tested its address, and team devices first have to agree on a cluster
-key over the link."""
+LINK_PING_DELAYS = (0.05, 0.4, 0.8, 1.6, 3.2)
+"""Seconds after a link to a dead member opens at which the member is pinged, unless its
+claims on the link have shown that it is alive. A ping may be lost or come too early: a
+node that has just started acks no relayed pings until it has tested its address, and
+team devices first have to agree on a cluster key over the link."""
 
 REMOVED_DIAL_INTERVAL = 3.0
 """Minimum seconds between dials by a device that was removed from its team. The device
@@ -236,32 +217,58 @@ def handle_ping(
     return _prompt_refutation(state, member, address, now)
 
 
-def handle_member_returned(
-    state: MembershipState, name: NodeName, now: float
+def handle_members_returned(
+    state: MembershipState, names: list[NodeName], now: float
 ) -> list[Effect]:
     """
-    Start partition recovery (a heal) when a dead member turns out to be alive.
+    Follow up on dead members that have turned out to be alive.
 
-    The member may have restarted, or it may be the first sign that a partition has
+    A single member may have restarted, or it may be the first sign that a partition has
     ended. Every node sees it return, but only the node that is responsible for it
-    compares member lists with it.
+    compares member lists with it. If many return, some node has done that already.
     """
-    member = state.members.get(name)
-    if not state.config.heal or member is None or not member.key:
+    if not state.config.heal:
         return []
-
+    members = [member for member in state.members.named(names) if member.key]
     effects: list[Effect] = []
-    if member.key in state.links:
-        # A neighbor that restarted may have lost its member list. If it is our only
-        # relay, nobody can reach us until it knows us again.
-        for frame in _claims_frames([state.local]):
-            effects.append(SendOverLinks(frame, to=(member.key,)))
-    if _compared_recently(state, now) or not _is_responsible_for(state, member):
-        return effects
-    effects += _start_heal(state, now)
-    effects.append(WantLink(peer=member.key, address=member.address))
-    effects += _request_member_list(state, member.address, Purpose.HEAL, now)
+    if any(_has_just_returned(state, member, now) for member in members):
+        effects += _start_heal(state, now)
+    if len(members) > 1:
+        state.healing.compared_at = now
+    for member in members:
+        if member.key in state.links:
+            effects += flood.send_recent_claims(state, member.key, now)
+        if not _compared_recently(state, now) and _is_responsible_for(state, member):
+            effects += _compare_lists(state, member, member.address, now)
     return effects
+
+
+def handle_link_opened(
+    state: MembershipState, peer: AuthorKey, now: float
+) -> list[Effect]:
+    """Record a new link, bring its peer up to date, and look for it if it is dead."""
+    state.links[peer] = None
+    effects = flood.send_recent_claims(state, peer, now)
+
+    # A member that changed its name has several records. Use the newest dead one.
+    dead_records = [
+        member
+        for member in state.members.not_alive()
+        if member.key == peer and _is_sought(state, member, now)
+    ]
+    if dead_records:
+        for delay in LINK_PING_DELAYS:
+            effects.append(after(delay, _ping_if_still_dead, dead_records[-1].name))
+    return effects
+
+
+def _ping_if_still_dead(
+    state: MembershipState, name: NodeName, now: float
+) -> list[Effect]:
+    member = state.members.get(name)
+    if member is None or not _is_sought(state, member, now):
+        return []
+    return [_ping_dead_member(state, name, member.address, include_name=True)]
 
 
 def _dead_members(state: MembershipState) -> list[MemberRecord]:
@@ -355,7 +362,10 @@ def _rejoin_if_alone(
     """Rejoin through the sender of a ping if this node knows no other members."""
     if len(state.members) != 1:
         return []
-    return _request_member_list(state, address, Purpose.RECONNECT, now)
+    if _compared_recently(state, now):
+        return []
+    state.healing.compared_at = now
+    return [start_push_pull(state, address, Purpose.RECONNECT, now)]
 
 
 def _prompt_refutation(
@@ -380,27 +390,45 @@ def _make_contact(
     state: MembershipState, name: NodeName, address: Address, now: float
 ) -> list[Effect]:
     """Start partition recovery after hearing from a member that we consider dead."""
-    healing = state.healing
-    if not healing.greeted.allows((name, address), RETRY_INTERVAL, now):
+    if not state.healing.greeted.allows((name, address), RETRY_INTERVAL, now):
         return []
     if not state.config.heal:
         return [start_push_pull(state, address, Purpose.RECONNECT, now)]
 
-    effects: list[Effect] = [Count("heals.contacts")]
-    effects += _start_heal(state, now)
-
-    # The other side has probably declared us dead too, so refute that in advance. Once
-    # per partition is enough: skip this if we have done it since the member died.
+    effects: list[Effect] = [Count("heals.contacts"), *_start_heal(state, now)]
     member = state.members.get(name)
-    if member is None or healing.refuted_at <= member.changed_at:
-        healing.refuted_at = now
-        effects += raise_incarnation(state)
-
-    effects += _send_greeting(state, name, address)
-    if member is not None and member.key is not None:
-        effects.append(WantLink(peer=member.key, address=address))
-    effects += _request_member_list(state, address, Purpose.HEAL, now)
+    is_group = len(_dead_members(state)) >= GROUP_SIZE
+    if member is not None and member.key is not None and is_group:
+        # Separate refutations would only hold up the claims that bring back everyone.
+        delay = RETRY_INTERVAL * state.pace.slowdown(now)
+        effects.append(after(delay, _greet_if_still_dead, name, address))
+    else:
+        effects += _greet(state, name, address, now)
+    if not _compared_recently(state, now):
+        effects += _compare_lists(state, member, address, now)
     return effects
+
+
+def _greet_if_still_dead(
+    state: MembershipState, name: NodeName, address: Address, now: float
+) -> list[Effect]:
+    member = state.members.get(name)
+    if member is None or member.is_live:
+        return []
+    return _greet(state, name, address, now)
+
+
+def _greet(
+    state: MembershipState, name: NodeName, address: Address, now: float
+) -> list[Effect]:
+    """Prompt a dead member to refute, and refute our own death on its side."""
+    effects: list[Effect] = []
+    member = state.members.get(name)
+    # Once per partition is enough: skip this if we have done it since the member died.
+    if member is None or state.healing.refuted_at <= member.changed_at:
+        state.healing.refuted_at = now
+        effects += raise_incarnation(state)
+    return effects + _send_greeting(state, name, address)
 
 
 def _send_greeting(
@@ -428,41 +456,39 @@ def _start_heal(state: MembershipState, now: float) -> list[Effect]:
     Discard pending reports of failures, because a partition may have just ended.
 
     Suspicions and deaths in the gossip queue would now reach healthy members on the
-    other side, so they are dropped, and the suspicion timers restart. Verifications in
-    progress continue, since their pings will now get through.
+    other side. Verifications in progress continue, since their pings will get through.
     """
     if now < state.healing.started_at + RETRY_INTERVAL:
         return []
     state.healing.started_at = now
     state.broadcasts.claims.drop_suspicions()
-    suspects = state.members.choose(
-        MAX_ACCUSED_PINGS, lambda member: member.state is State.SUSPECT
-    )
-    pings = [ping_suspect(state, suspect) for suspect in suspects]
-    restart_suspicions(state, now)
-    return [*pings, after(SWEEP_DELAY, _sweep_dead_members)]
+    # In a large cluster, the heal's claims take longer to arrive.
+    is_small = state.members.count <= SMALL_CLUSTER_SIZE
+    delay = SWEEP_DELAY if is_small else RETRY_INTERVAL
+    return [after(delay * state.pace.slowdown(now), _sweep)]
 
 
-def _sweep_dead_members(state: MembershipState, now: float) -> list[Effect]:
+def _sweep(state: MembershipState, now: float) -> list[Effect]:
     """
-    Ping the members that are still dead shortly after the start of a heal.
+    Ping the members that are still dead or suspect shortly after the start of a heal.
 
-    Heal requests are flooded over links, so they do not reach Serf agents or, if the
-    cluster split more than two ways, the members in the other partitions. Each node
-    normally pings only the members that it is responsible for. In a small cluster it
-    pings all of them: it may be the only node that knows of a death, in which case no
-    other node would prompt the member to refute.
+    Nobody vouches for Serf agents or, if the cluster split more than two ways, for the
+    members in the other partitions. Each node normally pings only the members that it
+    is responsible for. In a small cluster it pings all of them: it may be the only node
+    that knows of a death, in which case no other node would prompt the member to
+    refute.
     """
-    dead_members = _dead_members(state)
-    sample_size = min(len(dead_members), MAX_SWEEP_CANDIDATES)
-    targets = state.rng.sample(dead_members, sample_size)
+    missing = [*_dead_members(state), *state.members.suspects.values()]
+    targets = state.rng.sample(missing, min(len(missing), MAX_SWEEP_CANDIDATES))
 
     alive_count = state.members.live_count - len(state.members.suspects)
-    if alive_count + len(dead_members) > SMALL_CLUSTER_SIZE:
+    if alive_count + len(missing) > SMALL_CLUSTER_SIZE:
         targets = [member for member in targets if _is_responsible_for(state, member)]
     return [
-        _ping_dead_member(state, member.name, member.address, include_name=True)
-        for member in targets[:MAX_ACCUSED_PINGS]
+        ping_suspect(state, member)
+        if member.is_live
+        else _ping_dead_member(state, member.name, member.address, include_name=True)
+        for member in targets[:MAX_SWEEP_PINGS]
     ]
 
 
@@ -481,282 +507,82 @@ def _is_responsible_for(state: MembershipState, member: MemberRecord) -> bool:
 # --- Step 2: compare ------------------------------------------------------------------
 
 
-def handle_member_list(
-    state: MembershipState, peer: Address, response: PushPull, now: float
-) -> list[Effect]:
-    """
-    Compare a peer's member list with ours, request refutations, then merge it.
-
-    The peer responds before it merges our list, so the response shows the other side's
-    view of the cluster from before the heal.
-    """
-    if find_version_conflict(state, response):
-        return [Count("dropped.versions")]
-    disputed = _find_disputed_members(state, peer, response)
-    effects = handle_heal(state, peer=None, requests=disputed, now=now)
-    return effects + merge(state, response, now)
-
-
 def _compared_recently(state: MembershipState, now: float) -> bool:
-    return now < state.healing.compared_at + RETRY_INTERVAL
+    return now < state.healing.compared_at + RETRY_INTERVAL * state.pace.slowdown(now)
 
 
-def _request_member_list(
-    state: MembershipState, address: Address, purpose: Purpose, now: float
+def _compare_lists(
+    state: MembershipState, member: MemberRecord | None, address: Address, now: float
 ) -> list[Effect]:
-    """Start a push/pull, unless member lists were compared only a moment ago."""
-    if _compared_recently(state, now):
+    """Start a push/pull with a member on the other side, and open a link to it."""
+    state.healing.compared_at = now
+    if member is None or member.key is None:
+        # A Serf agent would start to suspect the healthy members that we list as dead.
+        return [start_push_pull(state, address, Purpose.HEAL, now, alive_only=True)]
+    return [
+        WantLink(peer=member.key, address=address),
+        start_push_pull(state, address, Purpose.HEAL, now),
+    ]
+
+
+# --- Step 3: vouch --------------------------------------------------------------------
+
+
+def vouch(state: MembershipState, remote: PushPull, now: float) -> list[Effect]:
+    """
+    Refute the deaths in a list from across a partition, for the members on our side.
+
+    In SWIM, only a member itself increments its incarnation. That takes one flood to
+    ask the members and n floods to hear their answers. This node's failure detector has
+    been watching them all along, so it answers for them. If one has died in the last
+    few seconds, it is listed as alive until it has been detected again.
+
+    Call this before merging the list, which removes the signs of the partition.
+    """
+    if not state.config.heal or now < state.healing.slept_at + STALE_LIST_PERIOD:
+        return []
+    far_side = sum(_is_on_far_side(state, node, now) for node in remote.nodes)
+    if not far_side:
+        # The other node may simply know of deaths that this node has missed.
         return []
     state.healing.compared_at = now
-    return [start_push_pull(state, address, purpose, now)]
 
-
-def _find_disputed_members(
-    state: MembershipState, peer: Address, response: PushPull
-) -> list[tuple[NodeName, int]]:
-    """
-    Find the members that are considered alive on only one side of a partition.
-
-    A peer that has just restarted may not list most members yet. It learns of the
-    missing members from our list, and they do not have to refute anything. They are
-    therefore disputed only if the peer's side of the partition has other nodes, which
-    could still consider them dead.
-
-    Returns:
-        Each member's name and the incarnation that it must exceed. That is its
-        incarnation on the side that does not consider it alive, or on our side if the
-        other side does not list it at all.
-    """
-    remote_members = {node.name: node for node in response.nodes}
-    is_partition = _has_members_on_its_side(state, peer, response)
-    disputed = []
-    for member in state.members.others():
-        remote = remote_members.get(member.name)
-        if remote is None and not is_partition:
+    remote_nodes = {node.name: node for node in remote.nodes}
+    effects: list[Effect] = []
+    count = 0
+    for member in list(state.members.others()):
+        if member.state is not State.ALIVE or member.key is None:
             continue
-        alive_here = member.state is State.ALIVE
-        alive_there = remote is not None and remote.state is State.ALIVE
-        if alive_here == alive_there:
-            continue
-        if alive_here and remote is not None:
-            disputed.append((member.name, remote.incarnation))
+        node = remote_nodes.get(member.name)
+        if node is None:
+            # A list omits members that died long ago. So does that of a node that has
+            # just restarted, but such a node is alone on its side.
+            is_given_up = far_side > 1 and now > member.spread_at + HEAL_DURATION
+            incarnation = member.incarnation
         else:
-            disputed.append((member.name, member.incarnation))
-    return disputed
+            is_current = node.incarnation >= member.incarnation
+            is_given_up = node.state is State.DEAD and is_current
+            incarnation = node.incarnation
+        if is_given_up and incarnation < MAX_INCARNATION:
+            alive = replace(member.as_alive(), incarnation=incarnation + 1)
+            effects += apply_alive(state, alive, now)
+            count += 1
+    if count and state.local.name not in remote_nodes:
+        # If the list has this node as dead instead, the merge refutes that.
+        effects += raise_incarnation(state)
+    return [Count("heals", amount=count), *effects] if count else []
 
 
-def _has_members_on_its_side(
-    state: MembershipState, peer: Address, response: PushPull
+def _is_on_far_side(state: MembershipState, node: NodeState, now: float) -> bool:
+    """Return whether another list has a member as alive that this node had given up."""
+    member = state.members.get(node.name)
+    if node.state is not State.ALIVE or member is None:
+        return False
+    is_lost = member.status is Status.DEAD and member.incarnation > 0
+    return is_lost or _has_just_returned(state, member, now)
+
+
+def _has_just_returned(
+    state: MembershipState, member: MemberRecord, now: float
 ) -> bool:
-    """
-    Return whether the peer has other members on its side of a partition.
-
-    These are members that are alive in the peer's list but not in ours.
-    """
-    for node in response.nodes:
-        if node.state is State.ALIVE and node.address != peer:
-            member = state.members.get(node.name)
-            if member is None or member.state is not State.ALIVE:
-                return True
-    return False
-
-
-# --- Step 3: request refutations ------------------------------------------------------
-
-
-def handle_heal(
-    state: MembershipState,
-    peer: AuthorKey | None,
-    requests: Iterable[tuple[NodeName, int]],
-    now: float,
-) -> list[Effect]:
-    """
-    Forward the new requests in a ``Heal`` frame, and refute if this node is listed.
-
-    Args:
-        state: The membership state.
-        peer: The peer that sent the frame, or None if the requests come from our own
-            comparison of member lists.
-        requests: Pairs of a member's name and the incarnation that it must exceed.
-        now: The current time in seconds.
-    """
-    names = _record_heal_requests(state, requests, now)
-    if not names or not state.config.heal:
-        return []
-
-    healing = state.healing
-    # One comparison serves the whole cluster, so this node need not start another.
-    healing.compared_at = now
-    effects: list[Effect] = [Count("heals", amount=len(names))]
-    effects += _start_heal(state, now)
-
-    healing.pending_requests |= dict.fromkeys(names, peer)
-    for member in state.members.named(names):
-        if member.incarnation > member.must_exceed:
-            # The member has already refuted, so repeat its alive message on its behalf.
-            healing.pending_claims[member.name] = None
-        elif member is state.local:
-            healing.refuted_at = now
-            effects += raise_incarnation(state, above=member.must_exceed)
-    return effects + _flood_unless_scheduled(state, now)
-
-
-def handle_link_opened(
-    state: MembershipState, peer: AuthorKey, now: float
-) -> list[Effect]:
-    """
-    Record a new link, and ping the peer if this node considers it dead.
-
-    A link that opens during a heal may be the first to cross the partition. The peer is
-    therefore sent the recent heal requests and the alive messages of the live members.
-    """
-    state.links.add(peer)
-    effects: list[Effect] = []
-
-    # A member that changed its name has several records. Use the newest dead one.
-    dead_records = [
-        member
-        for member in state.members
-        if member.key == peer and _is_sought(state, member, now)
-    ]
-    if dead_records:
-        newest = dead_records[-1]
-        ping = _ping_dead_member(state, newest.name, newest.address, include_name=True)
-        effects.append(ping)
-        for delay in LINK_PING_DELAYS:
-            effects.append(after(delay, _ping_if_still_dead, newest.name))
-
-    if _is_healing(state, now):
-        listed = [member for member in state.members if _was_listed(member, now)]
-        announced = islice(state.members, MAX_MEMBERS_PER_NEW_LINK)
-        for frame in [*_heal_frames(listed), *_claims_frames(announced)]:
-            effects.append(SendOverLinks(frame, to=(peer,)))
-    return effects
-
-
-def _ping_if_still_dead(
-    state: MembershipState, name: NodeName, now: float
-) -> list[Effect]:
-    member = state.members.get(name)
-    if member is None or not _is_sought(state, member, now):
-        return []
-    return [_ping_dead_member(state, name, member.address, include_name=True)]
-
-
-def _record_heal_requests(
-    state: MembershipState, requests: Iterable[tuple[NodeName, int]], now: float
-) -> list[NodeName]:
-    """Record which members are asked to refute, and return the newly asked ones."""
-    names = []
-    for name, incarnation in requests:
-        member = state.members.get(name)
-        # A malicious peer could invent names, or use a huge incarnation to exhaust a
-        # member's 32-bit counter. Such requests are never forwarded.
-        if member is None or member.is_implausible(incarnation):
-            continue
-        if incarnation > member.must_exceed or not _was_listed(member, now):
-            member.must_exceed = incarnation
-            member.heal_requested_at = now
-            names.append(name)
-    # A frame can list the same member more than once.
-    return list(dict.fromkeys(names))
-
-
-def _was_listed(member: MemberRecord, now: float) -> bool:
-    """Return whether the member was listed in a recent ``Heal`` frame."""
-    return now < member.heal_requested_at + HEAL_REQUEST_TTL
-
-
-def _is_healing(state: MembershipState, now: float) -> bool:
-    return now < state.healing.started_at + HEAL_DURATION
-
-
-# --- Step 4: flood the refutations ----------------------------------------------------
-
-
-def forward_claims(
-    state: MembershipState, names: list[NodeName], source: AuthorKey | None, now: float
-) -> list[Effect]:
-    """
-    During a heal, send the alive messages of updated members over all links.
-
-    Args:
-        state: The membership state.
-        names: The members whose state has changed.
-        source: The peer whose ``Claims`` frame carried the updates, if any.
-        now: The current time in seconds.
-    """
-    if not names or not _is_healing(state, now):
-        return []
-    state.healing.pending_claims |= dict.fromkeys(names, source)
-    return _flood_unless_scheduled(state, now)
-
-
-def handle_claims(
-    state: MembershipState, peer: AuthorKey, frame: Claims, now: float
-) -> list[Effect]:
-    """
-    Apply a ``Claims`` frame's alive messages, crash confirmations and pause reports.
-
-    A malformed message is counted and skipped. The rest of the frame still applies.
-    """
-    effects: list[Effect] = []
-    for encoded in frame.messages:
-        try:
-            match memberlist.decode(encoded):
-                case memberlist.Alive() as alive:
-                    effects += apply_alive(state, alive, now)
-                case memberlist.Dead() as dead:
-                    effects += handle_confirmed_crash(state, peer, dead, now)
-                case memberlist.Suspect() as suspicion:
-                    effects += handle_pause_report(state, peer, suspicion, now)
-        except DecodeError:
-            effects.append(Count("dropped.malformed_claim"))
-    return effects
-
-
-def _flood_unless_scheduled(state: MembershipState, now: float) -> list[Effect]:
-    """Flood the queued updates immediately, unless a timer is about to do so."""
-    if state.healing.flood_scheduled:
-        return []
-    return _flood(state, now)
-
-
-def _flood(state: MembershipState, now: float) -> list[Effect]:
-    """Send the queued heal requests and alive messages over every link."""
-    healing = state.healing
-    requests = healing.pending_requests
-    claims = healing.pending_claims
-    healing.pending_requests = {}
-    healing.pending_claims = {}
-    healing.flood_scheduled = bool(requests or claims)
-    if not healing.flood_scheduled:
-        return []
-
-    # Every link gets the same frames, so a peer can be skipped only if it was the
-    # source of every update in them.
-    sources = {*requests.values(), *claims.values()}
-    skipped_peer = sources.pop() if len(sources) == 1 else None
-
-    heal_frames = _heal_frames(state.members.named(requests))
-    claims_frames = _claims_frames(state.members.named(claims))
-    effects: list[Effect] = []
-    for frame in [*heal_frames, *claims_frames]:
-        effects.append(SendOverLinks(frame, exclude=skipped_peer))
-    effects.append(after(FLOOD_INTERVAL, _flood))
-    return effects
-
-
-def _heal_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame]:
-    requests = [(member.name, member.must_exceed) for member in members]
-    return [Heal(members=chunk) for chunk in batched(requests, frames.MAX_HEAL_MEMBERS)]
-
-
-def _claims_frames(members: Iterable[MemberRecord]) -> list[frames.MembershipFrame]:
-    """
-    Build ``Claims`` frames for the given members, skipping any that are not alive.
-    """
-    messages = [
-        encode(member.as_alive()) for member in members if member.state is State.ALIVE
-    ]
-    return [Claims(messages=chunk) for chunk in batched(messages, frames.MAX_CLAIMS)]
+    return state.healing.returned.happened_within(member.name, HEAL_DURATION, now)

@@ -16,13 +16,14 @@ from typing import TYPE_CHECKING
 from gossipchat import effects as shared
 from gossipchat.effects import Count, Notify, RosterChanged, WarningRaised
 from gossipchat.membership import (
+    claims,
     death,
     diagnosis,
     events,
+    flood,
     gossip,
     heal,
     names,
-    pause,
     probe,
     push_pull,
     refutation,
@@ -54,6 +55,10 @@ from gossipchat.wire.memberlist import Ack, Message, Ping, PushPull
 
 if TYPE_CHECKING:
     from gossipchat.identity.roster.evaluation import TeamRoster
+
+BATCHED_FOLLOW_UPS = frozenset(
+    {events.BroadcastQueued, events.Spread, events.ClaimsRead, events.MemberReturned}
+)
 
 
 class Membership:
@@ -182,43 +187,48 @@ class Membership:
         """
         state = self.state
         effects: list[Effect] = []
-        broadcasts: list[events.BroadcastQueued] = []
+        batched: list[Effect] = []
         pending = deque(self._dispatch(event, now))
         while pending:
-            match pending.popleft():
-                case events.BroadcastQueued() as queued:
-                    broadcasts.append(queued)
-                case events.Suspected() as suspected:
-                    pending += death.handle_suspected(state, suspected, now)
-                case events.MemberResponding() as member:
-                    pending += round_trips.handle_member_responding(state, member, now)
-                case events.MemberReturned(name):
-                    pending += heal.handle_member_returned(state, name, now)
+            match effect := pending.popleft():
+                case events.Suspected():
+                    pending += death.handle_suspected(state, effect, now)
+                case events.MemberResponding():
+                    pending += self._handle_member_responding(effect, now)
                 case events.NameClaimed(claim):
                     pending += names.handle_name_claimed(state, claim, now)
                 case events.NameVoteLost(rival):
                     pending += names.handle_vote_lost(state, rival, now)
-                case effect:
+                case _ if type(effect) in BATCHED_FOLLOW_UPS:
+                    batched.append(effect)
+                case _:
                     effects.append(effect)
-        # Gossip last, so that a single round carries everything that was queued.
-        if broadcasts:
-            effects += self._spread(broadcasts, event, now)
+        return effects + self._handle_batch(batched, now) if batched else effects
+
+    def _handle_member_responding(
+        self, event: events.MemberResponding, now: float
+    ) -> list[Effect]:
+        state = self.state
+        effects = round_trips.handle_member_responding(state, event, now)
+        member = state.members.get(event.name)
+        if event.refuted and member is not None and member.key in state.links:
+            effects += flood.send_recent_claims(state, member.key, now)
         return effects
 
-    def _spread(
-        self, broadcasts: list[events.BroadcastQueued], cause: Event, now: float
-    ) -> list[Effect]:
-        """
-        Gossip newly queued messages. During a heal, also send them over all links.
-        """
-        source = None
-        match cause:
-            case events.MembershipFrameReceived(peer, frames.Claims()):
-                source = peer
-        updated = [queued.about for queued in broadcasts if queued.about is not None]
-        urgent = any(queued.urgent for queued in broadcasts)
-        effects = heal.forward_claims(self.state, updated, source, now)
-        return effects + gossip.start_gossip(self.state, now, urgent=urgent)
+    def _handle_batch(self, follow_ups: list[Effect], now: float) -> list[Effect]:
+        """Follow up on all the changes that one event has caused, together."""
+        state = self.state
+        returned = [
+            each.name for each in follow_ups if isinstance(each, events.MemberReturned)
+        ]
+        news = [each for each in follow_ups if isinstance(each, events.Spread)]
+        effects = flood.spread(state, news, now) if news else []
+        if returned:
+            effects += heal.handle_members_returned(state, returned, now)
+        for each in follow_ups:
+            if isinstance(each, events.ClaimsRead):
+                flood.record_sender(state, each.peer, each.items)
+        return effects + gossip.start_gossip(state, now)
 
     def _dispatch(self, event: Event, now: float) -> list[Effect]:
         # Packets and timers are by far the most frequent events, so test for them
@@ -320,7 +330,12 @@ class Membership:
             case Ping(seq_no, target) if not target or target == self.name:
                 return [events.RespondOnStream(event.stream, Ack(seq_no))]
             case PushPull() as remote:
-                return push_pull.handle_request(self.state, event.stream, remote, now)
+                # Vouch first, so that the response carries the new incarnations.
+                state = self.state
+                effects = heal.vouch(state, remote, now)
+                return effects + push_pull.handle_request(
+                    state, event.stream, remote, now
+                )
             case Ping() | memberlist.UserMessage():
                 return self._handle_message(event.message, event.source, now)
         return []
@@ -348,11 +363,15 @@ class Membership:
             return push_pull.handle_join_response(state, stream.address, response, now)
         if not isinstance(response, PushPull):
             return [Count("push_pulls.refused")]
-        if stream.purpose is Purpose.HEAL:
-            return heal.handle_member_list(state, stream.address, response, now)
         if stream.purpose is Purpose.FOLLOW_UP:
             return push_pull.handle_follow_up_response(state, response, now)
-        return push_pull.merge(state, response, now)
+        effects = heal.vouch(state, response, now)
+        if effects and not state.links:
+            # The other side needs our new claims, and no link is about to carry them.
+            effects.append(
+                push_pull.start_push_pull(state, stream.address, Purpose.ROUTINE, now)
+            )
+        return effects + push_pull.merge(state, response, now)
 
     def _handle_stream_failure(
         self, event: events.StreamFailed, now: float
@@ -386,10 +405,8 @@ class Membership:
     ) -> list[Effect]:
         state = self.state
         match frame:
-            case frames.Heal():
-                return heal.handle_heal(state, peer, frame.members, now)
             case frames.Claims():
-                return heal.handle_claims(state, peer, frame, now)
+                return claims.handle_frame(state, peer, frame, now)
             case frames.Verify():
                 return death.handle_witness_request(state, peer, frame, now)
             case frames.Verified():
@@ -403,9 +420,8 @@ class Membership:
             case shared.Started():
                 return self._start(now)
             case shared.Stalled(gap):
-                pause.discount_stall(state, gap, now)
-                effects = death.restart_checks(state, now)
-                return effects + push_pull.catch_up_after_stall(state, gap, now)
+                death.discount_stall(state, gap, now)
+                return push_pull.catch_up_after_stall(state, gap, now)
             case events.JoinClusterRequest(address):
                 return [push_pull.start_push_pull(state, address, Purpose.JOIN, now)]
             case events.SyncRequest(address):

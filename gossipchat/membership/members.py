@@ -9,6 +9,7 @@ from hashlib import blake2b
 from itertools import islice
 from operator import attrgetter
 from random import Random
+from zlib import crc32
 
 from msgspec import Struct, field
 
@@ -19,7 +20,7 @@ from gossipchat.membership.suspicion import Suspicion
 from gossipchat.memory import MIB, MemoryCap, cache_small, text_size
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
-from gossipchat.wire.memberlist import OUR_VSN, Alive, NodeState, State, Vsn
+from gossipchat.wire.memberlist import NO_NAME, OUR_VSN, Alive, NodeState, State, Vsn
 from gossipchat.wire.serf import Coordinate, encode_tags
 
 SMALL_TABLE_SIZE = 16
@@ -35,13 +36,9 @@ MAX_RING_SCAN = 256
 """Maximum number of ring positions that are searched for members with an identity. This
 bounds the cost in a cluster that consists mostly of Serf agents."""
 
-MAX_INCARNATION_JUMP = 1_000_000
-"""Largest increase in a member's incarnation that is accepted from one claim. Without a
-limit, one forged claim could exhaust the 32-bit counter and prevent all refutations."""
 
-MAX_FIRST_INCARNATION = 2**31
-"""Largest incarnation that is accepted for a new member. This leaves it room to
-refute."""
+MAX_INCARNATION = 2**32 - 1
+"""Largest incarnation that the wire format allows."""
 
 CHECKSUM_PROTOCOL = 5
 """First version of the memberlist protocol that supports packet checksums."""
@@ -163,12 +160,10 @@ class MemberRecord(Struct, eq=False):
     """When the member was last written to disk."""
     crash_confirmed: bool = False
     """Whether the member's process is known to have exited (see ``death``)."""
-    is_our_verdict: bool = False
-    """Whether it was this node that last declared the member dead."""
-    must_exceed: int = 0
-    """The incarnation that the latest ``Heal`` frame asked the member to exceed."""
-    heal_requested_at: float = NEVER
-    """When the member was last listed in a ``Heal`` frame."""
+    accused_by: NodeName = NO_NAME
+    """The member whose claim made this one suspect, dead or left."""
+    spread_at: float = NEVER
+    """When this node last passed on a claim about the member's current state."""
     position: int = 0
     """The member's position on the ring, derived from its name."""
     term: int = 0
@@ -182,17 +177,14 @@ class MemberRecord(Struct, eq=False):
     @classmethod
     def from_local_node(cls, node: LocalNode) -> MemberRecord:
         """
-        Create this node's own record, with a higher incarnation than on its last run.
-
-        If an attacker has driven the incarnation so high that new members would reject
-        it, the node starts again at 1.
+        Create this node's own record, with the next incarnation after its last run.
         """
         previous = node.counters.get("incarnation", 0)
         return cls(
             name=node.name,
             address=node.address,
             meta=encode_tags(node.tags),
-            incarnation=previous + 1 if previous < MAX_FIRST_INCARNATION else 1,
+            incarnation=previous % MAX_INCARNATION + 1,
             state=State.ALIVE,
             tags=dict(node.tags),
             key=node.key,
@@ -235,6 +227,14 @@ class MemberRecord(Struct, eq=False):
     def supports_checksums(self) -> bool:
         """Whether the member accepts packets that start with a checksum."""
         return self.max_protocol >= CHECKSUM_PROTOCOL
+
+    @property
+    def checksum(self) -> int:
+        """
+        A CRC-32 of everything in an alive message except the name and incarnation.
+        """
+        host, port = self.address
+        return crc32(host.encode() + port.to_bytes(2) + bytes(self.vsn) + self.meta)
 
     def as_member(self) -> Member:
         """Return an immutable snapshot of the record, for use outside this package."""
@@ -284,11 +284,15 @@ class MemberRecord(Struct, eq=False):
         parts = tuple(map(memberlist.encode, messages))
         return SendPacket(to=self.address, parts=parts, crc=self.supports_checksums)
 
-    def is_implausible(self, incarnation: int) -> bool:
-        """
-        Return whether an incarnation is too far above the recorded one to be genuine.
-        """
-        return incarnation > self.incarnation + MAX_INCARNATION_JUMP
+    def has_same_record(self, claim: Alive) -> bool:
+        """Return whether an alive message differs at most in its incarnation."""
+        # A member restored from disk has incarnation 0, and its tags are unknown.
+        return (
+            self.incarnation > 0
+            and claim.address == self.address
+            and claim.meta == self.meta
+            and claim.vsn == self.vsn
+        )
 
     def is_up_to_date_with(self, node: NodeState) -> bool:
         """
@@ -330,7 +334,10 @@ class Members:
         self.local = local
         self.suspects: dict[NodeName, MemberRecord] = {}
         """The members that are currently suspect, by name."""
+        self.agents: set[NodeName] = set()
+        """The names of the live Serf agents."""
         self._rng = rng
+        self._by_key: dict[AuthorKey, MemberRecord] = {}
         self._by_name = {local.name: local}
         self._table = [local]
         """The SWIM table, in probe order."""
@@ -390,6 +397,15 @@ class Members:
         """Return the member with the given name, or None if it is unknown."""
         return self._by_name.get(name)
 
+    def with_key(self, key: AuthorKey) -> MemberRecord | None:
+        """Return the other member that was most recently alive with an identity key."""
+        return self._by_key.get(key)
+
+    def set_key(self, member: MemberRecord, key: AuthorKey | None) -> None:
+        """Change a member's identity key. Call ``set_state`` afterward."""
+        self._remove_key(member)
+        member.key = key
+
     def named(self, names: Iterable[NodeName]) -> list[MemberRecord]:
         """Look up several members in the given order, skipping unknown names."""
         return [self._by_name[name] for name in names if name in self._by_name]
@@ -430,6 +446,7 @@ class Members:
         member.incarnation = incarnation
         member.state = state
         member.suspicion = None
+        member.spread_at = NEVER
         self.put_in_table(member)
 
     def put_in_table(self, member: MemberRecord) -> None:
@@ -439,11 +456,15 @@ class Members:
         self._remove_from_live(member)
         if member.state is State.ALIVE:
             insort(self._ring, member, key=_by_position)
+            if member.key is not None:
+                self._by_key[member.key] = member
         elif member.state is State.SUSPECT:
             self.suspects[member.name] = member
         if member.is_live and member is not self.local:
             member.term = digest_term(member.incarnation, member.name)
             self._digest_of_others ^= member.term
+            if member.key is None:
+                self.agents.add(member.name)
         if not member.in_table:
             self._add_to_probe_order(member)
 
@@ -451,7 +472,10 @@ class Members:
         """Remove a member from the list. Unknown names are ignored."""
         member = self._by_name.pop(name, None)
         self.memory.release(name)
-        if member is None or not member.in_table:
+        if member is None:
+            return
+        self._remove_key(member)
+        if not member.in_table:
             return
         self._remove_from_live(member)
         member.in_table = False
@@ -594,10 +618,15 @@ class Members:
         if index < self._probe_index:
             self._probe_index += 1
 
+    def _remove_key(self, member: MemberRecord) -> None:
+        if member.key is not None and self._by_key.get(member.key) is member:
+            del self._by_key[member.key]
+
     def _remove_from_live(self, member: MemberRecord) -> None:
         self._digest_of_others ^= member.term
         member.term = 0
         self.suspects.pop(member.name, None)
+        self.agents.discard(member.name)
         index = bisect_left(self._ring, member.position, key=_by_position)
         if index < len(self._ring) and self._ring[index].name == member.name:
             del self._ring[index]

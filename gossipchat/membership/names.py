@@ -1,8 +1,8 @@
 """
 Resolve conflicts over member names. A name belongs to the node that responds to it.
 
-Anyone with the cluster key can forge a leave message, an incarnation or a tag. Before a
-name moves to a new address, this node therefore pings the old address: directly, over
+Two hosts can be given the same name, and gossip about either can be out of date. Before
+a name moves to a new address, this node therefore pings the old address: directly, over
 TCP and through two helpers. If a node responds there, it keeps the name regardless of
 what was gossiped. If none does, the name is free.
 
@@ -32,7 +32,7 @@ from gossipchat.membership.events import (
 )
 from gossipchat.membership.identity import IDENTITY_TAG, verified_key
 from gossipchat.membership.probe import ping_directly, ping_indirectly, ping_over_tcp
-from gossipchat.membership.refutation import raise_incarnation
+from gossipchat.membership.refutation import raise_incarnation, spread_own_claim
 from gossipchat.membership.round_trips import slow_path_timeout, verification_window
 from gossipchat.membership.serf import queries
 from gossipchat.membership.serf.intents import broadcast_prune
@@ -291,8 +291,6 @@ def _handle_claim_to_our_name(
 ) -> list[Effect]:
     """Check whether another node really uses our name, unless we checked recently."""
     names = state.names
-    if claim.address not in names.rivals:
-        names.rivals.put(claim.address, now)
     if names.absent_rivals.happened_within(claim.address, RESULT_TTL, now):
         return _override_stale_claim(state, claim)
     if names.in_use.happened_within((claim.node, claim.address), RESULT_TTL, now):
@@ -303,8 +301,7 @@ def _handle_claim_to_our_name(
 
 def _override_stale_claim(state: MembershipState, claim: Alive) -> list[Effect]:
     """Override an alive message that maps our name to an unresponsive address."""
-    local = state.local
-    if claim.incarnation < local.incarnation or local.is_implausible(claim.incarnation):
+    if claim.incarnation < state.local.incarnation:
         return []
     return raise_incarnation(state, above=claim.incarnation)
 
@@ -362,7 +359,7 @@ def _try_to_reclaim_name(state: MembershipState, now: float) -> list[Effect]:
         return _reclaim_name(state, now)
     effects = [_schedule_reclaim(state)]
     if not owner.is_live:
-        # The report of its death may be forged, so check the address first.
+        # The report of its death may be wrong, so check the address first.
         reason = NameCheckReason.RECLAIM
         effects += _start_name_check(
             state, reason, owner.as_alive(), owner.address, now
@@ -381,13 +378,11 @@ def _reclaim_name(state: MembershipState, now: float) -> list[Effect]:
     fallback_name = local.name
     leave_message = state.death_of(local)
     previous_owner = state.members.get(name)
-    must_exceed = 0
-    if previous_owner and not local.is_implausible(previous_owner.incarnation):
-        must_exceed = previous_owner.incarnation
+    must_exceed = previous_owner.incarnation if previous_owner else 0
     identity_tag = state.local_node.tags.get(IDENTITY_TAG, "")
     return [
         *_rename(state, name, identity_tag, now),
-        state.broadcasts.put_claim(leave_message),
+        *spread_own_claim(state, leave_message),
         *broadcast_prune(state, fallback_name),
         Notify(MemberForgotten(fallback_name)),
         Notify(WarningCleared(member=name, kind=WARNING_KIND)),

@@ -1,9 +1,10 @@
-"""Helpers for rate-limiting actions and for splitting long jobs into short slices."""
+"""Limit the rate of a node's work, and split long jobs into short slices."""
 
 from collections import deque
 from collections.abc import Callable, Hashable, Iterable, Iterator
 from functools import partial
-from math import inf
+from math import exp, inf
+from typing import NamedTuple
 
 from msgspec import Struct, field
 
@@ -23,8 +24,73 @@ MAX_WAITING_BYTES = 4 * 1024 * 1024
 """Maximum total size of the messages in the work queue. A peer can send push/pulls
 faster than this node can merge them."""
 
+MAX_SLOWDOWN = 3.0
+"""Largest factor by which a node that runs late slows down."""
+
+LAG_DECAY_TIME = 5.0
+"""Seconds in which the effect of a stall on the slowdown falls to a third."""
+
 Step = Callable[[float], list[Effect]]
 """A small unit of work. It takes the current time and returns effects."""
+
+
+class Limit(NamedTuple):
+    """A ceiling on the rate of one kind of work, for a node that is running on time."""
+
+    name: str
+    per_second: float
+    burst: int
+    """How often the work can be done without waiting, after a quiet period."""
+
+
+class Pace(Struct):
+    """
+    How late this node has been running, and how much work it may therefore do.
+
+    An overloaded node that keeps up its pace misses acks, suspects healthy members and
+    thereby creates more work for everyone. Stalls therefore lower every ``Limit`` and
+    lengthen failure detection, by the factor ``slowdown``. The factor is bounded, so
+    the protocol never stops. This extends Lifeguard's local health score, which infers
+    lateness from missing responses, with a direct measurement.
+    """
+
+    stalled_at: float = NEVER
+    """When the latest stall ended."""
+    lag: float = 0.0
+    """The seconds lost to recent stalls, as of ``stalled_at``."""
+    refilled_at: dict[Limit, float] = field(default_factory=dict)
+    """When each limit will allow a whole burst again."""
+
+    def record_stall(self, gap: float, now: float) -> None:
+        """Record that this node did not run for ``gap`` seconds."""
+        # One long stall, such as a laptop's sleep, says little about the load.
+        self.lag = self.slowdown(now) - 1 + min(gap, 1.0)
+        self.stalled_at = now
+
+    def slowdown(self, now: float) -> float:
+        """Return the factor by which this node slows down, which is normally 1."""
+        lag = self.lag * exp((self.stalled_at - now) / LAG_DECAY_TIME)
+        return min(1 + lag, MAX_SLOWDOWN)
+
+    def allows(self, limit: Limit, now: float) -> bool:
+        """Return whether optional work may be done now, and count it if so."""
+        if self.wait(limit, now) > 0:
+            return False
+        self.count(limit, now)
+        return True
+
+    def count(self, limit: Limit, now: float, amount: float = 1.0) -> None:
+        """Count work that has been done."""
+        refilled_at = max(now, self.refilled_at.get(limit, now))
+        self.refilled_at[limit] = (
+            refilled_at + amount * self.slowdown(now) / limit.per_second
+        )
+
+    def wait(self, limit: Limit, now: float) -> float:
+        """Return the seconds until a limit allows more work."""
+        backlog = self.refilled_at.get(limit, now) - now
+        # The tolerance keeps rounding errors from shortening a burst.
+        return max(0.0, backlog - (limit.burst - 1) / limit.per_second - 1e-6)
 
 
 class Cooldowns(BoundedDict[Hashable, float]):

@@ -15,21 +15,19 @@ in front of a vanished host looks the same, which only delays the verdict.
 
 Each connection stays in the paused process's accept queue, and a host whose queue is
 full looks as if it had vanished. Only the verifiers therefore connect, once each, and
-they flood the result over the links. The member's refutation is flooded too.
+they flood the result over the links.
 
 Source: Leners et al., "Detecting failures in distributed systems with the Falcon spy
 network" (SOSP 2011), which also asks the layer below the process.
 """
 
-from gossipchat.effects import Count, SendOverLinks
+from gossipchat.effects import Count
 from gossipchat.membership import probe, round_trips
-from gossipchat.membership.events import Effect, StreamFailed, Suspected
+from gossipchat.membership.events import Effect, Spread, StreamFailed, Suspected
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.state import Check, MembershipState, PauseCheck
 from gossipchat.membership.updates import apply_suspect
-from gossipchat.types import AuthorKey
-from gossipchat.wire.frames import Claims
-from gossipchat.wire.memberlist import Suspect, encode
+from gossipchat.wire.memberlist import Suspect
 
 
 def check_agent(
@@ -89,7 +87,7 @@ def looks_paused(state: MembershipState, check: Check, failure: StreamFailed) ->
 
 
 def handle_pause_report(
-    state: MembershipState, peer: AuthorKey, claim: Suspect, now: float
+    state: MembershipState, claim: Suspect, now: float
 ) -> list[Effect]:
     """
     Apply and forward a linked peer's report that a suspect is paused.
@@ -101,40 +99,16 @@ def handle_pause_report(
     suspect = state.members.suspects.get(claim.node)
     if suspect is None or suspect.incarnation != claim.incarnation:
         return effects
-    return effects + mark_paused(state, suspect, now, source=peer)
-
-
-def discount_stall(state: MembershipState, gap: float, now: float) -> None:
-    """
-    Give paused suspects more time, because this node was itself stalled.
-
-    A paused member may have resumed meanwhile, and its refutation may still be unread.
-    """
-    # A pause report that was read just after the stall needs no extension.
-    latest = now + state.config.pause_limit
-    for suspect in state.members.suspects.values():
-        suspicion = suspect.suspicion
-        if suspicion is not None and suspicion.paused_until is not None:
-            extended = min(suspicion.paused_until + gap, latest)
-            suspicion.paused_until = max(suspicion.paused_until, extended)
+    return effects + mark_paused(state, suspect, now)
 
 
 def mark_paused(
-    state: MembershipState,
-    suspect: MemberRecord,
-    now: float,
-    source: AuthorKey | None = None,
+    state: MembershipState, suspect: MemberRecord, now: float
 ) -> list[Effect]:
     """
     Postpone the verdict on a paused suspect, and tell the other nodes to do the same.
 
     This happens at most once per suspicion, which also ends the flood.
-
-    Args:
-        state: The membership state.
-        suspect: The member whose host accepted a connection and stayed silent.
-        now: The current time in seconds.
-        source: The peer that reported the pause, or None if this node observed it.
     """
     config = state.config
     suspicion = suspect.suspicion
@@ -153,8 +127,4 @@ def mark_paused(
 
     suspicion.paused_until = silent_since + limit
     claim = state.suspicion_of(suspect)
-    return [
-        Count("pauses.detected"),
-        Suspected(claim),
-        SendOverLinks(Claims(messages=(encode(claim),)), exclude=source),
-    ]
+    return [Count("pauses.detected"), Suspected(claim), Spread(claim)]

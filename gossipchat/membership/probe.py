@@ -5,7 +5,9 @@ A probe starts with a direct ping. If the ack is late, the node asks helpers to 
 target and also pings it over TCP. If all of that fails, the target becomes a suspect.
 Timeouts adapt to the target's round-trip time (see ``round_trips``). Only one probe
 runs at a time, except that probes on slow paths run in the background, as do the
-probes of members that another node has reported dead.
+probes of *doubtful* members: those that another node has reported dead, and those that
+follow on the ring once a probe has failed. The latter let each node find the whole run
+of unreachable members after it, so a partition is found in a few probes per node.
 
 With a purely random probe order, some members go unprobed for several periods by
 chance. Every other probe therefore goes to this node's successor on the ring, so each
@@ -14,9 +16,12 @@ probe from its predecessor probes the predecessor immediately. Each member is th
 watched from both sides, at no extra cost while the cluster is healthy.
 """
 
+from msgspec.structs import replace
+
 from gossipchat.effects import Count
 from gossipchat.membership import diagnosis, round_trips
 from gossipchat.membership.events import Effect, OpenStream, SendPacket
+from gossipchat.membership.flood import without_spreading
 from gossipchat.membership.members import MemberRecord
 from gossipchat.membership.state import (
     Check,
@@ -54,6 +59,13 @@ ACK_TIMEOUTS_PER_PROBE = 3
 """Minimum length of a probe: one ack timeout for the direct ping, and two for an
 indirect ping."""
 
+MAX_BACKGROUND_PROBES = 8
+"""Maximum number of doubtful members that are probed at the same time."""
+
+ACCUSER_PERIOD = 8.0
+"""Seconds for which a suspect in a failed group is left to its accuser. After that, any
+node that probes it verifies it too, because the accuser may have failed as well."""
+
 
 # --- Probing other members ------------------------------------------------------------
 
@@ -72,10 +84,11 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
             return []
         _end_probe(state, current)
     target = _choose_target(state, now)
-    if target is None:
+    if target is None or is_left_to_accuser(state, target, now):
         return []
 
-    probe, effects = _start_probe(state, target, now)
+    stretch = max(state.health_score + 1, state.pace.slowdown(now))
+    probe, effects = _start_probe(state, target, stretch, now)
     timeout = round_trips.ack_timeout(state, target)
     # Waiting for a slow member would delay the detection of other members' failures.
     if _min_probe_duration(state, target, timeout) <= state.config.probe_interval:
@@ -83,27 +96,26 @@ def start_next_probe(state: MembershipState, now: float) -> list[Effect]:
     return effects
 
 
-def probe_reported_member(state: MembershipState, now: float) -> list[Effect]:
+def probe_doubtful_members(state: MembershipState, now: float) -> list[Effect]:
     """
-    Probe the next member that another node has reported dead, in the background.
+    Start background probes of the doubtful members, as far as the limit allows.
 
-    These probes run one at a time, so that the reports from a large partition cannot
-    cause a burst of indirect and TCP pings. Each one starts the next when it finishes.
-    Members that have refuted or become suspects since the report are skipped.
+    Members that have refuted or become suspects in the meantime are skipped.
     """
     probing = state.probing
-    current = probing.reported_probe
-    if current is not None and is_running(state, current):
-        if _is_still_relevant(state, current):
-            return []
-        _end_probe(state, current)
-    for name, incarnation in list(probing.reported.items()):
+    # The health score is ignored, because a partition raises it as well.
+    slowdown = state.pace.slowdown(now)
+    limit = MAX_BACKGROUND_PROBES / slowdown
+    effects: list[Effect] = []
+    while probing.doubtful and len(probing.background) < limit:
+        name, incarnation = probing.doubtful.pop_oldest()
         target = state.members.get(name)
-        if target is not None and _is_still_in_doubt(state, target, incarnation):
-            probing.reported_probe, effects = _start_probe(state, target, now)
-            return effects
-        del probing.reported[name]
-    return []
+        if target is None or name in probing.background:
+            continue
+        if _is_still_in_doubt(state, target, incarnation):
+            probing.background[name], sent = _start_probe(state, target, slowdown, now)
+            effects += sent
+    return effects
 
 
 def is_running(state: MembershipState, probe: ProbeRound) -> bool:
@@ -135,7 +147,6 @@ def handle_probe_ack(
     effects += diagnosis.record_udp_ack(state, probe.name)
     state.probing.durations = state.probing.durations.with_sample(elapsed)
     state.adjust_health_score(-1)
-    state.isolated = False
     _end_probe(state, probe)
     return effects + _start_waiting_probe(state, probe, now)
 
@@ -191,6 +202,18 @@ def _is_still_relevant(state: MembershipState, probe: ProbeRound) -> bool:
     return target.incarnation <= probe.incarnation
 
 
+def is_left_to_accuser(
+    state: MembershipState, member: MemberRecord, now: float
+) -> bool:
+    """
+    Return whether a member is one of many suspects, and is being verified already.
+    """
+    if member.state is not State.SUSPECT or not state.is_group_failure:
+        return False
+    is_recent = now - member.changed_at < ACCUSER_PERIOD * state.pace.slowdown(now)
+    return is_recent and state.needs_verification(member)
+
+
 def _is_still_in_doubt(
     state: MembershipState, member: MemberRecord, reported_incarnation: int
 ) -> bool:
@@ -221,7 +244,7 @@ def _choose_target(state: MembershipState, now: float) -> MemberRecord | None:
 
 
 def _start_probe(
-    state: MembershipState, target: MemberRecord, now: float
+    state: MembershipState, target: MemberRecord, stretch: float, now: float
 ) -> tuple[ProbeRound, list[Effect]]:
     timeout = round_trips.ack_timeout(state, target)
     probe = ProbeRound(
@@ -229,7 +252,7 @@ def _start_probe(
         address=target.address,
         incarnation=target.incarnation,
         started_at=now,
-        duration=_probe_duration(state, target, timeout),
+        duration=_probe_duration(state, target, timeout, stretch),
     )
     if target.state is State.SUSPECT:
         packet = ping_suspect(state, target, probe)
@@ -237,28 +260,26 @@ def _start_probe(
         packet = _with_gossip(state, target.address, state.ping(target.name, probe))
     probe.seq_no = state.last_seq_no
     state.probing.rounds[probe.seq_no] = probe
-    return probe, [
-        Count("probes"),
-        packet,
-        after(timeout, _send_indirect_pings, probe),
-        after(probe.duration, _handle_probe_timeout, probe),
-    ]
+    # The second phase starts its own timer, so that a stall cannot shorten it.
+    timeout *= state.pace.slowdown(now)
+    timer = after(timeout, _send_indirect_pings, probe, probe.duration - timeout)
+    return probe, [Count("probes"), packet, timer]
 
 
 def _start_waiting_probe(
     state: MembershipState, finished: ProbeRound, now: float
 ) -> list[Effect]:
-    """Start the probe, if any, that had to wait for another one to finish."""
-    if finished is state.probing.reported_probe:
-        state.probing.reported.pop(finished.name, None)
-        return probe_reported_member(state, now)
-    return start_next_probe(state, now) if finished.next_is_due else []
+    """Start the probes, if any, that had to wait for another one to finish."""
+    effects = probe_doubtful_members(state, now)
+    return effects + (start_next_probe(state, now) if finished.next_is_due else [])
 
 
 def _end_probe(state: MembershipState, probe: ProbeRound) -> None:
     del state.probing.rounds[probe.seq_no]
     if state.probing.blocking is probe:
         state.probing.blocking = None
+    if state.probing.background.get(probe.name) is probe:
+        del state.probing.background[probe.name]
 
 
 def _min_probe_duration(
@@ -271,7 +292,7 @@ def _min_probe_duration(
 
 
 def _probe_duration(
-    state: MembershipState, target: MemberRecord, timeout: float
+    state: MembershipState, target: MemberRecord, timeout: float, stretch: float
 ) -> float:
     """Return the seconds from a probe's first ping until its target is suspected."""
     config = state.config
@@ -279,17 +300,15 @@ def _probe_duration(
     if target.key is not None and config.suspect_after:
         needed = max(config.suspect_after, ACK_TIMEOUTS_PER_PROBE * timeout)
         duration = min(duration, needed)
-    duration *= state.health_score + 1
-    return max(duration, _min_probe_duration(state, target, timeout))
+    return max(duration * stretch, _min_probe_duration(state, target, timeout))
 
 
 def _can_nack_in_time(
-    state: MembershipState, probe: ProbeRound, helper: MemberRecord, now: float
+    state: MembershipState, probe: ProbeRound, helper: MemberRecord, remaining: float
 ) -> bool:
     """Return whether a helper's nack should arrive before a probe times out."""
-    remaining = probe.started_at + probe.duration - now
     # The helper is assumed to wait for the target's ack for as long as this node did.
-    helper_wait = now - probe.started_at
+    helper_wait = probe.duration - remaining
     if round_trips.slow_path_timeout(state, helper):
         rtt = round_trips.expected_rtt(state, helper) or 0.0
         if rtt + helper_wait >= remaining:
@@ -299,12 +318,14 @@ def _can_nack_in_time(
 
 
 def _send_indirect_pings(
-    state: MembershipState, probe: ProbeRound, now: float
+    state: MembershipState, probe: ProbeRound, remaining: float, now: float
 ) -> list[Effect]:
     """Ping the target through helpers and over TCP, because its direct ack is late."""
     if not is_running(state, probe):
         return []
     probe.indirect_pings_sent = True
+    probe.nacks_expected = 0
+    probe.nacks_received = 0
     config = state.config
     local = state.local
 
@@ -315,7 +336,7 @@ def _send_indirect_pings(
     )
     for helper in helpers:
         supports_nack = helper.max_protocol >= NACK_PROTOCOL
-        if supports_nack and _can_nack_in_time(state, probe, helper, now):
+        if supports_nack and _can_nack_in_time(state, probe, helper, remaining):
             probe.nacks_expected += 1
         request = _indirect_ping(state, probe, probe.seq_no, nack=supports_nack)
         effects.append(_with_gossip(state, helper.address, request))
@@ -328,19 +349,29 @@ def _send_indirect_pings(
             source=local.address,
             source_node=local.name,
         )
-        timeout = max(MIN_TCP_TIMEOUT, probe.started_at + probe.duration - now)
+        timeout = max(MIN_TCP_TIMEOUT, remaining)
         effects.append(
             OpenStream(stream=probe, to=probe.address, message=ping, timeout=timeout)
         )
-    return effects
+    return [after(remaining, _handle_probe_timeout, probe, remaining), *effects]
 
 
 def _handle_probe_timeout(
-    state: MembershipState, probe: ProbeRound, now: float
+    state: MembershipState, probe: ProbeRound, waited: float, now: float
 ) -> list[Effect]:
     """Suspect a member whose probe timed out, unless it acked over TCP."""
     if not is_running(state, probe):
         return []
+    has_stalled = state.pace.stalled_at > probe.started_at
+    if has_stalled and not probe.answered and not probe.is_extended:
+        # The ack may have been lost while this host was suspended. Retry only once, or
+        # a node that stalls all the time would never finish a probe.
+        probe.is_extended = True
+        ping = replace(state.ping(probe.name), seq_no=probe.seq_no)
+        packet = _with_gossip(state, probe.address, ping)
+        return [packet, *_send_indirect_pings(state, probe, waited, now)]
+
+    is_background = state.probing.background.get(probe.name) is probe
     _end_probe(state, probe)
     if probe.answered:
         state.adjust_health_score(-1)
@@ -349,9 +380,33 @@ def _handle_probe_timeout(
         # If the helpers' nacks are missing too, the problem may be local (Lifeguard).
         missing_nacks = max(0, probe.nacks_expected - probe.nacks_received)
         state.adjust_health_score(missing_nacks if probe.nacks_expected else 1)
-        suspicion = state.suspicion_of(probe)
-        effects = [Count("probes.failed"), *apply_suspect(state, suspicion, now)]
+        effects = [Count("probes.failed"), *_suspect(state, probe, now)]
+        # The search widens for as long as it finds more unreachable members.
+        _doubt_successors(state, count=2 if is_background else 1)
     return effects + _start_waiting_probe(state, probe, now)
+
+
+def _suspect(state: MembershipState, probe: ProbeRound, now: float) -> list[Effect]:
+    target = state.members.get(probe.name)
+    if target is None or is_left_to_accuser(state, target, now):
+        return []
+    effects = apply_suspect(state, state.suspicion_of(probe), now)
+    # A verification spreads the suspicion once it has reached some other member. A node
+    # that is cut off would otherwise accuse everyone when it reconnects.
+    return without_spreading(effects) if state.needs_verification(target) else effects
+
+
+def _doubt_successors(state: MembershipState, count: int) -> None:
+    """Queue probes of our next successors, which may have failed at the same time."""
+    if not state.config.ring_probing:
+        return
+    probing = state.probing
+    local = state.local
+    known = {*probing.doubtful, *probing.background}
+    successors = state.members.successors(local.position, len(known) + count, local)
+    unprobed = [member for member in successors if member.name not in known]
+    for member in unprobed[:count]:
+        probing.doubtful.put(member.name, member.incarnation)
 
 
 # --- Responding to pings and relaying them --------------------------------------------

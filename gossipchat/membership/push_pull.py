@@ -18,11 +18,12 @@ from gossipchat.effects import Count, Notify
 from gossipchat.membership import events
 from gossipchat.membership.death import ping_accused
 from gossipchat.membership.events import Effect
+from gossipchat.membership.flood import without_spreading
 from gossipchat.membership.identity import verified_key
 from gossipchat.membership.members import DIGEST_BYTES, MemberRecord, digest_term
 from gossipchat.membership.pacing import Step
+from gossipchat.membership.probe import is_left_to_accuser
 from gossipchat.membership.serf.intents import broadcast_join
-from gossipchat.membership.serf.queries import MIN_VOTER_AGE
 from gossipchat.membership.serf.serf import local_state, merge_remote_state
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.updates import (
@@ -58,11 +59,9 @@ digests match. Some are still needed, because digests do not cover Serf's intent
 FOLLOW_UP_DELAY = 1.0
 """Seconds between a join and the follow-up push/pull."""
 
-MAX_ECHOED_MEMBERS = 64
-"""Largest member list that a lone node gossips about after merging it, as memberlist
-does. The listed members know each other already, so this helps only a node that joins
-two separate clusters at once. With 10,000 members, it would fill every gossip packet
-for half an hour."""
+MIN_MEMBER_AGE = 1.0
+"""Seconds for which a member must have been known to show that this node was already in
+a cluster before a join."""
 
 MEMBERS_CHECKED_PER_STEP = 256
 """Number of unchanged members that one step of a merge skips. That takes about as long
@@ -105,17 +104,16 @@ class PushPullStream(Struct, frozen=True, eq=False):
 
 
 def start_push_pull(
-    state: MembershipState, address: Address, purpose: Purpose, now: float
+    state: MembershipState,
+    address: Address,
+    purpose: Purpose,
+    now: float,
+    *,
+    alive_only: bool = False,
 ) -> Effect:
     """Return an effect that starts a push/pull with the node at an address."""
-    request = _snapshot(
-        state,
-        now,
-        join=purpose in (Purpose.JOIN, Purpose.RECONNECT),
-        # During a heal, our dead members are probably alive on the other side. A Serf
-        # agent would start to suspect them if we listed them.
-        alive_only=purpose is Purpose.HEAL,
-    )
+    join = purpose in (Purpose.JOIN, Purpose.RECONNECT)
+    request = _snapshot(state, now, join=join, alive_only=alive_only)
     return events.OpenStream(
         stream=PushPullStream(purpose=purpose, address=address),
         to=address,
@@ -186,12 +184,12 @@ def _find_rival(state: MembershipState, response: PushPull, now: float) -> Alive
     Return the node that already has our name in the cluster that we are joining.
 
     The node is returned even if the seed lists it as dead, because the report of its
-    death may be forged. The result is None if this node already belongs to a cluster
+    death may be wrong. The result is None if this node already belongs to a cluster
     with other live members. Members that were discovered only a moment ago do not
     count, because their packets may have overtaken the seed's response.
     """
     for member in state.members.others():
-        if member.is_live and member.first_seen_at < now - MIN_VOTER_AGE:
+        if member.is_live and member.first_seen_at < now - MIN_MEMBER_AGE:
             return None
     for node in response.nodes:
         address = state.local_node.with_default_port(node.address)
@@ -266,9 +264,11 @@ def merge(
     effects: list[Effect] = []
     if remote.rejected:
         effects.append(Count("dropped.node_state", amount=remote.rejected))
-    gossip = state.members.live_count > 1 or len(remote.nodes) <= MAX_ECHOED_MEMBERS
+    # The members that a lone node learns of know each other already. Telling them about
+    # each other, as memberlist does, would make every join cost n messages per member.
+    spread = state.members.live_count > 1
     steps = _merge_steps(
-        state, remote, then, is_new_cluster=is_new_cluster, gossip=gossip
+        state, remote, then, is_new_cluster=is_new_cluster, spread=spread
     )
     return effects + state.work.submit(steps, size, now)
 
@@ -315,7 +315,7 @@ def _merge_steps(
     then: Step | None,
     *,
     is_new_cluster: bool,
-    gossip: bool,
+    spread: bool,
 ) -> Iterator[Step]:
     for number, node in enumerate(remote.nodes, start=1):
         if number % MEMBERS_CHECKED_PER_STEP == 0:
@@ -327,7 +327,7 @@ def _merge_steps(
             or member is state.local
             or not member.is_up_to_date_with(node)
         ):
-            yield partial(_merge_node, state, node, gossip=gossip)
+            yield partial(_merge_node, state, node, spread=spread)
     yield from merge_remote_state(
         state, remote.user_state, is_new_cluster=is_new_cluster
     )
@@ -341,14 +341,12 @@ def _do_nothing(now: float) -> list[Effect]:
 
 
 def _merge_node(
-    state: MembershipState, node: NodeState, now: float, *, gossip: bool
+    state: MembershipState, node: NodeState, now: float, *, spread: bool
 ) -> list[Effect]:
     """Merge one member from a push/pull."""
     if node.state is State.ALIVE:
         effects = apply_alive(state, _as_alive(node, node.address), now)
-        if not gossip and node.name != state.local.name:
-            state.broadcasts.claims.drop(node.name)
-        return effects
+        return effects if spread else without_spreading(effects)
     return _merge_accusation(state, node, now)
 
 
@@ -380,6 +378,8 @@ def _merge_accusation(
         return _accept_death_unchecked(state, node, now)
     if other is not None and other.state is State.ALIVE and state.config.check_deaths:
         return ping_accused(state, other, node.incarnation, now)
+    if other is not None and is_left_to_accuser(state, other, now):
+        return []
     suspicion = memberlist.Suspect(
         incarnation=node.incarnation, node=node.name, by=state.local.name
     )
@@ -395,10 +395,8 @@ def _accept_death_unchecked(
     dead = memberlist.Dead(
         incarnation=node.incarnation, node=node.name, by=state.local.name
     )
-    effects = apply_dead(state, dead, now)
     # The report may be outdated, so this node does not spread it.
-    state.broadcasts.claims.drop(node.name)
-    return effects
+    return without_spreading(apply_dead(state, dead, now))
 
 
 def _as_alive(node: NodeState, address: Address) -> Alive:
@@ -492,7 +490,10 @@ def catch_up_after_stall(
     A laptop that wakes up would otherwise list dead members as alive until it has
     compared enough digests. ``gap`` is the length of the stall in seconds.
     """
-    if gap < LONG_STALL or not state.config.catch_up:
+    if gap < LONG_STALL:
+        return []
+    state.healing.slept_at = now
+    if not state.config.catch_up:
         return []
     return [
         start_push_pull(state, partner.address, Purpose.ROUTINE, now)

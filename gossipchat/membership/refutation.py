@@ -1,9 +1,10 @@
 """
 Announce this node's own state, and refute false claims about it.
 
-Only a member itself may increment its incarnation. Doing so overrides every claim about
-its earlier incarnations (SWIM, section 4.2). This node increments its incarnation when
-it is suspected, when its tags or address change, and after a partition (see ``heal``).
+A higher incarnation overrides every claim about a member's earlier ones (SWIM, section
+4.2). This node increments its incarnation when it is suspected, and when its tags or
+address change. After a partition, another member may do so on its behalf (see
+``heal``).
 """
 
 from collections.abc import Collection, Mapping
@@ -11,9 +12,9 @@ from collections.abc import Collection, Mapping
 from gossipchat.effects import Count
 from gossipchat.errors import UsageError
 from gossipchat.membership import diagnosis
-from gossipchat.membership.events import Effect, NameClaimed, PersistCounter
+from gossipchat.membership.events import Effect, NameClaimed, PersistCounter, Spread
 from gossipchat.membership.identity import RESERVED_TAGS, with_route
-from gossipchat.membership.members import MAX_FIRST_INCARNATION, SerfStatus
+from gossipchat.membership.members import MAX_INCARNATION, SerfStatus
 from gossipchat.membership.state import MembershipState
 from gossipchat.types import Address, NodeName
 from gossipchat.wire.memberlist import Alive, Dead, State, Suspect
@@ -23,21 +24,22 @@ RESEND_INTERVAL = 0.5
 """Minimum seconds between direct refutations to an accuser that missed the first
 one."""
 
-MAX_INCARNATION = 2**32 - 1
-"""Largest incarnation that the wire format allows. If an attacker drives this node's
-incarnation that high, the node keeps running but cannot increment it any further."""
-
-INCARNATION_EXHAUSTED_WARNING = (
-    "this node's incarnation number is so high that new members will reject it; a"
-    " cluster member may be forging suspicions. Stop this node, wait until the other"
-    " members have listed it as dead for a few minutes, then start it again"
-)
-
 
 def announce(state: MembershipState) -> list[Effect]:
-    """Persist this node's incarnation, then gossip an alive message that uses it."""
-    persist = PersistCounter(what="incarnation", value=state.local.incarnation)
-    return [persist, state.broadcasts.put_claim(state.local.as_alive())]
+    """Persist this node's incarnation, then spread an alive message that uses it."""
+    alive = state.local.as_alive()
+    return [_persist_incarnation(state), *spread_own_claim(state, alive)]
+
+
+def spread_own_claim(state: MembershipState, claim: Alive | Dead) -> list[Effect]:
+    """
+    Both gossip and flood a claim about this node.
+
+    The gossip reaches members even if the links are broken, and puts a refutation into
+    the ack that is about to go to the accuser.
+    """
+    queued = state.broadcasts.put_claim(claim)
+    return [queued, Spread(claim, is_new_record=True, is_gossiped=True)]
 
 
 def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
@@ -49,7 +51,7 @@ def raise_incarnation(state: MembershipState, above: int = 0) -> list[Effect]:
     return announce(state)
 
 
-def refute_alive(state: MembershipState, claim: Alive) -> list[Effect]:
+def refute_alive(state: MembershipState, claim: Alive, now: float) -> list[Effect]:
     """Handle an alive message about this node, and refute it if it is wrong."""
     local = state.local
     if state.has_left or claim == local.as_alive():
@@ -59,6 +61,12 @@ def refute_alive(state: MembershipState, claim: Alive) -> list[Effect]:
         return [NameClaimed(claim)]
     if claim.incarnation < local.incarnation:
         return []
+    if local.has_same_record(claim):
+        # Another member has vouched for this node, so a heal is already under way.
+        state.healing.compared_at = now
+        state.healing.refuted_at = now
+        local.incarnation = claim.incarnation
+        return [_persist_incarnation(state), Spread(claim)]
     return _refute(state, claim)
 
 
@@ -142,20 +150,18 @@ def announce_leave(state: MembershipState, now: float) -> list[Effect]:
     local.state = State.LEFT
     local.serf_status = SerfStatus.LEFT
     local.changed_at = now
-    queued = state.broadcasts.put_claim(state.death_of(local))
-    return [queued, local.notify_changed(previous_status)]
+    effects = spread_own_claim(state, state.death_of(local))
+    return [*effects, local.notify_changed(previous_status)]
+
+
+def _persist_incarnation(state: MembershipState) -> Effect:
+    return PersistCounter(what="incarnation", value=state.local.incarnation)
 
 
 def _refute(state: MembershipState, claim: Alive | Suspect | Dead) -> list[Effect]:
-    if state.local.is_implausible(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
     # Lifeguard treats having to refute as a sign that this node is slow.
     state.adjust_health_score(+1)
-    effects = raise_incarnation(state, above=claim.incarnation)
-    effects.append(Count("refuted"))
-    if state.local.incarnation > MAX_FIRST_INCARNATION:
-        effects += state.warn_once(state.local.name, INCARNATION_EXHAUSTED_WARNING)
-    return effects
+    return [*raise_incarnation(state, above=claim.incarnation), Count("refuted")]
 
 
 def _resend_refutation(

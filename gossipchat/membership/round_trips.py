@@ -27,6 +27,7 @@ from msgspec.structs import replace
 from gossipchat.effects import RoundTrip
 from gossipchat.membership.events import Effect, MemberResponding
 from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.pacing import Limit
 from gossipchat.membership.state import Measurement, MembershipState, after, on_ack
 from gossipchat.wire.memberlist import NO_NAME
 
@@ -57,8 +58,8 @@ for an indirect ping, and for a TCP ping whose first segment is lost."""
 SAMPLE_COUNT = 4
 """Number of round-trip times that are retained per member."""
 
-MAX_MEASUREMENTS = 64
-"""Maximum number of members that are being measured at the same time."""
+MEASUREMENTS = Limit(name="measurements", per_second=2.0, burst=32)
+"""The rate of measurements. Regular probes measure any other members eventually."""
 
 MAX_UNANSWERED_PINGS = 3
 """Number of unanswered pings after which a measurement is abandoned."""
@@ -207,10 +208,10 @@ def _start_measurement(
 ) -> list[Effect]:
     measurements = state.probing.measurements
     running = measurements.get(member.name)
-    if running is None and len(measurements) >= MAX_MEASUREMENTS:
-        return []
     if running is not None and running.unconfirmed_rtt is not None:
         # If late acks kept restarting it, a confirmation might never finish.
+        return []
+    if not state.pace.allows(MEASUREMENTS, now):
         return []
     measurement = Measurement(
         name=member.name,
@@ -259,6 +260,9 @@ def _handle_ack(
     rtt = min(rtt, measurement.unconfirmed_rtt)
     has_slowed = bool(member.path_rtts) and not _is_credible(state, member, rtt)
     effects = _record(state, member, rtt)
+    if state.pace.stalled_at > now - MEASUREMENT_COOLDOWN:
+        # This node's own load explains the delay, and a survey would add to it.
+        return effects
     if has_slowed and state.cooldowns.allows("survey", MEASUREMENT_COOLDOWN, now):
         others = state.members.choose_alive(
             SURVEY_SIZE, lambda other: other is not member

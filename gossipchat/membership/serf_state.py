@@ -178,12 +178,7 @@ class NameVote:
     """The votes in a conflict over our name, counted per address."""
 
     rival: Alive
-    voter_cutoff: float
-    """Members that this node first saw at or after this time count as newcomers."""
     votes: Counter[Address] = field(default_factory=Counter)
-    newcomer_votes: Counter[Address] = field(default_factory=Counter)
-    """Votes by members that appeared along with the rival. They count only if there are
-    no other votes."""
 
 
 @dataclass

@@ -6,7 +6,7 @@ its cluster and every check that it has in progress. The other modules of this p
 consist mostly of functions that update it. Print it when debugging.
 """
 
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Container
 from dataclasses import InitVar, dataclass, field
 from enum import Enum, IntEnum, auto
@@ -22,7 +22,7 @@ from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.coordinates import Coordinates
 from gossipchat.membership.events import Effect
 from gossipchat.membership.members import LocalNode, MemberRecord, Members
-from gossipchat.membership.pacing import NEVER, Cooldowns, WorkQueue
+from gossipchat.membership.pacing import NEVER, Cooldowns, Pace, WorkQueue
 from gossipchat.membership.serf_state import SerfLayer
 from gossipchat.types import (
     Address,
@@ -31,13 +31,26 @@ from gossipchat.types import (
     DurationHistogram,
     NodeName,
 )
-from gossipchat.wire.memberlist import NO_NAME, Alive, Dead, Ping, Suspect
+from gossipchat.wire.frames import ShortClaim
+from gossipchat.wire.memberlist import NO_NAME, Alive, Dead, Ping, Suspect, UserMessage
 
 Args = TypeVarTuple("Args")
 Handler = Callable[["MembershipState", *Args, float], list[Effect]]
 
-MAX_REPORTED_MEMBERS = 64
-"""Maximum number of members that wait for a probe after being reported dead."""
+FloodItem = ShortClaim | Alive | UserMessage
+"""A claim or a Serf intent, in the form in which it travels over links."""
+
+MAX_FLOOD_QUEUE = 4096
+"""Maximum number of claims that wait to be sent over the links. Push/pulls repair the
+loss of any others."""
+
+MAX_DOUBTFUL_MEMBERS = 64
+"""Maximum number of members that wait for a background probe."""
+
+GROUP_SIZE = 5
+"""Number of simultaneous suspects that count as a group that failed together, as in a
+partition. The group corroborates each suspicion, so only the accuser verifies it, and
+with fewer indirect pings."""
 
 MAX_HEALTH_SCORE = 7
 """Worst local health score. At this score, a probe takes eight times as long."""
@@ -115,6 +128,8 @@ class ProbeRound(Check, kw_only=True):
     """Seconds from the first ping until the target is suspected."""
     seq_no: int = 0
     indirect_pings_sent: bool = False
+    is_extended: bool = False
+    """Whether the indirect pings were repeated because this node stalled."""
     nacks_expected: int = 0
     nacks_received: int = 0
     next_is_due: bool = False
@@ -132,26 +147,26 @@ class Verification(Check, kw_only=True):
     """This node's progress in verifying a suspicion (see ``death``)."""
 
     window: float
-    """Seconds until the earliest verdict."""
+    """Seconds that the attempts must have waited, in total, before a verdict."""
     interval: float
     """Seconds between attempts."""
     accusers: dict[NodeName, None]
     """The members that suspect the target, as an ordered set."""
-    overdue: bool
-    """Whether the suspicion timeout has expired, so that no second accuser is
-    needed."""
+    is_corroborated: bool
+    """Whether a verdict needs no second accuser, because the suspicion has timed out,
+    was followed by a report of death, or is one of many."""
+    waited: float = 0.0
+    """The sum of the delays after each attempt. Unlike the time on the clock, this does
+    not include stalls."""
     tcp_failed: bool = False
-    inconclusive: bool = False
-    """Whether the verification ran out of time without a verdict. From then on, it
-    pings the suspect only once per probe period."""
+    tcp_repeated: bool = False
+    """Whether the TCP ping was repeated because this node stalled."""
+    is_spread: bool = False
+    """Whether this node has told the cluster of its own suspicion."""
     helpers: set[NodeName] = msgspec.field(default_factory=set)
     """The members that have already been asked to ping the suspect."""
-    pinged: Counter[NodeName] = msgspec.field(default_factory=Counter)
-    """How often each other member was pinged to test this node's own connectivity."""
     reached: set[NodeName] = msgspec.field(default_factory=set)
-    """The other members that acked one of those pings."""
-    informed: set[NodeName] = msgspec.field(default_factory=set)
-    """The other members that acked a packet that also carried our suspicion."""
+    """The other members that have acked a ping that tests our own connectivity."""
 
 
 class PauseCheck(Check):
@@ -213,13 +228,13 @@ class ProbeState(Struct):
     """The probes in progress, by sequence number."""
     blocking: ProbeRound | None = None
     """The probe that must finish before the next one starts, if any."""
-    reported: BoundedDict[NodeName, int] = msgspec.field(
-        default_factory=lambda: BoundedDict(MAX_REPORTED_MEMBERS)
+    doubtful: BoundedDict[NodeName, int] = msgspec.field(
+        default_factory=lambda: BoundedDict(MAX_DOUBTFUL_MEMBERS)
     )
-    """The members that other nodes have reported dead and that this node has yet to
-    probe, each with the incarnation in the report."""
-    reported_probe: ProbeRound | None = None
-    """The latest probe of a member in ``reported``, which may have finished."""
+    """The members that wait for a background probe, each with the incarnation that is
+    in doubt."""
+    background: dict[NodeName, ProbeRound] = msgspec.field(default_factory=dict)
+    """The background probes in progress."""
     last_silent: ProbeRound | None = None
     """The latest probe whose TCP ping was accepted but not answered (see ``pause``)."""
     turns: int = 0
@@ -263,7 +278,7 @@ class PushPullState(Struct):
 
 
 class HealState(Struct):
-    """The state of partition recovery: when each step last ran, and unsent updates."""
+    """The state of partition recovery: when each step last ran."""
 
     turns: float = 0.0
     """Accumulates this node's share of the pings to dead members. One ping is sent each
@@ -272,21 +287,24 @@ class HealState(Struct):
     compared_at: float = NEVER
     refuted_at: float = NEVER
     """When this node last incremented its incarnation as part of a heal."""
+    slept_at: float = NEVER
+    """When this node last resumed after a stall that was long enough to miss deaths."""
     greeted: Cooldowns = msgspec.field(default_factory=Cooldowns)
     returned: Cooldowns = msgspec.field(default_factory=Cooldowns)
     """When each formerly dead member came back."""
-    pending_requests: dict[NodeName, AuthorKey | None] = msgspec.field(
-        default_factory=dict
+
+
+class FloodState(Struct):
+    """The claims that are waiting to be sent over the links."""
+
+    queue: BoundedDict[FloodItem, set[AuthorKey]] = msgspec.field(
+        default_factory=lambda: BoundedDict(MAX_FLOOD_QUEUE)
     )
-    """The members to list in the next ``Heal`` frame, each with the peer that reported
-    it."""
-    pending_claims: dict[NodeName, AuthorKey | None] = msgspec.field(
-        default_factory=dict
-    )
-    """The members to announce in the next ``Claims`` frame, each with the peer that
-    reported it."""
-    flood_scheduled: bool = False
-    """Whether a timer is running that will send the pending requests and claims."""
+    """Each claim, with the peers that are known to have it."""
+    is_scheduled: bool = False
+    """Whether a timer is running that will send the queue."""
+    received_at: float = NEVER
+    """When a peer last sent us claims."""
 
 
 class NameState(Struct):
@@ -309,11 +327,9 @@ class NameState(Struct):
     )
     """Claims that are waiting for a TLS handshake to show who is at an address."""
     failed_handshakes: Cooldowns = msgspec.field(default_factory=Cooldowns)
-    rivals: BoundedDict[Address, float] = msgspec.field(default_factory=BoundedDict)
-    """Other addresses that claim our name, and when we first learned of each."""
     absent_rivals: Cooldowns = msgspec.field(default_factory=Cooldowns)
-    """For each address in ``rivals``, when a check last found that no node there
-    responds to our name."""
+    """For each other address that has claimed our name, when a check last found that no
+    node there responds to it."""
     claimed_at: float = NEVER
     """When this node last changed its name, or joined a cluster that already had it."""
     preferred_name: NodeName | None = None
@@ -382,8 +398,9 @@ class MembershipState:
     )
     """Alive messages from devices that are not on the roster, with their arrival times.
     The statement that admits such a device may still be on its way."""
-    links: set[AuthorKey] = field(default_factory=set)
-    """The peers to which this node has a link."""
+    links: dict[AuthorKey, None] = field(default_factory=dict)
+    """The peers to which this node has a link, as an ordered set."""
+    flood: FloodState = field(default_factory=FloodState)
     broadcasts: Broadcasts = field(init=False)
     gossip_scheduled: bool = False
     """Whether a timer is running for the next round of gossip."""
@@ -394,16 +411,15 @@ class MembershipState:
     health_score: int = 0
     """Lifeguard's local health score. Zero is healthy. A higher score makes this node
     wait longer before it suspects other members."""
-    isolated: bool = False
-    """Whether this node seems unable to reach any other member. While it is isolated,
-    its verifications do not spread suspicions."""
+    pace: Pace = field(default_factory=Pace)
     verifications: dict[NodeName, Verification] = field(default_factory=dict)
+    unverified: dict[NodeName, bool] = field(default_factory=dict)
+    """The suspects that wait for a verification, and whether each suspicion is
+    corroborated."""
     death_checks: dict[NodeName, DeathCheck] = field(default_factory=dict)
     crash_checks: dict[NodeName, CrashCheck] = field(default_factory=dict)
     pause_checks: int = 0
     """Number of ``PauseCheck`` pings in progress."""
-    accused_ping_times: list[float] = field(default_factory=list)
-    """When this node recently pinged members that other nodes reported as dead."""
     cooldowns: Cooldowns = field(default_factory=lambda: Cooldowns(MAX_COOLDOWNS))
     """When each of various rate-limited actions last happened."""
     warned: Cooldowns = field(default_factory=Cooldowns)
@@ -440,6 +456,15 @@ class MembershipState:
     def is_removed(self) -> bool:
         """Whether this node has been removed from its team."""
         return self.devices is not None and self.local.key not in self.devices
+
+    @property
+    def is_group_failure(self) -> bool:
+        """Whether so many members are suspect that they probably failed together."""
+        return len(self.members.suspects) >= GROUP_SIZE
+
+    def needs_verification(self, suspect: MemberRecord) -> bool:
+        """Return whether a suspect is verified, and not just timed out as in SWIM."""
+        return suspect.key is not None and self.config.verifier_count > 0
 
     def ping(self, name: NodeName, waiter: Check | Callback | None = None) -> Ping:
         """

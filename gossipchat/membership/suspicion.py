@@ -41,6 +41,16 @@ class Suspicion(Struct):
         self.accusers[accuser] = None
         return True
 
+    def postpone(self, config: MembershipConfig, gap: float, now: float) -> None:
+        """
+        Leave a stall of ``gap`` seconds, which has just ended, out of the timeout.
+        """
+        # A suspicion that was read just after the stall needs no extension.
+        self.started_at = min(self.started_at + gap, now)
+        if self.paused_until is not None:
+            extended = min(self.paused_until + gap, now + config.pause_limit)
+            self.paused_until = max(self.paused_until, extended)
+
     def deadline(self, config: MembershipConfig) -> float:
         """Return when the timeout expires if no more confirmations arrive."""
         if self.paused_until is not None:

@@ -1,5 +1,5 @@
 """
-Apply incoming claims to the member list, and gossip those that change it.
+Apply incoming claims to the member list, and spread those that change it.
 
 ``apply_alive``, ``apply_suspect`` and ``apply_dead`` correspond to memberlist's
 ``aliveNode``, ``suspectNode`` and ``deadNode``. Claims about this node itself are
@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from gossipchat.effects import Count, MemberForgotten, Notify, SendOverLinks
+from gossipchat.effects import Count, MemberForgotten, Notify
 from gossipchat.membership import diagnosis, events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.events import Effect, Status
+from gossipchat.membership.events import Effect, Spread, Status
 from gossipchat.membership.identity import (
     GUEST_KIND,
     IDENTITY_TAG,
@@ -23,17 +23,12 @@ from gossipchat.membership.identity import (
     read_tags,
     verified_key,
 )
-from gossipchat.membership.members import (
-    MAX_FIRST_INCARNATION,
-    MemberRecord,
-    SerfStatus,
-)
+from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import refute_alive, refute_suspicion
 from gossipchat.membership.state import MembershipState, after
 from gossipchat.membership.suspicion import Suspicion
-from gossipchat.types import AuthorKey, NodeName
-from gossipchat.wire.frames import Claims
-from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn, encode
+from gossipchat.types import NodeName
+from gossipchat.wire.memberlist import OUR_VSN, Alive, Dead, State, Suspect, Vsn
 from gossipchat.wire.serf import LeaveIntent
 
 DEFERRED_CLAIM_TTL = 30.0
@@ -102,12 +97,16 @@ def apply_alive(
     if not claim.address.port:
         address = state.local_node.with_default_port(claim.address)
         claim = replace(claim, address=address)
+    member = state.members.get(claim.node)
+    if member is not None and _changes_only_state(state, member, claim):
+        # A heal brings one such claim per member, so skip decoding and verifying tags.
+        is_new = _is_new_information(claim, member)
+        return _mark_alive(state, member, claim, now) if is_new else []
     if not _is_on_roster(state, claim, now):
         return [Count("dropped.not_on_roster")]
-    member = state.members.get(claim.node)
     if member is state.local:
         # This node may have taken the name during the verification.
-        return [] if verified else refute_alive(state, claim)
+        return [] if verified else refute_alive(state, claim, now)
     if verified and member is None and state.devices is None:
         # The member was forgotten during the verification.
         return []
@@ -116,8 +115,6 @@ def apply_alive(
     if problem:
         warning = state.warn_once(claim.node, f"ignored because {problem}")
         return [Count("dropped.vsn"), *warning]
-    if _has_implausible_incarnation(claim, member):
-        return [Count("dropped.implausible_incarnation")]
     if not _is_new_information(claim, member):
         return []
     if state.devices is not None:
@@ -125,6 +122,16 @@ def apply_alive(
     if member is None:
         return _add_member(state, claim, now)
     return _update_member(state, member, claim, now, verified=verified)
+
+
+def _changes_only_state(
+    state: MembershipState, member: MemberRecord, claim: Alive
+) -> bool:
+    # In a team, another device may have taken the address of one that was dead.
+    needs_no_check = member.is_live or state.devices is None
+    return (
+        needs_no_check and member is not state.local and member.has_same_record(claim)
+    )
 
 
 def _is_on_roster(state: MembershipState, claim: Alive, now: float) -> bool:
@@ -196,12 +203,6 @@ def _longest_unused(members: list[MemberRecord]) -> MemberRecord | None:
     return min(unused, key=lambda member: member.changed_at, default=None)
 
 
-def _has_implausible_incarnation(claim: Alive, member: MemberRecord | None) -> bool:
-    if member is not None and member.in_table:
-        return member.is_implausible(claim.incarnation)
-    return claim.incarnation > MAX_FIRST_INCARNATION
-
-
 def _is_new_information(claim: Alive, member: MemberRecord | None) -> bool:
     if member is not None and member.in_table and claim.address == member.address:
         return supersedes(claim.incarnation, State.ALIVE, member)
@@ -260,7 +261,7 @@ def _add_member(state: MembershipState, claim: Alive, now: float) -> list[Effect
         member.status_ltime = intent.ltime
         if isinstance(intent, LeaveIntent):
             member.serf_status = SerfStatus.LEAVING
-    return effects + _mark_alive(state, member, claim, now, previous_status=None)
+    return effects + _mark_alive(state, member, claim, now)
 
 
 def _update_member(
@@ -279,18 +280,7 @@ def _update_member(
     if not verified and (member.address != claim.address or member.key != key):
         state.names.deferred_claims.put(claim.node, (claim, now))
         return [*effects, events.NameClaimed(claim)]
-
-    previous_status = member.status
-    # A member restored from disk has incarnation 0. It was listed as dead only because
-    # this node restarted, which is no reason to distrust its reports.
-    if previous_status is Status.DEAD and member.incarnation > 0:
-        state.healing.returned.put(member.name, now)
-    if not member.is_live:
-        member.serf_status = SerfStatus.ALIVE
-    effects += _mark_alive(state, member, claim, now, previous_status=previous_status)
-    if previous_status is Status.DEAD:
-        effects.append(events.MemberReturned(member.name))
-    return effects
+    return effects + _mark_alive(state, member, claim, now)
 
 
 def _fits(state: MembershipState, claim: Alive) -> bool:
@@ -309,58 +299,69 @@ def _report_invalid_tags(state: MembershipState, claim: Alive) -> list[Effect]:
 
 
 def _mark_alive(
-    state: MembershipState,
-    member: MemberRecord,
-    claim: Alive,
-    now: float,
-    *,
-    previous_status: Status | None,
+    state: MembershipState, member: MemberRecord, claim: Alive, now: float
 ) -> list[Effect]:
-    """Record an accepted alive message, then gossip, persist and report the change."""
-    tags = read_tags(claim.meta) or {}
-    key = verified_key(claim.meta, claim.node, state.label)
-    moved = member.address != claim.address
+    """Record an accepted alive message, then spread, persist and report the change."""
+    is_listed = state.members.get(member.name) is member
+    previous_status = member.status if is_listed else None
+    was_live = member.is_live
     refuted = previous_status is Status.SUSPECT
-    was_paused = member.is_paused
-    rerouted = member.tags.get(ROUTE_TAG) != tags.get(ROUTE_TAG)
-    should_persist = moved or rerouted or member.key != key or not member.is_live
-    should_notify = should_persist or refuted or member.tags != tags
-    verdict = _verdict_to_deliver(state, member, key)
+    # A member restored from disk has incarnation 0. It was listed as dead only because
+    # this node restarted.
+    was_lost = previous_status is Status.DEAD and member.incarnation > 0
+    is_new_record = not member.has_same_record(claim)
+    moved = member.address != claim.address
+    previous_tags = member.tags
+    stored_fields = _stored_fields(member)
 
-    if not member.is_live:
+    effects: list[Effect] = [Spread(claim, is_new_record=is_new_record)]
+    verdict = _verdict_to_deliver(state, member, claim)
+    if is_new_record:
+        _copy_record(state, member, claim)
+    if verdict is not None:
+        effects.append(member.packet(verdict))
+    if was_lost:
+        state.healing.returned.put(member.name, now)
+    if is_listed and not was_live:
+        member.serf_status = SerfStatus.ALIVE
+    member.crash_confirmed = False
+    state.members.set_state(member, claim.incarnation, State.ALIVE, now)
+
+    # The return of a lost member changes nothing on disk, however many return at once.
+    is_news = _stored_fields(member) != stored_fields or not (was_live or was_lost)
+    if is_news or refuted:
+        effects.append(events.MemberResponding(member.name, refuted=refuted))
+    if is_news:
+        effects.append(_persist(member, now))
+    if not was_live:
         state.last_addresses.pop(member.name, None)
-    if moved:
+        effects += diagnosis.update_alone_warning(state)
+    if is_news or previous_status is not Status.ALIVE or member.tags != previous_tags:
+        reason = _describe_alive(previous_status, moved=moved)
+        effects.append(member.notify_changed(previous_status, reason))
+    if previous_status is Status.DEAD:
+        effects.append(events.MemberReturned(member.name))
+    return effects
+
+
+def _copy_record(state: MembershipState, member: MemberRecord, claim: Alive) -> None:
+    if member.address != claim.address:
         member.rtt = None
         member.rtts = ()
         member.path_rtts = ()
     member.address = claim.address
     member.meta = claim.meta
     member.vsn = claim.vsn
-    member.tags = tags
-    member.key = key
-    member.crash_confirmed = False
-    state.members.set_state(member, claim.incarnation, State.ALIVE, now)
+    member.tags = read_tags(claim.meta) or {}
+    state.members.set_key(member, verified_key(claim.meta, claim.node, state.label))
 
-    effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=refuted)]
-    if verdict is not None:
-        effects.append(member.packet(verdict))
-    if was_paused:
-        # The pause was flooded over the links, so flood its end too. A node that missed
-        # the gossip would count the member's next pause toward the same limit.
-        effects.append(SendOverLinks(Claims(messages=(encode(claim),))))
-    if should_persist or refuted:
-        effects.append(events.MemberResponding(member.name, refuted=refuted))
-    if should_persist:
-        effects.append(_persist(member, now))
-        effects += diagnosis.update_alone_warning(state)
-    if should_notify:
-        reason = _describe_alive(previous_status, moved=moved)
-        effects.append(member.notify_changed(previous_status, reason))
-    return effects
+
+def _stored_fields(member: MemberRecord) -> tuple[object, ...]:
+    return (member.address, member.key, member.tags.get(ROUTE_TAG))
 
 
 def _verdict_to_deliver(
-    state: MembershipState, member: MemberRecord, key: AuthorKey | None
+    state: MembershipState, member: MemberRecord, claim: Alive
 ) -> Dead | None:
     """
     Return a dead message for a returning member that this node had declared dead.
@@ -369,8 +370,9 @@ def _verdict_to_deliver(
     out otherwise, because it missed that gossip and usually returns by refuting only a
     suspicion. The message's incarnation is outdated, so it changes no member list.
     """
-    if member.state is not State.DEAD or not member.is_our_verdict:
+    if member.state is not State.DEAD or member.accused_by != state.local.name:
         return None
+    key = verified_key(claim.meta, claim.node, state.label)
     is_same_process = key is not None and key == member.key
     if member.crash_confirmed or not is_same_process:
         return None
@@ -401,20 +403,19 @@ def apply_suspect(state: MembershipState, claim: Suspect, now: float) -> list[Ef
         return refute_suspicion(state, claim, now)
     if member is None or not member.in_table:
         return []
-    if member.is_implausible(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
 
     if member.suspicion and claim.incarnation == member.incarnation:
         if member.suspicion.confirm(state.config, claim.by):
-            return [state.broadcasts.put_claim(claim), events.Suspected(claim)]
+            return [Spread(claim), events.Suspected(claim)]
         return [events.Suspected(claim, moves_deadline=False)]
     # As in memberlist, a suspicion never revives a dead member, even if it is newer.
     if not member.is_live or not supersedes(claim.incarnation, State.SUSPECT, member):
         return []
 
-    effects: list[Effect] = [state.broadcasts.put_claim(claim), events.Suspected(claim)]
+    effects: list[Effect] = [Spread(claim), events.Suspected(claim)]
     previous_status = member.status
     state.members.set_state(member, claim.incarnation, State.SUSPECT, now)
+    member.accused_by = claim.by
     member.suspicion = Suspicion(
         cluster_size=len(state.members),
         raised_at=now,
@@ -447,8 +448,6 @@ def apply_dead(
         return refute_suspicion(state, claim, now)
     if member is None or not member.in_table:
         return []
-    if member.is_implausible(claim.incarnation):
-        return [Count("dropped.implausible_incarnation")]
 
     new_state = State.LEFT if claim.by == claim.node else State.DEAD
     if supersedes(claim.incarnation, new_state, member):
@@ -460,7 +459,7 @@ def apply_dead(
     )
     if is_same_death and crash_confirmed and not member.crash_confirmed:
         member.crash_confirmed = True
-        return [member.notify_changed(member.status)]
+        return [Spread(claim), member.notify_changed(member.status)]
     return []
 
 
@@ -486,11 +485,11 @@ def _mark_dead(
     confirmations = len(member.suspicion.accusers) - 1 if member.suspicion else 0
 
     state.members.set_state(member, claim.incarnation, new_state, now)
-    member.is_our_verdict = claim.by == state.local.name
+    member.accused_by = claim.by
     if was_live:
         was_leaving = member.serf_status is SerfStatus.LEAVING
         member.serf_status = SerfStatus.LEFT if was_leaving else SerfStatus.FAILED
-    effects: list[Effect] = [state.broadcasts.put_claim(claim, urgent=was_live)]
+    effects: list[Effect] = [Spread(claim)]
     if member.status is previous_status:
         return effects
 
@@ -500,7 +499,9 @@ def _mark_dead(
         if confirmations:
             reason += f", confirmed by {confirmations}"
         effects += diagnosis.update_alone_warning(state)
-    effects.append(_persist(member, now))
+    else:
+        # A death needs no write, because a restarted node lists every member as dead.
+        effects.append(_persist(member, now))
     effects.append(member.notify_changed(previous_status, reason))
     return effects + _retry_claim_for(state, member, now)
 

@@ -473,7 +473,9 @@ class Replication:
         self._overlay.classify(member)
         if member.reachable and is_suitable:
             self._inventory.member_up(member.key)
-            return self._overlay.member_up(member.key, member.address)
+            return self._overlay.member_up(
+                member.key, member.address, is_suspect=member.is_suspect
+            )
         self._inventory.member_down(member.key)
         self.state.round_trips.pop(member.key, None)
         return self._overlay.member_down(member.key)

@@ -91,6 +91,8 @@ class Candidate(Struct):
     failures: int = 0
     waited_for: bool = False
     """Whether we have already given the member time to dial us first."""
+    is_suspect: bool = False
+    """Whether the member is suspect. It keeps its link, but is not chosen for one."""
     on_request: bool = False
     """Whether we are dialing the member because it could not connect to us."""
 
@@ -154,7 +156,9 @@ class Overlay:
         neighbor = self._link_to(event.peer)
         return self.close(neighbor, event.reason, now) if neighbor else []
 
-    def member_up(self, peer: AuthorKey, address: Address) -> list[Effect]:
+    def member_up(
+        self, peer: AuthorKey, address: Address, *, is_suspect: bool = False
+    ) -> list[Effect]:
         """Make a live member available for dialing, and reset its backoff."""
         if peer == self._state.local_key:
             return []
@@ -164,9 +168,9 @@ class Overlay:
             return self._schedule_dial()
         if peer not in self.members:
             insort(self._ring, peer)
-        self.members[peer] = Candidate(address)
+        self.members[peer] = Candidate(address, is_suspect=is_suspect)
         self._backing_off.pop(peer, None)
-        return self._schedule_dial()
+        return [] if is_suspect else self._schedule_dial()
 
     def member_down(self, peer: AuthorKey) -> list[Effect]:
         """Stop dialing a member, and dial a replacement if one is needed."""
@@ -188,7 +192,7 @@ class Overlay:
 
         effects: list[Effect] = []
         successor = self._successor()
-        if successor not in excluded:
+        if successor not in excluded and not self.members[successor].is_suspect:
             effects.append(self._dial(successor))
             excluded.add(successor)
         return effects + self._dial_random_member(excluded)
@@ -259,7 +263,11 @@ class Overlay:
         # If this many dials have failed, we are probably the one that is partitioned.
         if len(self._backing_off) >= target or TimerKey.DIAL in self._state.timers:
             return []
-        candidates = [peer for peer in self.members if peer not in excluded]
+        candidates = [
+            peer
+            for peer, member in self.members.items()
+            if peer not in excluded and not member.is_suspect
+        ]
         if not candidates:
             return []
         return [self._dial(self._rng.choice(candidates)), *self._schedule_dial()]
@@ -493,15 +501,29 @@ class Overlay:
         If the send buffer is full, the link is closed. Its data would otherwise arrive
         after the partition, duplicating what the peer has requested from other nodes.
 
-        Otherwise the link stays open, and we dial a second one even if the peer has
-        been declared dead. TCP's backoff can keep the old link silent long after the
-        partition ends, whereas a new connection works immediately and replaces it.
+        Otherwise the link stays open, and we dial a second one. TCP's backoff can keep
+        the old link silent long after the partition ends, whereas a new connection
+        works immediately and replaces it.
+
+        Beyond a full mesh, a silent link to a dead member is closed, and its place goes
+        to a member on our side. The heal needs only one link across, whereas redialing
+        all of them would cost every node several handshakes at the same moment. For
+        the same reason, a link that carries only membership's claims is not redialed.
         """
-        if neighbor.busy:
+        is_given_up = not self.is_live(neighbor.peer) and not self._is_full_mesh()
+        if neighbor.busy or is_given_up:
             return [*self.close(neighbor, "silent", now), Count("links.aborted")]
+        if not self._is_full_mesh() and not self._is_in_use(neighbor, now):
+            return []
         member = self.members.get(neighbor.peer)
         address = member.address if member else neighbor.last_address
         return [Dial(peer=neighbor.peer, address=address)] if address else []
+
+    def _is_in_use(self, neighbor: Neighbor, now: float) -> bool:
+        """Return whether replication or routing depends on a link at the moment."""
+        is_replicating = now - neighbor.last_active_at < STALL_TIMEOUT
+        is_retained = neighbor.peer in self._retained_peers
+        return (neighbor.has_log and is_replicating) or is_retained
 
     def close_stalled_links(self, now: float) -> list[Effect]:
         """Close links that have pending work but have stopped making progress."""

@@ -134,10 +134,6 @@ class Routing:
             return 0
         return sum(peer in state.members.relayed for peer in state.links)
 
-    def is_cut_off(self, now: float) -> bool:
-        """Return whether this node needs relays and none of them is working."""
-        return self.is_relayed and not self.state.has_working_relay(now)
-
     def has_live_member_at(self, address: Address, now: float) -> bool:
         """
         Return whether an address is this host's own, or one that reaches a live member.

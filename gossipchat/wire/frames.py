@@ -57,11 +57,9 @@ BUCKET_HASH_BYTES = 16
 
 NONCE_BYTES = 8
 
-MAX_HEAL_MEMBERS = 64
-"""Maximum number of members in a ``Heal`` frame."""
 
-MAX_CLAIMS = 128
-"""Maximum number of messages in a ``Claims`` frame."""
+MAX_CLAIMS = 256
+"""Maximum length of each list in a ``Claims`` frame."""
 
 MAX_ROUTED_PARTS = 32
 """Maximum number of messages in a ``Routed`` frame."""
@@ -335,24 +333,39 @@ class Digest(ArrayMessage, frozen=True, tag=7):
 # --- Membership -----------------------------------------------------------------------
 
 
-class Heal(ArrayMessage, frozen=True, tag=32):
-    """Ask members to refute reports that they are dead, after a partition heals."""
+class ClaimKind(IntEnum):
+    """What a ``ShortClaim`` says about a member."""
 
-    members: Annotated[
-        tuple[tuple[_Name, _U32], ...], Meta(max_length=MAX_HEAL_MEMBERS)
-    ]
-    """The name of each member, and the incarnation that it must exceed."""
+    ALIVE = 0
+    SUSPECT = 1
+    PAUSED = 2
+    """The member is a suspect whose host still accepts connections."""
+    DEAD = 3
+    """The member was declared dead or, if it is its own accuser, has left."""
+    CRASHED = 4
+    """The member's process is known to have exited."""
+
+
+class ShortClaim(Struct, frozen=True, array_like=True):
+    """A claim about a member whose address and tags the receiver already has."""
+
+    kind: ClaimKind
+    name: _Name
+    incarnation: _U32
+    by: _Name
+    """The accuser. This is empty if the member is alive."""
+    checksum: _U32 = 0
+    """If the member is alive, a CRC-32 of its address, versions and tags."""
 
 
 class Claims(ArrayMessage, frozen=True, tag=35):
-    """
-    A frame of memberlist alive, suspect and dead messages, encoded as in a packet.
+    """A batch of changes to the member list."""
 
-    In this frame, a dead message confirms a crash, and a suspect message reports a
-    paused process.
-    """
-
-    messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)]
+    messages: Annotated[tuple[_Message, ...], Meta(max_length=MAX_CLAIMS)] = ()
+    """Alive messages and Serf intents, encoded as in a packet."""
+    short_claims: Annotated[tuple[ShortClaim, ...], Meta(max_length=MAX_CLAIMS)] = ()
+    wanted: Annotated[tuple[_Name, ...], Meta(max_length=MAX_CLAIMS)] = ()
+    """The members whose complete alive messages the sender needs."""
 
 
 class Verify(ArrayMessage, frozen=True, tag=36):
@@ -568,7 +581,7 @@ class UnknownFrame(Struct, frozen=True):
     kind: int
 
 
-MembershipFrame = Heal | Claims | Verify | Verified
+MembershipFrame = Claims | Verify | Verified
 _ReplicationFrame = Have | Want | Lack | Batches | Graft | Prune | Digest
 HopMessage = Routed | LinkQuery | LinkReport
 """The routing frames that can also be sent as datagrams."""

@@ -147,7 +147,7 @@ def as_memberlist(config: MembershipConfig) -> MembershipConfig:
         suspect_after=0.0,
         verifier_count=0,
         pause_limit=0.0,
-        urgent_gossip=False,
+        flood=False,
         reconnect_pings=0.0,
         heal=False,
         check_deaths=False,

@@ -58,8 +58,11 @@ FRAMES: list[frames.Frame] = [
     frames.Batches(batches=(b"batch",), branch=8),
     frames.Graft(authors=(ANNA,)),
     frames.Prune(authors=(ANNA,)),
-    frames.Heal(members=((NAME, 3),)),
-    frames.Claims(messages=(memberlist.encode(SUSPECT),)),
+    frames.Claims(
+        messages=(memberlist.encode(SUSPECT),),
+        short_claims=(frames.ShortClaim(frames.ClaimKind.PAUSED, NAME, 3, by=NAME),),
+        wanted=(NAME,),
+    ),
     frames.Verify(nonce=b"n" * 8, name=NAME, incarnation=3),
     frames.Verified(nonce=b"n" * 8, gone=True),
     frames.Keepalive(is_response=True),

@@ -12,7 +12,7 @@ pings throughout, so that it is not suspected before the cluster learns that it 
 """
 
 from gossipchat.effects import Count, Notify
-from gossipchat.membership.events import Effect, ForgetMember, LeaveDone
+from gossipchat.membership.events import Effect, ForgetMember, LeaveDone, Spread
 from gossipchat.membership.members import MemberRecord, SerfStatus
 from gossipchat.membership.refutation import announce_leave
 from gossipchat.membership.state import LeavePhase, MembershipState, after
@@ -69,7 +69,7 @@ def handle_intent(
     state: MembershipState, intent: Intent, body: bytes | None, now: float
 ) -> list[Effect]:
     """
-    Apply a join or leave intent, and gossip it if it is new.
+    Apply a join or leave intent, and pass it on if it is new.
 
     Args:
         state: The membership state.
@@ -98,8 +98,8 @@ def handle_intent(
     else:
         effects += _apply_leave_intent(state, member, intent, now)
 
-    if body is not None:
-        effects += state.broadcasts.put(state.broadcasts.intents, user_message(body))
+    if body is not None and state.broadcasts.fits(user_message(body)):
+        effects.append(Spread(UserMessage(body)))
     return effects
 
 
@@ -107,9 +107,13 @@ def _broadcast(state: MembershipState, intent: Intent) -> list[Effect]:
     member = state.members.get(intent.node)
     if member is not None:
         member.status_ltime = intent.ltime
-    body = user_message(encode_serf(intent))
-    queued = state.broadcasts.put(state.broadcasts.intents, body, about=intent.node)
-    return [*state.serf.clock.witness(intent.ltime), *queued]
+    body = encode_serf(intent)
+    intents = state.broadcasts.intents
+    return [
+        *state.serf.clock.witness(intent.ltime),
+        *state.broadcasts.put(intents, user_message(body), about=intent.node),
+        Spread(UserMessage(body), is_gossiped=True),
+    ]
 
 
 def _prune_reaped_member(state: MembershipState, intent: Intent) -> list[Effect]:

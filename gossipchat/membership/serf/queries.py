@@ -90,10 +90,6 @@ MAX_PROBLEM_CHARACTERS = 200
 NAME_VOTE_INTERVAL = 60.0
 """Minimum seconds between votes on our name, however often a rival claims it."""
 
-MIN_VOTER_AGE = 1.0
-"""Seconds by which a voter must predate the rival in our member list. A rival could
-otherwise invent voters and introduce them in the same push/pull as itself."""
-
 
 # --- Sending queries ------------------------------------------------------------------
 
@@ -574,8 +570,7 @@ def start_name_vote(state: MembershipState, rival: Alive, now: float) -> list[Ef
     state.serf.last_vote_at = now
     payload = state.local.name.encode(errors="surrogateescape")
     query = QueryRequest(request_id=None, name=CONFLICT_QUERY, payload=payload)
-    rival_seen_at = state.names.rivals.get(rival.address, now)
-    vote = NameVote(rival=rival, voter_cutoff=rival_seen_at - MIN_VOTER_AGE)
+    vote = NameVote(rival=rival)
     try:
         return _start_query(state, query, RunningQuery(purpose=vote, awaited={}), now)
     except UsageError:
@@ -613,17 +608,13 @@ def _count_vote(
     if voter is None or not voter.is_live or voter.address != source:
         return
     owner = wire.decode_as(wire.ConflictMember, response.payload)
-    if owner is None:
-        return
-    if voter.first_seen_at < vote.voter_cutoff:
+    if owner is not None:
         vote.votes[owner.address] += 1
-    else:
-        vote.newcomer_votes[owner.address] += 1
 
 
 def _is_vote_lost(state: MembershipState, vote: NameVote) -> bool:
     """Return whether this node lost the name vote. In a tie, the smaller key wins."""
-    votes = vote.votes or vote.newcomer_votes
+    votes = vote.votes
     for_us = votes[state.local.address]
     against_us = votes.total() - for_us
     if for_us != against_us:

@@ -29,13 +29,7 @@ from zope.interface import implementer
 
 from gossipchat.effects import LinkLost, LinkMade, MemberForgotten, WarningRaised
 from gossipchat.membership import events
-from gossipchat.membership.events import (
-    Joined,
-    JoinFailed,
-    Member,
-    MemberChanged,
-    Status,
-)
+from gossipchat.membership.events import Joined, JoinFailed, MemberChanged, Status
 from gossipchat.node.async_utils import Unsubscribe, Watchers
 from gossipchat.replication.events import ForkSeen
 from gossipchat.routing.events import ReachabilityChanged, UdpChanged
@@ -59,13 +53,17 @@ LINES_PER_SECOND = 5.0
 """Sustained rate limit for logged events, about 50 MB per day. Without it, anyone with
 the cluster's key could fill the disk by inventing members."""
 
-MAX_LOGGED_PER_OUTAGE = 4
-"""Number of members whose loss and return are logged when this node goes offline."""
+MAX_LOGGED_SINGLY = 8
+"""Number of members that get a line of their own when many reach the same status within
+``GROUP_PERIOD``, as in a partition. The others are logged together."""
 
-OFFLINE_MESSAGE = (
-    "this node seems to be offline, so it will not log each member that it loses and"
-    " regains; see `gossipchat members`"
-)
+GROUP_PERIOD = 10.0
+
+SUMMARY_DELAY = 3.0
+"""Seconds for which members are collected for one line."""
+
+MAX_SUMMARIZED_NAMES = 200
+"""Maximum number of names in such a line."""
 
 MAX_RECENT = 512
 """Number of past log lines that ``gossipchat cluster monitor`` shows, as in Serf."""
@@ -98,18 +96,22 @@ class EventLog:
 
     Args:
         now: Returns the current time in seconds.
-        is_offline: Returns whether this node seems to have lost its own connection.
+        call_later: Calls a function after a delay in seconds.
     """
 
     def __init__(
-        self, now: Callable[[], float], is_offline: Callable[[], bool] = lambda: False
+        self,
+        now: Callable[[], float],
+        call_later: Callable[[float, Callable[[], None]], object],
     ) -> None:
         self._now = now
-        self._is_offline = is_offline
-        # The members that were lost while this node was offline, and whether each of
-        # them was logged.
-        self._lost_offline: dict[NodeName, bool] = {}
-        self._outage_count = 0
+        self._call_later = call_later
+        # When the latest members with each status were logged singly.
+        self._logged_at: dict[Status, deque[float]] = {
+            status: deque(maxlen=MAX_LOGGED_SINGLY) for status in Status
+        }
+        self._unlogged: dict[NodeName, Status] = {}
+        self._is_summary_due = False
         self._tokens = float(MAX_LINE_BURST)
         self._refilled_at = now()
         self._suppressed_count = 0
@@ -122,7 +124,7 @@ class EventLog:
             case MemberChanged() if event.member.status is not event.previous_status:
                 self._log_status_change(event)
             case MemberForgotten(name):
-                self._lost_offline.pop(name, None)
+                self._unlogged.pop(name, None)
                 self._write(LogLevel.info, f"member {str(name)!r} was forgotten")
             case Joined(address):
                 self._log_join(address)
@@ -152,43 +154,48 @@ class EventLog:
 
     def _log_status_change(self, change: MemberChanged) -> None:
         member = change.member
-        if self._is_summarized(member):
+        if change.previous_status is Status.ALIVE:
+            # If this member is a seed, the next failure to join it is worth logging.
+            self._logged_reasons.pop(_join_subject(member.address), None)
+        if self._unlogged.get(member.name) is Status.DEAD:
+            # A suspicion may go unmentioned, but a death never does.
+            self._log_summaries()
+        self._unlogged.pop(member.name, None)
+
+        now = self._now()
+        logged_at = self._logged_at[member.status]
+        if len(logged_at) == MAX_LOGGED_SINGLY and now - logged_at[0] < GROUP_PERIOD:
+            if not self._is_summary_due:
+                self._is_summary_due = True
+                self._call_later(SUMMARY_DELAY, self._summary_due)
+            self._unlogged[member.name] = member.status
             return
-        level = LogLevel.warn if member.status is Status.DEAD else LogLevel.info
+        logged_at.append(now)
         phrase = STATUS_PHRASES[member.status]
         location = "(relayed)" if member.address.is_relayed else f"at {member.address}"
         text = f"member {member.name!r} {location} {phrase}"
         if change.reason:
             text += f" ({change.reason})"
-        self._write(level, text)
-        if change.previous_status is Status.ALIVE:
-            # If this member is a seed, the next failure to join it is worth logging.
-            self._logged_reasons.pop(_join_subject(member.address), None)
+        self._write(_level_of(member.status), text)
 
-    def _is_summarized(self, member: Member) -> bool:
-        """
-        Return whether to skip logging a member's change because this node is offline.
+    def _summary_due(self) -> None:
+        self._is_summary_due = False
+        self._log_summaries()
 
-        A laptop that loses its network sees every member become suspect, die and
-        return. Only the first few members of each outage are logged individually.
-        """
-        if member.status in (Status.ALIVE, Status.LEFT):
-            was_logged = self._lost_offline.pop(member.name, True)
-            if not was_logged and self._outage_count > MAX_LOGGED_PER_OUTAGE:
-                self._write(LogLevel.info, "this node is reaching other members again")
-                self._outage_count = 0
-            return not was_logged and member.status is Status.ALIVE
-        if member.name in self._lost_offline:
-            return not self._lost_offline[member.name]
-        if not self._is_offline():
-            self._outage_count = 0
-            return False
-        self._outage_count += 1
-        if self._outage_count == MAX_LOGGED_PER_OUTAGE + 1:
-            self._write(LogLevel.warn, OFFLINE_MESSAGE)
-        is_logged = self._outage_count <= MAX_LOGGED_PER_OUTAGE
-        self._lost_offline[member.name] = is_logged
-        return not is_logged
+    def _log_summaries(self) -> None:
+        """Log one line per status for the members that have not been logged yet."""
+        for status in Status:
+            names = [name for name, each in self._unlogged.items() if each is status]
+            if not names:
+                continue
+            listed = ", ".join(repr(str(name)) for name in names[:MAX_SUMMARIZED_NAMES])
+            if len(names) > MAX_SUMMARIZED_NAMES:
+                listed += f" and {len(names) - MAX_SUMMARIZED_NAMES} others"
+            text = (
+                f"more members with the status {status.value} ({len(names)}): {listed}"
+            )
+            self._write(_level_of(status), text)
+        self._unlogged.clear()
 
     def _log_network_change(self, change: ReachabilityChanged | UdpChanged) -> None:
         if isinstance(change, ReachabilityChanged):
@@ -413,6 +420,10 @@ class LogOutput:
 
     def _write_to_journal(self, priority: int, row: str) -> None:
         self._write_to_file(priority, f"<{priority}>{row}")
+
+
+def _level_of(status: Status) -> Any:
+    return LogLevel.warn if status is Status.DEAD else LogLevel.info
 
 
 def _describe_reachability(change: ReachabilityChanged) -> str:

@@ -155,7 +155,7 @@ class NodeMetrics(Struct, frozen=True, kw_only=True):
         )
         yield _single(
             "heals_total",
-            "Members asked to refute their death after a partition.",
+            "Members whose deaths this node refuted for them after a partition.",
             self._count("heals"),
         )
 

@@ -99,7 +99,7 @@ class Health:
         self._peer = member.peer
         self._transport = member.transport
         self._reactor = member.transport.reactor
-        self._event_log = EventLog(self._reactor.seconds, self._is_offline)
+        self._event_log = EventLog(self._reactor.seconds, self._transport.call_later)
         probe_interval = member.settings.config_for("membership").probe_interval
         self._inbound = InboundMonitor(self._reactor.seconds, probe_interval)
         self._clock_warnings = ClockWarnings(
@@ -262,12 +262,6 @@ class Health:
     def _proxy_in_use(self) -> str | None:
         proxy = self._transport.proxy
         return str(proxy.config) if proxy is not None and proxy.is_needed else None
-
-    def _is_offline(self) -> bool:
-        """Return whether this node seems to have lost its own network connection."""
-        if self._peer.membership.state.isolated:
-            return True
-        return self._peer.routing.is_cut_off(self._reactor.seconds())
 
     def _check_peer_version(self, link: LinkOpened) -> None:
         name = self._peer.name_of(link.peer)

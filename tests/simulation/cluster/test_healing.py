@@ -207,26 +207,25 @@ def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
 
 @pytest.mark.full
 @pytest.mark.parametrize("shape", ["half", "three"])
-def test_heal_frames_list_each_member_at_most_twice_on_average(shape: str) -> None:
+def test_heal_raises_each_incarnation_only_a_few_times(shape: str) -> None:
     """
-    Every name in a Heal frame is flooded over all links. If each node listed every
-    member, the traffic would be quadratic in the size of the cluster.
+    Every new incarnation is flooded over all links. If each node that made contact
+    caused one per member, the traffic would be quadratic in the size of the cluster.
     """
     cluster = SimulatedCluster(1)
     names = cluster.start_converged(48)
     cluster.run(10)
     assert cluster.membership_converged()
     run_partitioned(
-        cluster, choose_sides(cluster.scheduler.rng, names, shape), seconds=3
+        cluster, choose_sides(cluster.scheduler.rng, names, shape), seconds=8
     )
 
     cluster.heal()
     assert cluster.run_until(cluster.membership_converged, timeout=5)
     cluster.run(2)
 
-    total = sum(node.counters["heals"] for node in cluster.running_nodes)
-    requests_per_node = total / len(names)
-    assert 0 < requests_per_node <= 2 * len(names)
+    members = cluster.nodes[names[0]].running_peer.membership.members()
+    assert sum(member.incarnation - 1 for member in members) <= 3 * len(names)
 
 
 @pytest.mark.parametrize(

@@ -50,7 +50,7 @@ from gossipchat.wire.frames import (
     RosterDigest,
     Routed,
 )
-from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect, decode
+from gossipchat.wire.memberlist import Ack, Dead, Ping, PushPull, Suspect
 from testbed.simulator.cluster import Components
 from testbed.simulator.links import SimulatedLinks
 from testbed.simulator.nat_scenarios import RELAY_SCRIPT
@@ -123,9 +123,9 @@ class NeverRefutes(Membership):
             case membership.PacketReceived(messages=messages):
                 harmless = tuple(filterfalse(self._is_accusation, messages))
                 event = replace(event, messages=harmless)
-            case membership.MembershipFrameReceived(frame=Claims(claims)):
-                if any(self._is_accusation(decode(claim)) for claim in claims):
-                    return []
+            case membership.MembershipFrameReceived(frame=Claims() as frame):
+                claims = (each for each in frame.short_claims if each.name != self.name)
+                event = replace(event, frame=replace(frame, short_claims=tuple(claims)))
             case (
                 membership.StreamReceived(message=PushPull() as push_pull)
                 | membership.StreamResponseReceived(message=PushPull() as push_pull)

@@ -361,18 +361,19 @@ class FlushCountingTransport(StringTransport):
         self.flush_count += 1
 
 
-def test_output_is_flushed_immediately_but_at_most_once_per_millisecond() -> None:
+def test_output_is_flushed_immediately_but_only_once_per_burst() -> None:
     client = InMemoryClient(FakeNode())
     transport = FlushCountingTransport()  # type: ignore[no-untyped-call]
     directlyProvides(transport, IWriteDescriptor)
     client.connection.transport = transport
 
-    client.now_ms += 1
+    client.now_ms += 100
     for request_id in (1, 2, 3):
+        client.now_ms += 1
         client.request(request_id, "version")
     assert transport.flush_count == 1
 
-    client.now_ms += 1
+    client.now_ms += 100
     client.request(4, "version")
     assert transport.flush_count == 2
 

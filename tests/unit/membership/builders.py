@@ -11,8 +11,10 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from gossipchat.effects import (
     Count,
     HandlingFailed,
+    LinkMade,
     Notify,
     SendOverLinks,
+    Stalled,
     Started,
     StartTimer,
     TimerFired,
@@ -27,7 +29,7 @@ from gossipchat.membership.machine import Membership
 from gossipchat.membership.members import LocalNode
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire import memberlist
-from gossipchat.wire.frames import MembershipFrame
+from gossipchat.wire.frames import ClaimKind, Claims, MembershipFrame, ShortClaim
 from gossipchat.wire.memberlist import Alive, NodeState, PushPull, UserMessage, Vsn
 from gossipchat.wire.serf import SerfMessage, decode_serf, encode_serf, encode_tags
 from testbed.simulator.baselines import as_memberlist
@@ -143,6 +145,16 @@ def dead(name: str, incarnation: int = 1, by: str = EVE) -> memberlist.Dead:
     return memberlist.Dead(incarnation, node=NodeName(name), by=NodeName(by))
 
 
+def short_claims(
+    kind: ClaimKind, *names: str, incarnation: int = 1, by: str = EVE
+) -> Claims:
+    """Build a frame that accuses each of the given members."""
+    claims = (
+        ShortClaim(kind, NodeName(name), incarnation, by=NodeName(by)) for name in names
+    )
+    return Claims(short_claims=tuple(claims))
+
+
 def listed(
     name: str,
     state: memberlist.State = memberlist.State.ALIVE,
@@ -226,6 +238,15 @@ class Effects(list[events.Effect]):
         frames = [effect.frame for effect in self.of(SendOverLinks)]
         return [frame for frame in frames if isinstance(frame, kind)]
 
+    def flooded(self, to: str) -> list[tuple[ClaimKind, str, int]]:
+        """Return the kind, name and incarnation of each short claim sent to a peer."""
+        return [
+            (claim.kind, claim.name, claim.incarnation)
+            for effect in self.of(SendOverLinks)
+            if key_of(to) in effect.to and isinstance(effect.frame, Claims)
+            for claim in effect.frame.short_claims
+        ]
+
     def push_pulls(self) -> list[tuple[OpenStream, PushPull]]:
         """Return the stream and the request of each push/pull that was started."""
         return [
@@ -303,6 +324,13 @@ class Harness:
         self.effects.clear()
         return self
 
+    def link_to(self, *names: str) -> Self:
+        """Open links to some members and clear the recorded effects."""
+        for name in names:
+            self.handle(LinkMade(key_of(name)))
+        self.effects.clear()
+        return self
+
     def handle(self, event: events.Event) -> Effects:
         """Deliver an event to the node, and return its immediate effects."""
         effects = Effects(self.membership.handle(event, self.now))
@@ -340,9 +368,15 @@ class Harness:
         self.now = end
         return Effects(self.effects[first:])
 
+    def stall(self, seconds: float) -> Effects:
+        """Let time pass without firing any timers, and then report the stall."""
+        self.now += seconds
+        return self.handle(Stalled(seconds))
+
     def fire_next_timer(self) -> Effects:
         """Advance the clock to the next timer, and return its immediate effects."""
-        self.now, _, key = heappop(self._timers)
+        due, _, key = heappop(self._timers)
+        self.now = max(self.now, due)
         return self.handle(TimerFired(key))
 
     def advance_until_sent(self, kind: type[T]) -> T:

@@ -14,11 +14,7 @@ from gossipchat.effects import (
 )
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
-from gossipchat.membership.death import (
-    MAX_ACCUSED_PINGS,
-    MAX_ACCUSERS,
-    MAX_DEATH_CHECKS,
-)
+from gossipchat.membership.death import DEATH_CHECKS, PROMPTS
 from gossipchat.membership.events import (
     OpenStream,
     SendPacket,
@@ -27,7 +23,7 @@ from gossipchat.membership.events import (
     StreamResponseReceived,
 )
 from gossipchat.membership.members import LocalNode
-from gossipchat.wire.frames import Claims, Verified, Verify
+from gossipchat.wire.frames import ClaimKind, Verified, Verify
 from gossipchat.wire.memberlist import (
     Ack,
     Dead,
@@ -35,7 +31,6 @@ from gossipchat.wire.memberlist import (
     Ping,
     State,
     Suspect,
-    encode,
 )
 from tests.unit.membership import builders as b
 from tests.unit.membership.builders import (
@@ -113,18 +108,15 @@ def test_repeated_suspicion_from_the_same_accuser_is_not_gossiped_again() -> Non
     assert {claim.by for claim in gossiped if claim.node == BOB} <= {"joe", ME}
 
 
-def test_stall_restarts_suspicion_timeouts_without_starting_new_timers() -> None:
-    """
-    The node may have missed a refutation during the stall. Starting timers for
-    thousands of suspects could cause another stall.
-    """
+def test_stall_postpones_suspicion_timeouts_without_starting_new_timers() -> None:
+    """Starting timers for thousands of suspects could cause another stall."""
     node = Harness(b.quiet_config(), auto_ack=True).start(BOB)
     node.receive(suspect(BOB, by=EVE))
     node.advance(3.9)
 
     assert node.handle(Stalled(2.0)) == []
 
-    assert node.status_after(3.9, BOB) is Status.SUSPECT
+    assert node.status_after(2.0, BOB) is Status.SUSPECT
     assert node.status_after(0.2, BOB) is not Status.SUSPECT
 
 
@@ -132,6 +124,8 @@ def test_stall_restarts_suspicion_timeouts_without_starting_new_timers() -> None
 
 VERIFIER_CONFIG = b.quiet_config(b.LAN_CONFIG, probe_interval=900.0, ring_probing=False)
 """The default settings, with probes so rare that they do not interfere."""
+
+PROBING_CONFIG = b.quiet_config(b.LAN_CONFIG)
 
 OTHERS = (EVE, "ann", "joe")
 """With the node under test, these make four members, so all of them are verifiers."""
@@ -190,7 +184,7 @@ def test_verifier_tries_direct_indirect_and_tcp_pings_before_declaring_death() -
 
     assert node.status_after(0.095, BOB) is Status.SUSPECT
     assert node.status_after(0.01, BOB) is Status.DEAD
-    assert dead(BOB, by=ME) in node.effects.sent(Dead)
+    assert dead(BOB, by=ME) in node.advance(0.2).sent(Dead)
 
 
 @pytest.mark.parametrize(("accuser", "pings_to_joe"), [(ME, 5), (EVE, 2)])
@@ -226,26 +220,26 @@ def test_single_ack_prevents_a_suspect_from_being_declared_dead(transport: str) 
 
 def test_verifier_that_reaches_too_few_other_members_does_not_declare_death() -> None:
     """
-    The verifier's own network may be at fault. A new suspicion restarts the
-    verification.
+    The verifier's own network may be at fault, so it keeps trying.
     """
     node = Verifier(unresponsive=["ann", "joe"])
     assert node.status_after(10, BOB) is Status.SUSPECT
 
     node.unresponsive = {b.address_of(BOB)}
-    node.receive(suspect(BOB, by="joe"))
 
     assert node.status_after(1.7, BOB) is Status.DEAD
 
 
-@pytest.mark.parametrize("other_members", [0, 6])
+@pytest.mark.parametrize("other_members", [0, 6, 15])
 def test_isolated_node_warns_within_seconds_that_it_is_alone(
     other_members: int,
 ) -> None:
-    others = b.numbered_names(other_members)
-    node = Verifier(accuser=ME, others=others, unresponsive=others)
+    node = Verifier(
+        accuser=ME, others=b.numbered_names(other_members), config=PROBING_CONFIG
+    )
+    node.unresponsive |= {b.address_of(name) for name in node.membership.names()}
 
-    (warning,) = node.advance(6).warnings()
+    (warning,) = node.advance(8).warnings()
     assert "no other member is responding" in warning
     assert not node.membership.live_keys()
 
@@ -255,21 +249,16 @@ def test_isolated_node_warns_within_seconds_that_it_is_alone(
 
 def test_isolated_node_does_not_spread_suspicions_until_it_gets_an_ack() -> None:
     """Otherwise, every suspect would have to refute when the partition ends."""
-    others = b.numbered_names(12)
-    node = Verifier(accuser=ME, others=others, unresponsive=others)
+    names = b.numbered_names(40)
+    node = Harness(PROBING_CONFIG, auto_ack=True).start().add_nodes(EVE, *names)
+    node.link_to(EVE).advance(5)
+    node.unresponsive = {b.address_of(name) for name in (EVE, *names)}
 
-    def spreads_suspicions_within(seconds: float) -> bool:
-        return any(
-            isinstance(message, Suspect) and address != b.address_of(message.node)
-            for address, message in node.advance(seconds).all_sent()
-        )
+    assert not node.advance(2.5).flooded(to=EVE)
+    assert node.membership.count_by_status()[Status.SUSPECT] > 1
 
-    # The node takes 0.9 seconds to notice that it is isolated.
-    assert spreads_suspicions_within(0.9)
-    assert not spreads_suspicions_within(0.2)
-
-    node.unresponsive = {b.address_of(BOB)}
-    assert spreads_suspicions_within(0.4)
+    node.unresponsive -= {b.address_of(name) for name in (EVE, *names[:20])}
+    assert ClaimKind.SUSPECT in {kind for kind, _, _ in node.advance(2).flooded(to=EVE)}
 
 
 def test_node_waits_for_a_second_members_suspicion_before_declaring_death() -> None:
@@ -281,23 +270,41 @@ def test_node_waits_for_a_second_members_suspicion_before_declaring_death() -> N
     assert node.status_after(0.4, BOB) is Status.DEAD
 
 
-@pytest.mark.parametrize(
-    ("stalled_at", "expected_seconds"),
-    [
-        pytest.param(1.4, 1.55, id="during-verification"),
-        pytest.param(1.52, 0.05, id="during-death-check"),
-    ],
-)
-def test_local_stall_restarts_the_verification_or_death_check_in_progress(
-    stalled_at: float, expected_seconds: float
-) -> None:
+@pytest.mark.parametrize("gap", [0.25, 3600.0])
+def test_stalls_neither_shorten_a_verification_nor_restart_it(gap: float) -> None:
+    """The node stalls before every timer, and still makes all eight attempts."""
+    node = Verifier(config=replace(VERIFIER_CONFIG, probe_interval=1e9))
+
+    while node.status(BOB) is Status.SUSPECT:
+        node.stall(gap)
+        node.fire_next_timer()
+        assert len(node.effects.sent(Ping, to=BOB)) < 20
+
+    assert node.effects.counters().count("verifications.started") == 1
+    assert len(node.effects.sent(Ping, to=BOB)) >= 8
+
+
+def test_tcp_ping_that_times_out_during_a_stall_is_repeated_once() -> None:
+    """The node may have missed the connection that shows that Bob is only paused."""
     node = Verifier()
-    node.advance(stalled_at)
+    node.advance(0.1)
+    node.stall(2.0)
 
-    node.handle(Stalled(0.5))
+    node.advance_until(BOB, Status.DEAD, limit=3)
 
-    elapsed = node.advance_until(BOB, Status.DEAD, limit=2)
-    assert elapsed == pytest.approx(expected_seconds)
+    assert len(node.effects.of(OpenStream)) == 2
+
+
+def test_suspect_in_a_group_is_verified_only_by_its_accuser_and_needs_no_other() -> (
+    None
+):
+    group = b.numbered_names(5)
+    node = Verifier(accuser=ME, others=[*OTHERS, *group], unresponsive=group)
+
+    effects = node.receive(*map(suspect, group))
+
+    assert not effects.sent(Ping)
+    assert node.status_after(1.6, BOB) is Status.DEAD
 
 
 @pytest.mark.parametrize(
@@ -315,14 +322,6 @@ def test_death_needs_no_second_accuser_once_the_suspicion_timeout_has_expired(
 
     assert node.status_after(1.5, BOB) is expected
     assert node.status_after(6, BOB) is expected
-
-
-def test_suspect_is_pinged_once_per_period_after_an_inconclusive_verification() -> None:
-    config = replace(VERIFIER_CONFIG, probe_interval=1)
-    node = Verifier(accuser=ME, others=b.numbered_names(100), config=config)
-    node.advance(3.5)
-
-    assert len(node.advance(5).sent(Ping, to=BOB)) == 5
 
 
 def test_exactly_four_nodes_verify_each_suspicion_without_coordinating() -> None:
@@ -366,27 +365,29 @@ def test_long_standing_suspects_are_pinged_round_robin() -> None:
         assert suspect(name, by=ME) in effects.sent(Suspect, to=name)
 
 
-def test_number_of_concurrent_verifications_is_limited() -> None:
-    node = Verifier(accuser=ME, config=replace(VERIFIER_CONFIG, max_verifications=2))
+def test_verifications_beyond_the_limit_wait_for_their_turn() -> None:
+    names = b.numbered_names(5)
+    config = replace(VERIFIER_CONFIG, max_verifications=2)
+    node = Verifier(ME, others=[*OTHERS, *names], unresponsive=names, config=config)
 
-    effects = node.receive(*(suspect(name, by=ME) for name in OTHERS))
+    effects = node.receive(*(suspect(name, by=ME) for name in names))
+    assert effects.counters() == ["verifications.started"]
 
-    assert effects.counters() == [
-        "verifications.started",
-        "verifications.skipped",
-        "verifications.skipped",
-    ]
+    for name in names:
+        node.receive(suspect(name, by=EVE))
+    node.advance(5)
+    assert node.membership.dead_names() == [BOB, *names]
 
 
 def test_node_that_verifies_a_suspicion_contacts_a_limited_number_of_accusers() -> None:
-    """A malicious member can send suspicions in the name of every other member."""
-    accusers = b.numbered_names(3 * MAX_ACCUSERS)
+    """In a large cluster, any number of members can share a suspicion."""
+    accusers = b.numbered_names(200)
     node = Verifier(accuser=ME, others=accusers)
 
     node.receive(*(suspect(BOB, by=name) for name in accusers))
 
     packets = node.advance(0.25).of(SendPacket)
-    assert MAX_ACCUSERS <= len(packets) <= 2 * MAX_ACCUSERS
+    assert len(packets) <= 20
 
 
 # --- Death checks ---------------------------------------------------------------------
@@ -402,20 +403,33 @@ def non_verifier(*names: str) -> Harness:
     return Harness(config).start().add_nodes(*names, *OTHERS)
 
 
-def test_death_report_is_forwarded_immediately_but_accepted_only_after_a_check() -> (
-    None
-):
+def test_death_report_is_accepted_and_passed_on_only_after_a_check() -> None:
     """The check takes 150 ms. Its last two pings are sent just before the end."""
     node = non_verifier(BOB)
 
     effects = node.receive(dead(BOB))
-    assert all(effects.sent(Dead, to=name) for name in OTHERS)
     assert effects.sent(Suspect, to=BOB)
 
     assert len(node.advance(0.14).sent(Ping, to=BOB)) == 1
     assert len(node.advance(0.009).sent(Ping, to=BOB)) == 2
     assert node.status(BOB) is Status.SUSPECT
+    assert not node.effects.sent(Dead)
     assert node.status_after(0.002, BOB) is Status.DEAD
+    assert node.advance(0.2).sent(Dead)
+
+
+@pytest.mark.parametrize(("age", "status"), [(0.0, Status.SUSPECT), (1.5, Status.DEAD)])
+def test_flooded_verdict_is_checked_only_if_it_arrives_along_with_the_suspicion(
+    age: float, status: Status
+) -> None:
+    """If so, both may have been waiting in a link for a partition to end."""
+    node = non_verifier(BOB)
+    node.receive_frame(b.key_of(EVE), b.short_claims(ClaimKind.SUSPECT, BOB))
+    node.advance(age)
+
+    node.receive_frame(b.key_of(EVE), b.short_claims(ClaimKind.DEAD, BOB))
+
+    assert node.status(BOB) is status
 
 
 def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
@@ -431,19 +445,25 @@ def test_death_report_is_rejected_if_the_member_acks_or_refutes() -> None:
     assert node.status_after(5, BOB) is Status.ALIVE
 
 
-def test_death_check_is_skipped_for_leaves_for_serf_agents_and_under_overload() -> None:
-    """
-    The check is skipped for a leave message, for a Serf agent, and when too many checks
-    are already running.
-    """
-    names = b.numbered_names(MAX_DEATH_CHECKS + 3)
-    node = non_verifier(BOB, *names)
+def test_death_check_is_skipped_for_leaves_and_for_serf_agents() -> None:
+    node = non_verifier(BOB)
 
-    node.receive(dead(BOB, by=BOB), alive("agent"), dead("agent"), *map(dead, names))
+    node.receive(dead(BOB, by=BOB), alive("agent"), dead("agent"))
 
     assert node.status(BOB) is Status.LEFT
     assert node.status("agent") is Status.DEAD
-    assert [name for name in names if node.status(name) is Status.DEAD] == names[-3:]
+
+
+def test_death_reports_beyond_the_limit_on_checks_are_verified_instead() -> None:
+    names = b.numbered_names(DEATH_CHECKS.burst + 3)
+    node = Verifier(others=[*OTHERS, *names], unresponsive=names)
+
+    effects = node.receive(*map(dead, names))
+    assert effects.counters().count("death_checks.started") == DEATH_CHECKS.burst
+    assert not node.membership.dead_names()
+
+    node.advance(2)
+    assert set(node.membership.dead_names()) >= set(names)
 
 
 def test_death_report_from_a_dead_or_recently_returned_member_is_ignored() -> None:
@@ -476,7 +496,7 @@ def test_death_report_from_a_member_restored_from_disk_is_trusted() -> None:
 
 @pytest.mark.parametrize(
     ("incarnation", "expected_count"),
-    [(7, MAX_ACCUSED_PINGS), (1, MAX_ACCUSED_PINGS), (0, 0)],
+    [(7, PROMPTS.burst), (1, PROMPTS.burst), (0, 0)],
 )
 def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
     incarnation: int, expected_count: int
@@ -499,9 +519,9 @@ def test_member_listed_as_dead_in_a_push_pull_is_only_prompted_to_refute(
 
 # --- Crash checks ---------------------------------------------------------------------
 
-CRASH_CONFIG = b.quiet_config(confirm_crashes=True, urgent_gossip=True)
+CRASH_CONFIG = b.quiet_config(confirm_crashes=True, flood=True, check_deaths=True)
 NONCE = b"12345678"
-BOB_CRASHED = Claims(messages=(encode(dead(BOB)),))
+BOB_CRASHED = b.short_claims(ClaimKind.CRASHED, BOB)
 
 
 def node_linked_to_bob_and(*others: str) -> Harness:
@@ -512,7 +532,7 @@ def node_linked_to_bob_and(*others: str) -> Harness:
     """
     node = Harness(CRASH_CONFIG).start()
     old_meta = b.signed_meta("before", b.private_key_of(BOB))
-    node.receive(alive("before", meta=old_meta), dead("before"))
+    node.receive(alive("before", meta=old_meta), dead("before", by=ME))
     for name in (BOB, *others):
         node.add_nodes(name)
         node.handle(LinkMade(b.key_of(name)))
@@ -548,7 +568,7 @@ def break_link_to_bob(
         (["gone", "gone", "no response"], 0.5),
     ],
 )
-def test_crash_confirmed_by_peers_is_announced_over_links_and_udp(
+def test_crash_confirmed_by_peers_is_announced_over_the_links(
     reports: list[str], expected_seconds: float
 ) -> None:
     node = node_linked_to_bob_and(*OTHERS[: len(reports)])
@@ -558,9 +578,7 @@ def test_crash_confirmed_by_peers_is_announced_over_links_and_udp(
     elapsed = node.advance_until(BOB, Status.DEAD, limit=1)
     assert elapsed == pytest.approx(expected_seconds)
     assert node.member(BOB).crash_confirmed
-    claim = dead(BOB, by=ME)
-    assert SendOverLinks(Claims(messages=(encode(claim),))) in node.effects
-    assert claim in node.effects.sent(Dead)
+    assert (ClaimKind.CRASHED, BOB, 1) in node.effects.flooded(to=EVE)
 
 
 @pytest.mark.parametrize(
@@ -661,7 +679,7 @@ def test_witness_sends_a_tcp_ping_even_to_a_member_that_it_already_lists_as_dead
 ) -> None:
     """The witness reports the result of the TCP ping, not its earlier verdict."""
     node = node_linked_to_bob_and(*OTHERS)
-    node.receive(dead(BOB))
+    node.receive(dead(BOB, by=ME))
 
     effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, incarnation=1))
     (tcp_ping,) = effects.of(OpenStream)
@@ -673,7 +691,7 @@ def test_witness_sends_a_tcp_ping_even_to_a_member_that_it_already_lists_as_dead
 
 def test_witness_sends_no_tcp_ping_if_the_crash_is_already_confirmed() -> None:
     node = node_linked_to_bob_and(*OTHERS)
-    node.receive(dead(BOB))
+    node.receive(dead(BOB, by=ME))
     node.receive_frame(b.key_of("ann"), BOB_CRASHED)
 
     effects = node.receive_frame(b.key_of(EVE), Verify(NONCE, BOB, incarnation=1))
@@ -682,27 +700,25 @@ def test_witness_sends_no_tcp_ping_if_the_crash_is_already_confirmed() -> None:
     assert not effects.of(OpenStream)
 
 
-def test_crash_confirmation_is_accepted_and_forwarded_only_if_it_is_plausible() -> None:
+def test_crash_confirmation_is_checked_while_our_own_link_to_the_member_is_open() -> (
+    None
+):
     node = node_linked_to_bob_and(*OTHERS)
-    eve = b.key_of(EVE)
 
-    # This node still has a link to Bob, which a crash would have closed.
-    node.receive_frame(eve, BOB_CRASHED)
+    assert node.receive_frame(b.key_of(EVE), BOB_CRASHED).sent(Ping, to=BOB)
+    assert node.status(BOB) is Status.SUSPECT
+
     node.handle(LinkLost(b.key_of(BOB)))
-    # No node applies this incarnation, so a forwarded claim would circulate forever.
-    implausible = Claims(messages=(encode(dead(BOB, incarnation=2**31)),))
-    node.receive_frame(eve, implausible)
-    assert node.status(BOB) is Status.ALIVE
-    assert not node.effects.frames(Claims)
-
-    effects = node.receive_frame(eve, BOB_CRASHED)
-    assert node.status(BOB) is Status.DEAD
-    assert SendOverLinks(BOB_CRASHED, exclude=eve) in effects
+    node.receive_frame(b.key_of(EVE), BOB_CRASHED)
+    assert node.member(BOB).crash_confirmed
+    effects = node.advance(0)
+    assert effects.flooded(to="ann") == [(ClaimKind.CRASHED, BOB, 1)]
+    assert not effects.flooded(to=EVE)
 
 
 def test_crash_confirmation_for_an_already_dead_member_is_reported_once() -> None:
     node = node_linked_to_bob_and(*OTHERS)
-    node.receive(dead(BOB))
+    node.receive(dead(BOB, by=ME))
 
     node.receive_frame(b.key_of(EVE), BOB_CRASHED)
     assert node.receive_frame(b.key_of("ann"), BOB_CRASHED) == []
@@ -710,12 +726,3 @@ def test_crash_confirmation_for_an_already_dead_member_is_reported_once() -> Non
 
     changes = node.effects.notified(events.MemberChanged)
     assert [change.member.crash_confirmed for change in changes] == [False, True, False]
-
-
-def test_report_of_a_death_with_an_implausible_incarnation_is_not_passed_on() -> None:
-    node = Harness(b.LAN_CONFIG, auto_ack=True).start(BOB, EVE)
-
-    node.receive(dead(BOB, incarnation=2**32 - 1))
-    node.advance(3)
-
-    assert not node.effects.sent(Suspect)

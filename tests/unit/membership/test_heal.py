@@ -3,19 +3,15 @@
 from dataclasses import replace
 
 import pytest
+from msgspec.structs import replace as replace_field
 
 from gossipchat.effects import LinkMade, SendOverLinks, WantLink
 from gossipchat.membership import events
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import Status, StreamResponseReceived
-from gossipchat.membership.heal import (
-    FLOOD_INTERVAL,
-    HEAL_REQUEST_TTL,
-    LINK_PING_DELAYS,
-    RETRY_INTERVAL,
-)
+from gossipchat.membership.heal import LINK_PING_DELAYS, RETRY_INTERVAL
 from gossipchat.types import NodeName
-from gossipchat.wire.frames import Claims, Heal
+from gossipchat.wire.frames import ClaimKind, Claims
 from gossipchat.wire.memberlist import (
     Ack,
     Alive,
@@ -41,7 +37,9 @@ from tests.unit.membership.builders import (
     suspect,
 )
 
-HEAL_CONFIG = b.quiet_config(reconnect_pings=b.LAN_CONFIG.reconnect_pings, heal=True)
+HEAL_CONFIG = b.quiet_config(
+    reconnect_pings=b.LAN_CONFIG.reconnect_pings, heal=True, flood=True
+)
 BOBS_KEY = b.key_of(BOB)
 PEER = b.key_of("peer")
 
@@ -69,11 +67,6 @@ def ping_from(name: NodeName, address_of: str | None = None) -> Ping:
     """Build a ping from a member, optionally sent from another member's address."""
     source = b.address_of(address_of or name)
     return Ping(seq_no=7, node=ME, source=source, source_node=name)
-
-
-def heal_requests(effects: b.Effects) -> dict[NodeName, int]:
-    """Collect the names and incarnations from all Heal frames that were sent."""
-    return dict(request for frame in effects.frames(Heal) for request in frame.members)
 
 
 @pytest.mark.parametrize(
@@ -176,18 +169,20 @@ def test_suspicions_sent_to_a_dead_member_at_a_new_address_are_rate_limited() ->
         node.now += RETRY_INTERVAL
 
 
-def test_new_link_triggers_a_ping_only_if_the_peer_is_considered_dead() -> None:
-    (ping,) = node_with_bob_dead().handle(LinkMade(BOBS_KEY)).sent(Ping)
-    assert ping.node == BOB
+@pytest.mark.parametrize(("peer", "pinged"), [(BOB, [BOB]), ("peer", [])])
+def test_new_link_triggers_a_ping_only_if_the_peer_is_considered_dead(
+    peer: str, pinged: list[str]
+) -> None:
+    node = node_with_bob_dead(config=b.quiet_config(heal=True)).link_to(peer)
 
-    assert node_with_bob_dead().handle(LinkMade(PEER)) == []
+    assert [ping.node for ping in node.advance(0.1).sent(Ping)] == pinged
 
 
 def test_dead_member_with_a_new_link_is_pinged_again_if_it_does_not_ack() -> None:
     node = node_with_bob_dead(config=b.quiet_config(heal=True))
     node.handle(LinkMade(BOBS_KEY))
 
-    assert [ping.node for ping in node.advance(0.5).sent(Ping)] == [BOB]
+    assert [ping.node for ping in node.advance(0.1).sent(Ping)] == [BOB]
     assert len(node.advance(5).sent(Ping)) == len(LINK_PING_DELAYS) - 1
     assert not node.advance(5).sent(Ping)
 
@@ -203,106 +198,82 @@ def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> N
 
 
 @pytest.mark.parametrize(
-    ("remote_members", "expected_requests"),
+    ("remote_members", "eves_incarnation"),
     [
         pytest.param(
             [b.listed(BOB), b.listed(EVE, State.DEAD, incarnation=3)],
-            {BOB: 1, EVE: 3},
+            4,
             id="each-side-considers-the-other-dead",
         ),
         pytest.param(
-            [b.listed(BOB, incarnation=5), b.listed("carol")],
-            {BOB: 1, EVE: 1},
-            id="other-side-has-forgotten-eve",
+            [b.listed(BOB), b.listed("carl")], 2, id="other-side-has-forgotten-eve"
         ),
         pytest.param(
             [b.listed(BOB, incarnation=5)],
-            {BOB: 1},
+            1,
             id="bob-has-restarted-and-does-not-list-eve-yet",
         ),
         pytest.param(
-            [b.listed(BOB), b.listed(EVE, State.DEAD, incarnation=2**32 - 1)],
-            {BOB: 1},
-            id="implausible-incarnation-is-ignored",
+            [b.listed(EVE, State.DEAD)], 1, id="other-side-has-no-member-that-we-lost"
         ),
-        pytest.param(
-            [b.listed(EVE, State.LEFT)],
-            {EVE: 1},
-            id="other-side-believes-eve-left",
-        ),
-        pytest.param(
-            [b.listed(BOB, State.DEAD), b.listed(EVE)],
-            {},
-            id="both-sides-agree",
-        ),
+        pytest.param([b.listed(BOB), b.listed(EVE, State.LEFT)], 1, id="eve-has-left"),
+        pytest.param([b.listed(BOB), b.listed(EVE)], 1, id="both-sides-agree-on-eve"),
     ],
 )
-def test_members_alive_on_only_one_side_are_listed_in_heal_frame(
-    remote_members: list[NodeState], expected_requests: dict[NodeName, int]
+def test_node_vouches_for_the_members_that_the_other_side_has_given_up(
+    remote_members: list[NodeState], eves_incarnation: int
 ) -> None:
-    """
-    On our side, Bob is dead and Eve is alive. Bob pings us, so we compare member lists
-    with him. The Heal frame gives the incarnation that each member must exceed.
-    """
-    node = node_with_bob_dead(EVE)
+    """On our side, Bob and Carl are dead and Eve is alive. Then Bob pings us."""
+    node = node_with_bob_dead(EVE, "carl")
+    node.unresponsive.add(b.address_of("carl"))
+    node.receive(dead("carl"))
+    node.advance(5)
 
-    ((open_stream, request),) = node.receive(ping_from(BOB)).push_pulls()
-    assert {member.name for member in request.nodes} == {ME, EVE}
+    ((open_stream, _),) = node.receive(ping_from(BOB)).push_pulls()
     assert WantLink(BOBS_KEY, b.address_of(BOB)) in node.effects
-
-    node.advance(FLOOD_INTERVAL)
     response = PushPull(join=False, nodes=tuple(remote_members))
-    effects = node.handle(StreamResponseReceived(open_stream.stream, response))
-    assert heal_requests(effects) == expected_requests
+    node.handle(StreamResponseReceived(open_stream.stream, response))
 
-    # The link to Bob opens after the flood, so the requests are repeated on it.
-    effects = node.handle(LinkMade(BOBS_KEY))
-    assert heal_requests(effects) == expected_requests
+    assert node.incarnation(EVE) == eves_incarnation
+    claims = node.handle(LinkMade(BOBS_KEY)).flooded(to=BOB)
+    assert (ClaimKind.ALIVE, EVE, eves_incarnation) in claims
 
 
-def test_node_listed_in_heal_frame_bumps_incarnation_and_forwards_once() -> None:
+@pytest.mark.parametrize(("slept", "eves_incarnation"), [(0.5, 2), (3600.0, 1)])
+def test_response_to_a_push_pull_vouches_unless_this_node_has_just_been_asleep(
+    slept: float, eves_incarnation: int
+) -> None:
+    """Eve may really have died while this node was asleep."""
+    node = node_with_bob_dead(EVE)
+    node.stall(slept)
+
+    effects = node.receive_push_pull(b.listed(BOB), b.listed(EVE, State.DEAD))
+
+    (response,) = (each.message for each in effects.of(events.RespondOnStream))
+    assert isinstance(response, PushPull)
+    incarnations = {each.name: each.incarnation for each in response.nodes}
+    assert incarnations[EVE] == eves_incarnation
+
+
+def test_node_adopts_and_persists_the_incarnation_that_was_vouched_for_it() -> None:
     node = node_with_members(BOB)
-    heal = Heal(members=((ME, 5),))
+    vouched = replace_field(node.membership.state.local.as_alive(), incarnation=6)
 
-    effects = node.receive_frame(PEER, heal)
-    assert SendOverLinks(heal, exclude=PEER) in effects
+    effects = node.receive(vouched)
 
-    (claims,) = node.advance(FLOOD_INTERVAL).frames(Claims)
-    assert len(claims.messages) == 1
     assert node.incarnation(ME) == 6
+    assert events.PersistCounter("incarnation", 6) in effects
 
-    assert node.receive_frame(PEER, heal) == []
 
-
-def test_overlapping_heal_frames_are_coalesced_so_each_name_is_forwarded_once() -> None:
-    """
-    Hundreds of members can make contact at the same time. The second round shows that
-    the same names are forwarded again after a later partition.
-    """
-    names = [NodeName(f"m{number}") for number in range(100)]
+def test_members_that_die_and_return_together_cause_no_writes() -> None:
+    names = b.numbered_names(20)
     node = node_with_members(*names)
 
-    for _ in range(2):
-        node.effects.clear()
-        for start in range(len(names)):
-            requests = tuple((name, 1) for name in names[start : start + 10])
-            node.receive_frame(PEER, Heal(members=requests))
-        node.advance(HEAL_REQUEST_TTL)
+    node.receive(*map(dead, names))
+    node.receive_frame(PEER, alive_claims(*names, incarnation=2))
 
-        forwarded = node.effects.frames(Heal)
-        assert [name for frame in forwarded for name, _ in frame.members] == names
-        # The first frame is forwarded immediately. The other 90 names are collected
-        # and sent in frames of at most 64.
-        assert [len(frame.members) for frame in forwarded] == [10, 64, 26]
-
-
-def test_heal_frame_with_unknown_name_or_implausible_incarnation_is_ignored() -> None:
-    node = node_with_members(BOB)
-    unknown_member = (NodeName("nobody"), 1)
-    implausible_incarnation = (ME, 2_000_000)
-    heal = Heal(members=(unknown_member, implausible_incarnation))
-
-    assert node.receive_frame(PEER, heal) == []
+    assert len(node.effects.status_changes()) == 2 * len(names)
+    assert not node.effects.of(events.PersistMember)
 
 
 def test_heal_discards_death_reports_that_have_not_been_gossiped_yet() -> None:
@@ -311,40 +282,22 @@ def test_heal_discards_death_reports_that_have_not_been_gossiped_yet() -> None:
     members are healthy.
     """
     node = node_with_members(BOB, "carl")
-    node.receive(dead(BOB))
+    node.receive(dead(BOB), dead("carl"))
 
-    node.receive_frame(PEER, Heal(members=((ME, 1),)))
+    node.receive(signed_alive("carl", incarnation=2))
 
     assert dead(BOB) not in node.advance(3).sent(Dead)
 
 
 def test_members_that_are_still_dead_shortly_after_a_heal_are_pinged() -> None:
-    node = node_with_members(BOB, "carl")
-    node.receive(dead(BOB), dead("carl"))
+    node = node_with_members(BOB, "carl", EVE)
+    node.receive(dead(BOB), dead("carl"), dead(EVE, by=ME))
 
-    node.receive_frame(PEER, Heal(members=((ME, 1),)))
+    node.receive(signed_alive(EVE, incarnation=2))
 
     effects = node.advance(0.4)
     assert effects.sent(Ping, to=BOB)
     assert effects.sent(Ping, to="carl")
-
-
-def test_alive_messages_that_arrive_together_are_flooded_in_one_frame() -> None:
-    """
-    Bob has already refuted, so the node floods his alive message immediately. The other
-    alive messages are collected and follow 10 ms later.
-    """
-    names = b.numbered_names(20)
-    node = node_with_members(BOB, *names)
-
-    node.receive_frame(PEER, Heal(members=((BOB, 0),)))
-    for name in names:
-        node.receive_frame(PEER, alive_claims(name, incarnation=7))
-
-    assert node.effects.frames(Claims) == [alive_claims(BOB, incarnation=1)]
-    combined = SendOverLinks(alive_claims(*names, incarnation=7), exclude=PEER)
-    assert combined in node.advance(FLOOD_INTERVAL)
-    assert not node.advance(0.1).frames(Claims)
 
 
 @pytest.mark.parametrize(

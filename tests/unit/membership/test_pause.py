@@ -4,17 +4,19 @@ from dataclasses import replace
 
 import pytest
 
-from gossipchat.effects import SendOverLinks, Stalled
+from gossipchat.effects import Stalled
 from gossipchat.membership.config import MembershipConfig
 from gossipchat.membership.events import OpenStream, Status, StreamFailed
-from gossipchat.wire.frames import Claims
-from gossipchat.wire.memberlist import Dead, encode
+from gossipchat.wire.frames import ClaimKind, Claims
+from gossipchat.wire.memberlist import Dead
 from tests.unit.membership import builders as b
-from tests.unit.membership.builders import BOB, EVE, ME, Harness, dead, suspect
+from tests.unit.membership.builders import BOB, EVE, Harness, dead, suspect
 
 CONFIG = b.quiet_config(b.LAN_CONFIG, ring_probing=False)
 OTHERS = (EVE, "ann", "joe")
 EVES_KEY = b.key_of(EVE)
+
+BOB_IS_PAUSED = (ClaimKind.PAUSED, BOB, 1)
 
 SUSPICION_TO_VERDICT = 9.5
 """The pause limit, less the half second that a probe takes to fail."""
@@ -25,7 +27,7 @@ bob_as_node_or_agent = pytest.mark.parametrize(
 
 
 def pause_report(by: str = EVE, incarnation: int = 1) -> Claims:
-    return Claims(messages=(encode(suspect(BOB, incarnation, by=by)),))
+    return b.short_claims(ClaimKind.PAUSED, BOB, incarnation=incarnation, by=by)
 
 
 def node_that_suspects_bob(
@@ -34,7 +36,7 @@ def node_that_suspects_bob(
     """
     Start a node that suspects Bob, and advance until its TCP ping to Bob times out.
     """
-    node = Harness(config, auto_ack=True).start().add_nodes(*OTHERS)
+    node = Harness(config, auto_ack=True).start().add_nodes(*OTHERS).link_to(EVE, "ann")
     node.unresponsive.add(b.address_of(BOB))
     node.receive(b.alive(BOB) if is_agent else b.signed_alive(BOB))
     node.receive(*(suspect(BOB, by=name) for name in OTHERS))
@@ -69,7 +71,7 @@ def test_accepted_but_unanswered_tcp_ping_delays_death_and_is_reported_as_a_paus
 
     fail_tcp_pings(node, silent=True)
 
-    assert node.effects.frames(Claims) == [pause_report(by=ME)]
+    assert node.advance(0).flooded(to=EVE) == [BOB_IS_PAUSED]
     assert node.status_after(SUSPICION_TO_VERDICT - 1.6, BOB) is Status.SUSPECT
     assert node.status_after(0.5, BOB) is Status.DEAD
 
@@ -141,9 +143,9 @@ def test_pause_report_cancels_a_death_check_in_progress() -> None:
     fail_tcp_pings(node, silent=False)
     assert "death_checks.started" in node.advance(0.01).counters()
 
-    effects = node.receive_frame(EVES_KEY, pause_report())
+    node.receive_frame(EVES_KEY, pause_report())
 
-    assert SendOverLinks(pause_report(by=ME), exclude=EVES_KEY) in effects
+    assert node.advance(0).flooded(to="ann") == [BOB_IS_PAUSED]
     assert node.status_after(5, BOB) is Status.SUSPECT
 
 
@@ -155,7 +157,7 @@ def test_repeated_pause_reports_are_not_forwarded_and_do_not_extend_the_limit() 
         node.advance(1)
 
     assert node.status(BOB) is Status.DEAD
-    assert len(node.effects.frames(Claims)) == 1
+    assert node.effects.flooded(to="ann").count(BOB_IS_PAUSED) == 1
 
 
 def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
@@ -163,15 +165,6 @@ def test_pause_report_about_a_refuted_suspicion_is_ignored() -> None:
     node.receive(b.signed_alive(BOB, incarnation=2))
 
     assert node.receive_frame(EVES_KEY, pause_report()) == []
-
-
-def test_refutation_from_a_paused_member_is_flooded_over_the_links_once() -> None:
-    node = node_that_suspects_bob()
-    fail_tcp_pings(node, silent=True)
-    refutation = Claims(messages=(encode(b.signed_alive(BOB, incarnation=2)),))
-
-    assert node.receive_frame(EVES_KEY, refutation).frames(Claims) == [refutation]
-    assert node.receive_frame(EVES_KEY, refutation) == []
 
 
 @pytest.mark.parametrize(("gap", "seconds_left"), [(1.0, 9.0), (3600.0, 10.0)])

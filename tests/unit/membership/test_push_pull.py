@@ -21,9 +21,9 @@ from gossipchat.membership.pacing import (
     Step,
     WorkQueue,
 )
+from gossipchat.membership.probe import MAX_BACKGROUND_PROBES
 from gossipchat.membership.push_pull import (
     MAX_CATCH_UPS,
-    MAX_ECHOED_MEMBERS,
     MEMBERS_CHECKED_PER_STEP,
     catch_up,
     run_periodic_push_pull,
@@ -86,16 +86,9 @@ def serf_state_of(node: Harness) -> SerfState:
     return replace(state, events=slots, is_gossipchat=False)
 
 
-@pytest.mark.parametrize(
-    ("known_members", "listed_members", "is_gossiped"),
-    [
-        (0, MAX_ECHOED_MEMBERS, True),
-        (0, MAX_ECHOED_MEMBERS + 1, False),
-        (1, MAX_ECHOED_MEMBERS + 1, True),
-    ],
-)
-def test_lone_node_does_not_gossip_a_large_member_list_back_to_the_cluster(
-    known_members: int, listed_members: int, is_gossiped: bool
+@pytest.mark.parametrize(("known_members", "is_gossiped"), [(0, False), (1, True)])
+def test_lone_node_does_not_gossip_a_member_list_back_to_the_cluster(
+    known_members: int, is_gossiped: bool
 ) -> None:
     """
     A node that already knows other members does gossip the list, because those members
@@ -104,7 +97,7 @@ def test_lone_node_does_not_gossip_a_large_member_list_back_to_the_cluster(
     node = Harness(b.quiet_config(), auto_ack=True).start()
     if known_members:
         node.receive(alive(EVE))
-    names = b.numbered_names(listed_members)
+    names = b.numbered_names(20)
 
     join(node, PushPull(join=True, nodes=tuple(map(b.listed, names))))
     node.advance(0)
@@ -293,14 +286,14 @@ def test_silent_member_that_a_push_pull_lists_as_dead_is_probed_out_of_turn() ->
     assert statuses == [Status.ALIVE] * 4 + [Status.SUSPECT]
 
 
-def test_members_that_a_push_pull_lists_as_dead_are_probed_one_at_a_time() -> None:
-    names = b.numbered_names(5)
+def test_members_that_a_push_pull_lists_as_dead_are_probed_a_few_at_a_time() -> None:
+    names = b.numbered_names(2 * MAX_BACKGROUND_PROBES)
     node = Harness(b.quiet_config(MembershipConfig())).start().add_nodes(*names)
 
     report_dead(node, names)
     node.advance(0)
 
-    assert node.effects.counters().count("probes") == 1
+    assert node.effects.counters().count("probes") == MAX_BACKGROUND_PROBES
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from gossipchat.membership import events
 from gossipchat.membership.events import OpenStream, Status, StreamFailed
 from gossipchat.membership.round_trips import (
     MAX_ACK_TIMEOUT,
-    MAX_MEASUREMENTS,
+    MEASUREMENTS,
     SMALL_CLUSTER_SIZE,
     ack_timeout,
 )
@@ -155,12 +155,14 @@ def test_round_trip_measurements_after_repeated_refutations_are_rate_limited() -
 def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
     names = b.numbered_names(3 * SMALL_CLUSTER_SIZE)
     node = Harness(b.quiet_config(CONFIG, verifier_count=0, probe_interval=900.0))
-    node.start().add_nodes(*names).advance(5)
+    node.start().add_nodes(*names).advance(15)
 
     for name in names:
         node.receive(suspect(name), signed_alive(name, incarnation=2))
 
-    assert len(node.advance(0.9).sent(Ping)) == MAX_MEASUREMENTS
+    assert len(node.advance(0.9).sent(Ping)) in range(
+        MEASUREMENTS.burst, MEASUREMENTS.burst + 2
+    )
 
 
 def test_member_that_delays_its_acks_stretches_only_its_own_timeouts() -> None:

@@ -11,8 +11,7 @@ from gossipchat.effects import MemberForgotten, WarningCleared
 from gossipchat.membership import events
 from gossipchat.membership.config import DAY, MembershipConfig
 from gossipchat.membership.events import PersistCounter, Status
-from gossipchat.membership.members import MAX_INCARNATION_JUMP, LocalNode, digest_term
-from gossipchat.membership.refutation import MAX_INCARNATION
+from gossipchat.membership.members import MAX_INCARNATION, LocalNode, digest_term
 from gossipchat.types import Address, AuthorKey
 from gossipchat.wire.memberlist import Alive, Dead, Message, Ping, State, Suspect
 from gossipchat.wire.serf import JoinIntent, LeaveIntent, encode_tags
@@ -46,24 +45,16 @@ def claim_about_bob(state: State, incarnation: int) -> Alive | Suspect | Dead:
 def test_update_with_the_higher_incarnation_or_worse_state_wins(
     current: State, claimed: State
 ) -> None:
-    """
-    There are two exceptions: an implausible incarnation is ignored, and a suspicion
-    never revives a member that is dead or has left.
-    """
-    highest_plausible = 5 + MAX_INCARNATION_JUMP
-    for incarnation in (4, 5, 6, highest_plausible, highest_plausible + 1):
+    """The exception is that a suspicion never revives a dead or departed member."""
+    for incarnation in (4, 5, 6, MAX_INCARNATION):
         node = Harness().start()
         node.receive(alive(BOB, 5), claim_about_bob(current, 5))
 
-        effects = node.receive(claim_about_bob(claimed, incarnation))
+        node.receive(claim_about_bob(claimed, incarnation))
 
-        is_implausible = incarnation > highest_plausible
-        assert (
-            "dropped.implausible_incarnation" in effects.counters()
-        ) == is_implausible
         would_revive = claimed is State.SUSPECT and current >= State.DEAD
         winner = (5, current)
-        if not is_implausible and not would_revive:
+        if not would_revive:
             winner = max(winner, (incarnation, claimed))
         expected_incarnation, expected_state = winner
         assert node.incarnation(BOB) == expected_incarnation
@@ -89,9 +80,9 @@ def test_update_with_a_new_address_waits_until_the_old_address_has_been_checked(
 
 @pytest.mark.parametrize(
     ("incarnation", "is_accepted"),
-    [(0, False), (1, True), (5_000_000, True), (2**32 - 1, False)],
+    [(0, False), (1, True), (5_000_000, True)],
 )
-def test_new_member_needs_a_positive_incarnation_that_leaves_room_to_refute(
+def test_new_member_needs_a_positive_incarnation(
     incarnation: int, is_accepted: bool
 ) -> None:
     node = Harness().start()
@@ -150,15 +141,15 @@ def test_new_member_is_accepted_even_if_its_tags_are_invalid(
 
 def test_member_changes_are_reported_and_persisted_only_when_necessary() -> None:
     """
-    A new incarnation alone is not reported. Suspicions, refutations and tag changes are
-    reported but not persisted.
+    A new incarnation alone is not reported. Suspicions, refutations, deaths and tag
+    changes are reported but not persisted.
     """
     node = Harness().start(BOB)
     steps: list[tuple[Message, list[tuple[Status, str]], int]] = [
         (alive(BOB, 2), [], 0),
         (suspect(BOB, 2), [(Status.SUSPECT, "suspected by eve")], 0),
         (alive(BOB, 3), [(Status.ALIVE, "refuted")], 0),
-        (dead(BOB, 3), [(Status.DEAD, "declared by eve")], 1),
+        (dead(BOB, 3), [(Status.DEAD, "declared by eve")], 0),
         (dead(BOB, 3, by=BOB), [(Status.LEFT, "")], 1),
         (alive(BOB, 4), [(Status.ALIVE, "returned")], 1),
         (alive(BOB, 5, encode_tags({"a": "b"})), [(Status.ALIVE, "updated")], 0),
@@ -356,15 +347,14 @@ def repeatedly_listed_as(state: State, times: int, interval: float) -> Harness:
         pytest.param(dead(ME, 1), 2, id="dead"),
         pytest.param(dead(ME, 1, by=ME), 2, id="forged-leave"),
         pytest.param(my_alive(1, meta=b""), 2, id="wrong-tags"),
-        pytest.param(my_alive(2), 3, id="newer-incarnation"),
+        pytest.param(my_alive(2, meta=b""), 3, id="newer-with-wrong-tags"),
         pytest.param(my_alive(1, vsn="152254"), 2, id="wrong-versions"),
         pytest.param(my_alive(1), 1, id="correct"),
         pytest.param(my_alive(0, meta=b""), 1, id="outdated-alive"),
         pytest.param(dead(ME, 0), 1, id="outdated-dead"),
-        pytest.param(suspect(ME, 2**32 - 1), 1, id="implausible-incarnation"),
     ],
 )
-def test_false_report_about_this_node_is_refuted_unless_outdated_or_implausible(
+def test_false_report_about_this_node_is_refuted_unless_outdated(
     claim: Message, expected_incarnation: int
 ) -> None:
     """The new incarnation is persisted first, and then piggybacked on the ack."""
@@ -396,16 +386,10 @@ def test_refutation_is_resent_directly_to_a_live_accuser_that_missed_it() -> Non
 
 
 def test_node_survives_an_attack_that_exhausts_its_incarnation_number() -> None:
-    """The node warns once and keeps probing. A restart resets its incarnation to 1."""
+    """The node keeps probing. A restart resets its incarnation to 1."""
     node = Harness().start(BOB)
-    warning_count = 0
-    while node.member(ME).incarnation < MAX_INCARNATION:
-        target = node.member(ME).incarnation + MAX_INCARNATION_JUMP
-        effects = node.receive(suspect(ME, min(target, MAX_INCARNATION)))
-        warning_count += len(effects.warnings())
     node.receive(suspect(ME, MAX_INCARNATION), dead(ME, MAX_INCARNATION))
 
-    assert warning_count == 1
     assert node.advance(5).sent(Ping)
 
     counters = {"incarnation": MAX_INCARNATION}

@@ -210,21 +210,21 @@ def test_redundant_or_failed_key_operation_leaves_the_keys_unchanged(
     assert "no keyring" in done.message
 
 
-def test_member_file_is_limited_and_retains_the_members_known_longest(
+def test_member_file_is_limited_and_retains_the_members_seen_last(
     tmp_path: Path,
 ) -> None:
     clock = Clock()
     file = MemberFile(clock, tmp_path)
-    invented = [
-        PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=BEN.wall_ms + 1)
+    older = [
+        PersistMember(NodeName(f"m{n}"), BEN.address, wall_ms=BEN.wall_ms - 1)
         for n in range(MAX_MEMBERS + 100)
     ]
 
-    file.remember([BEN, *invented])
+    file.remember([*older, BEN])
     clock.advance(WRITE_DELAY)
 
     assert (tmp_path / "members.json").read_text().count('"name"') == MAX_MEMBERS
-    assert BEN in MemberFile(clock, tmp_path).open()[0][:2]
+    assert MemberFile(clock, tmp_path).open()[0][0] == BEN
 
 
 def test_member_file_saves_members_after_a_delay_and_counters_immediately(

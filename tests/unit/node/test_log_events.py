@@ -16,7 +16,12 @@ from gossipchat.membership.events import (
     PacketRejected,
     Status,
 )
-from gossipchat.node.monitoring.log_events import MAX_LINE_BURST, MAX_SUBJECTS, EventLog
+from gossipchat.node.monitoring.log_events import (
+    MAX_LINE_BURST,
+    MAX_LOGGED_SINGLY,
+    MAX_SUBJECTS,
+    EventLog,
+)
 from gossipchat.node.monitoring.status import (
     MAX_WARNINGS,
     UNDECODABLE_WARNING_TTL,
@@ -50,7 +55,7 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
     A step is either an event, or a number of seconds by which to advance the clock.
     """
     clock = Clock()
-    event_log = EventLog(clock.seconds)
+    event_log = EventLog(clock.seconds, clock.callLater)
     active = ActiveWarnings(clock.seconds)
     with capturedLogs() as logged:
         for step in steps:
@@ -109,11 +114,11 @@ def play(steps: list[Any]) -> tuple[list[str], list[str]]:
             id="spoofed-senders",
         ),
         pytest.param(
-            [*[BOB_DIED] * (MAX_LINE_BURST + 500), 0.2, MemberForgotten(BOB)],
+            [*[MemberForgotten(BOB)] * (MAX_LINE_BURST + 500), 0.2, BOB_DIED],
             [
-                *["is dead"] * MAX_LINE_BURST,
+                *["forgotten"] * MAX_LINE_BURST,
                 "500 log lines were suppressed",
-                "forgotten",
+                "is dead",
             ],
             id="rate-limit",
         ),
@@ -184,18 +189,20 @@ def test_status_warning_is_listed_for_as_long_as_it_applies(
         assert expected in warning
 
 
-@pytest.mark.parametrize(("is_offline", "line_count"), [(True, 14), (False, 150)])
-def test_loss_of_all_members_is_logged_as_a_summary_only_if_this_node_is_offline(
-    is_offline: bool, line_count: int
-) -> None:
-    """A laptop goes offline twice. Its 50 members become suspect, die and return."""
-    event_log = EventLog(Clock().seconds, lambda: is_offline)
+def test_members_that_fail_and_return_together_are_logged_in_a_few_lines() -> None:
+    """In each of two partitions, 50 members become suspect, die and return."""
+    clock = Clock()
+    event_log = EventLog(clock.seconds, clock.callLater)
     statuses = (Status.ALIVE, Status.SUSPECT, Status.DEAD, Status.ALIVE)
 
-    with capturedLogs() as logged:
-        for previous, status in 2 * list(pairwise(statuses)):
-            for number in range(50):
-                member = Member(NodeName(f"n{number}"), SEED, status, 1)
-                event_log.write(MemberChanged(member, previous))
+    for _ in range(2):
+        with capturedLogs() as logged:
+            for previous, status in pairwise(statuses):
+                for number in range(50):
+                    member = Member(NodeName(f"n{number}"), SEED, status, 1)
+                    event_log.write(MemberChanged(member, previous))
+            clock.advance(60)
 
-    assert len(logged) == 2 * line_count
+        assert len(logged) <= 3 * (MAX_LOGGED_SINGLY + 1)
+        deaths = " ".join(line["text"] for line in logged if "dead" in line["text"])
+        assert all(f"'n{number}'" in deaths for number in range(50))

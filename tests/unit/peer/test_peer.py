@@ -23,7 +23,7 @@ from gossipchat.peer import Peer
 from gossipchat.replication.events import FrameReceived, FramesReceived
 from gossipchat.types import Address, AuthorKey, NodeName
 from gossipchat.wire.datagrams import DatagramMessage, DigestDatagram, SendDatagram
-from gossipchat.wire.frames import Digest, Heal, UnknownFrame
+from gossipchat.wire.frames import Claims, Digest, UnknownFrame
 from gossipchat.wire.memberlist import Ack, encode
 
 LOCAL_KEY, BENS_KEY, EVES_KEY = (AuthorKey(bytes([number]) * 32) for number in range(3))
@@ -171,8 +171,8 @@ def test_key_shared_by_two_members_resolves_to_the_live_one() -> None:
 
 
 def test_exception_from_one_frame_is_reported_and_other_effects_survive() -> None:
-    good = FrameReceived(1, Heal(()))
-    bad = FrameReceived(1, Heal(((BEN.name, 1),)))
+    good = FrameReceived(1, Claims())
+    bad = FrameReceived(1, Claims(wanted=(BEN.name,)))
     for_replication = FrameReceived(2, Digest(bytes(32)))
     arrived = BatchesArrived(())
 

@@ -147,19 +147,19 @@ def test_latest_members_and_counters_are_restored(store: BlockingStore) -> None:
     assert state.counters == {"clock": 2**64 - 1}
 
 
-def test_flood_of_new_members_does_not_displace_the_members_known_longest(
+def test_stored_members_are_limited_to_those_seen_most_recently(
     store: BlockingStore,
 ) -> None:
     store.remember(member("bob", WALL - 2))
     count = MAX_MEMBERS + 1500
     store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2)))
-    store.remember(member("bob", WALL - 1))
+    store.remember(member("bob", WALL + count))
     store.remember(*(member(f"m{n}", WALL + n) for n in range(count // 2, count)))
 
     members = store.restart().members
 
     assert store.fetch_value("SELECT count(*) FROM facts") == MAX_MEMBERS
-    assert [member.name for member in members[:2]] == [f"m{count - 1}", "bob"]
+    assert [member.name for member in members[:2]] == ["bob", f"m{count - 1}"]
 
 
 @pytest.mark.parametrize(

@@ -587,7 +587,6 @@ def votes_started(node: Harness) -> list[Query]:
         pytest.param("ab", "cde", None, False, id="majority-for-us"),
         pytest.param("a", "b", EVE, b.key_of(EVE) < b.MY_KEY, id="tie-with-eves-key"),
         pytest.param("a", "b", BOB, b.key_of(BOB) < b.MY_KEY, id="tie-with-bobs-key"),
-        pytest.param("lmn", "a", None, False, id="voters-arrived-with-rival"),
         pytest.param("xy", "", None, False, id="voters-are-not-members"),
         pytest.param("ABCDE", "", None, False, id="votes-from-wrong-addresses"),
         pytest.param("aaa", "b", None, False, id="repeated-vote"),
@@ -608,7 +607,6 @@ def test_node_switches_to_its_fallback_name_if_it_loses_a_name_conflict_vote(
     (query,) = votes_started(node)
     assert query.name == "_serf_conflict"
     assert query.payload == b"me"
-    node.receive(*map(alive, "lmn"))
 
     for voter in for_rival + for_us:
         address = RIVAL_ADDRESS if voter in for_rival else b.MY_ADDRESS

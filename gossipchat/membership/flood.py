@@ -1,0 +1,279 @@
+"""
+Pass new claims on to the other members, in batches over the links.
+
+Every claim and intent that changes this node's member list is queued here, whatever its
+cause: a join, a suspicion, a pause, a crash or the end of a partition. After a quiet
+period, the queue is sent to every linked peer at once, so a single change reaches every
+node within a few round trips. The rate of frames is limited, however. At the limit, the
+peers take turns, and each gets all that it lacks in one ``Claims`` frame. A thousand
+changes therefore make the frames longer, not more numerous. A node forwards only what
+is new to it, which ends the flood.
+
+Links are reliable, so nothing needs to be repeated. Other members' claims are gossiped
+over UDP as well only if the links cannot reach everyone (see ``_needs_gossip``).
+"""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from gossipchat.effects import SendOverLinks
+from gossipchat.membership.events import Effect, Spread
+from gossipchat.membership.members import MemberRecord
+from gossipchat.membership.pacing import NEVER, Limit
+from gossipchat.membership.state import FloodItem, MembershipState, after
+from gossipchat.types import AuthorKey, NodeName, batched
+from gossipchat.wire.frames import MAX_CLAIMS, ClaimKind, Claims, ShortClaim
+from gossipchat.wire.memberlist import (
+    NO_NAME,
+    Alive,
+    Dead,
+    State,
+    Suspect,
+    UserMessage,
+    encode,
+)
+
+ROUNDS = Limit(name="floods", per_second=1.0, burst=3)
+"""The rate of frames, in rounds of one frame per link. A single failure takes two
+rounds: the suspicion and the verdict."""
+
+MERGE_WAIT = 0.03
+"""Seconds for which a frame waits for the rest of a push/pull that is being merged."""
+
+REPLAY_PERIOD = 30.0
+"""Seconds for which a claim is repeated on new links, whose peers may have had no
+working link while the claim was spreading."""
+
+MAX_REPLAYED = 4 * MAX_CLAIMS
+"""Maximum number of claims that are repeated on a link. The peer learns about any
+others from a push/pull."""
+
+
+def spread(state: MembershipState, news: list[Spread], now: float) -> list[Effect]:
+    """
+    Queue claims and intents for the links, and for gossip if that is needed.
+
+    The caller must start the gossip timer.
+    """
+    needs_gossip = _needs_gossip(state)
+    for each in news:
+        message = each.message
+        is_gossiped_now = needs_gossip and not each.is_gossiped
+        if isinstance(message, UserMessage):
+            if is_gossiped_now:
+                state.broadcasts.put(state.broadcasts.intents, encode(message))
+            _enqueue(state, message)
+            continue
+        if is_gossiped_now:
+            state.broadcasts.put_claim(message)
+        elif not each.is_gossiped:
+            state.broadcasts.claims.drop(message.node)
+        if not _is_confirmation(state, message):
+            item = _record_claim(state, message, now, is_new_record=each.is_new_record)
+            _enqueue(state, item)
+    return _schedule(state, now)
+
+
+def record_sender(
+    state: MembershipState, peer: AuthorKey, items: Iterable[FloodItem]
+) -> None:
+    """Record that a peer has sent us some claims, so that they are not sent back."""
+    queue = state.flood.queue
+    for item in items:
+        if item in queue:
+            queue[item].add(peer)
+
+
+def send_recent_claims(
+    state: MembershipState, peer: AuthorKey, now: float
+) -> list[Effect]:
+    """
+    Introduce this node to a linked peer, and repeat the claims that it may have missed.
+
+    The introduction matters if the peer has restarted without its member list and is
+    our only relay. Nobody can reach this node until the peer knows it again.
+    """
+    if not state.config.flood:
+        return []
+    cutoff = now - REPLAY_PERIOD
+    # Accusations from before a heal are probably about members that are back by now.
+    accusation_cutoff = max(cutoff, state.healing.started_at)
+    recent = (
+        _current_claim(member)
+        for member in state.members.others()
+        if member.spread_at
+        > (cutoff if member.state is State.ALIVE else accusation_cutoff)
+    )
+    items: list[FloodItem] = [*islice(recent, MAX_REPLAYED)]
+    if not state.has_left:
+        items.insert(0, state.local.as_alive())
+    return [
+        SendOverLinks(_build_frame(chunk), to=(peer,))
+        for chunk in batched(_suitable_for(state, peer, items), MAX_CLAIMS)
+    ]
+
+
+def send_records(
+    state: MembershipState, peer: AuthorKey, names: Iterable[NodeName]
+) -> list[Effect]:
+    """Send a peer the complete alive messages that it has asked for."""
+    records = [
+        member.as_alive()
+        for member in state.members.named(names)
+        if member.state is State.ALIVE
+    ]
+    return [SendOverLinks(_build_frame(records), to=(peer,))] if records else []
+
+
+def without_spreading(effects: list[Effect]) -> list[Effect]:
+    """Return the effects of a change that must stay in this node's member list."""
+    return [
+        effect
+        for effect in effects
+        if not isinstance(effect, Spread) or effect.is_gossiped
+    ]
+
+
+def _needs_gossip(state: MembershipState) -> bool:
+    """Return whether there are Serf agents, or this node has no link to rely on."""
+    if state.members.agents or not state.config.flood:
+        return True
+    peers = map(state.members.with_key, state.links)
+    return not any(peer is not None and peer.state is State.ALIVE for peer in peers)
+
+
+def _is_confirmation(state: MembershipState, claim: Alive | Suspect | Dead) -> bool:
+    """
+    Return whether a claim only adds an accuser to a suspicion that has been flooded.
+
+    That shortens memberlist's timeout, which only Serf agents depend on. The verifiers
+    tell each other directly.
+    """
+    suspect = state.members.suspects.get(claim.node)
+    if suspect is None or not isinstance(claim, Suspect) or suspect.is_paused:
+        return False
+    return suspect.spread_at != NEVER
+
+
+def _enqueue(state: MembershipState, item: FloodItem) -> None:
+    if state.links and state.config.flood:
+        state.flood.queue.put(item, set())
+
+
+def _record_claim(
+    state: MembershipState,
+    claim: Alive | Suspect | Dead,
+    now: float,
+    *,
+    is_new_record: bool,
+) -> FloodItem:
+    """Note that a claim is being spread, and return its shortest adequate form."""
+    member = state.members.get(claim.node)
+    if member is not None:
+        member.spread_at = now
+    if isinstance(claim, Alive):
+        return claim if is_new_record or member is None else _short_alive(member, claim)
+    if isinstance(claim, Suspect):
+        is_paused = member is not None and member.is_paused
+        kind = ClaimKind.PAUSED if is_paused else ClaimKind.SUSPECT
+    else:
+        has_crashed = member is not None and member.crash_confirmed
+        kind = ClaimKind.CRASHED if has_crashed else ClaimKind.DEAD
+    return ShortClaim(
+        kind=kind, name=claim.node, incarnation=claim.incarnation, by=claim.by
+    )
+
+
+def _short_alive(member: MemberRecord, claim: Alive) -> ShortClaim:
+    return ShortClaim(
+        kind=ClaimKind.ALIVE,
+        name=claim.node,
+        incarnation=claim.incarnation,
+        by=NO_NAME,
+        checksum=member.checksum,
+    )
+
+
+def _current_claim(member: MemberRecord) -> ShortClaim:
+    if member.state is State.ALIVE:
+        return _short_alive(member, member.as_alive())
+    if member.is_live:
+        kind = ClaimKind.PAUSED if member.is_paused else ClaimKind.SUSPECT
+    else:
+        kind = ClaimKind.CRASHED if member.crash_confirmed else ClaimKind.DEAD
+    return ShortClaim(
+        kind=kind,
+        name=member.name,
+        incarnation=member.incarnation,
+        by=member.accused_by,
+    )
+
+
+def _schedule(state: MembershipState, now: float) -> list[Effect]:
+    if state.flood.is_scheduled or not state.flood.queue:
+        return []
+    state.flood.is_scheduled = True
+    # Even a delay of 0 lets the node first read the copies that other peers have sent.
+    delay = state.pace.wait(ROUNDS, now)
+    if state.work.jobs:
+        delay = max(delay, MERGE_WAIT)
+    return [after(delay, _send_queue)]
+
+
+def _send_queue(state: MembershipState, now: float) -> list[Effect]:
+    """
+    Send the queued claims to the peers that lack them, as far as the limit allows.
+    """
+    queue = state.flood.queue
+    state.flood.is_scheduled = False
+    batch = dict(islice(queue.items(), MAX_CLAIMS))
+    effects: list[Effect] = []
+    for peer in list(state.links):
+        lacking = [item for item, informed in batch.items() if peer not in informed]
+        items = _suitable_for(state, peer, lacking)
+        if items:
+            if effects and state.pace.wait(ROUNDS, now) > 0:
+                continue
+            state.pace.count(ROUNDS, now, amount=1 / len(state.links))
+            effects.append(SendOverLinks(_build_frame(items), to=(peer,)))
+            # The other peers come first next time.
+            state.links[peer] = state.links.pop(peer)
+        for item in lacking:
+            batch[item].add(peer)
+
+    for item, informed in batch.items():
+        if informed.issuperset(state.links):
+            del queue[item]
+    return effects + _schedule(state, now)
+
+
+def _suitable_for(
+    state: MembershipState, peer: AuthorKey, items: list[FloodItem]
+) -> list[FloodItem]:
+    """
+    Leave out the accusations of other members if a peer is itself not alive.
+
+    They would wait in its TCP connection, and arrive when they are no longer true. If
+    the peer returns, ``send_recent_claims`` brings it up to date.
+    """
+    member = state.members.with_key(peer)
+    if member is None or member.state is State.ALIVE:
+        return items
+    return [
+        item
+        for item in items
+        if not isinstance(item, ShortClaim)
+        or item.kind is ClaimKind.ALIVE
+        or item.name == member.name
+    ]
+
+
+def _build_frame(items: Iterable[FloodItem]) -> Claims:
+    messages = []
+    short_claims = []
+    for item in items:
+        if isinstance(item, ShortClaim):
+            short_claims.append(item)
+        else:
+            messages.append(encode(item))
+    return Claims(messages=tuple(messages), short_claims=tuple(short_claims))

@@ -1,0 +1,134 @@
+"""Tests for spreading claims over the links, and for the ceiling on that work."""
+
+import pytest
+
+from gossipchat.effects import LinkMade, SendOverLinks, Stalled
+from gossipchat.membership.events import Status
+from gossipchat.membership.flood import REPLAY_PERIOD, ROUNDS
+from gossipchat.types import NodeName
+from gossipchat.wire.frames import ClaimKind, Claims
+from gossipchat.wire.memberlist import Alive, Message, encode
+from gossipchat.wire.serf import JoinIntent
+from tests.unit.membership import builders as b
+from tests.unit.membership.builders import BOB, EVE, Harness, signed_alive
+
+CONFIG = b.quiet_config(flood=True, probe_interval=9000.0)
+PEERS = (EVE, "ann", "joe")
+EVES_KEY = b.key_of(EVE)
+
+
+def linked_node(*others: str) -> Harness:
+    """Start a node with links to ``PEERS``, and wait until it has nothing to send."""
+    node = Harness(CONFIG).start().add_nodes(BOB, *PEERS, *others)
+    node.advance(2 * REPLAY_PERIOD)
+    return node.link_to(*PEERS)
+
+
+def frame_about_bob(incarnation: int) -> Claims:
+    """Return the frame with which another node passes on a refutation by Bob."""
+    node = linked_node()
+    node.receive(signed_alive(BOB, incarnation))
+    return node.advance(0).frames(Claims)[0]
+
+
+def test_new_claim_is_sent_once_to_each_peer_that_lacks_it_and_is_not_gossiped() -> (
+    None
+):
+    node = linked_node()
+    frame = frame_about_bob(incarnation=2)
+
+    node.receive_frame(EVES_KEY, frame)
+    node.receive_frame(b.key_of("ann"), frame)
+
+    assert node.advance(0) == [SendOverLinks(frame, to=(b.key_of("joe"),))]
+    assert node.incarnation(BOB) == 2
+    assert node.receive_frame(b.key_of("joe"), frame) == []
+    assert node.advance(10) == []
+
+
+def test_join_is_flooded_in_one_frame_with_the_complete_record_and_intent() -> None:
+    node = linked_node()
+    messages: tuple[Message, ...] = (
+        signed_alive("carl"),
+        b.serf(JoinIntent(3, NodeName("carl"))),
+    )
+
+    node.receive(*messages)
+
+    effects = node.advance(10)
+    assert effects.frames(Claims) == [Claims(tuple(map(encode, messages)))] * len(PEERS)
+    assert not effects.all_sent()
+
+
+@pytest.mark.parametrize("reason", ["agent", "dead peers"])
+def test_claims_are_gossiped_as_well_if_the_links_do_not_reach_everyone(
+    reason: str,
+) -> None:
+    node = linked_node()
+    if reason == "agent":
+        node.receive(b.alive("agent"))
+    else:
+        node.receive(*(b.dead(name, by=BOB) for name in PEERS))
+
+    node.receive(signed_alive(BOB, incarnation=2))
+
+    assert signed_alive(BOB, incarnation=2) in node.advance(1).sent(Alive)
+
+
+@pytest.mark.parametrize(("stalls", "slowdown"), [(False, 1), (True, 3)])
+def test_rate_of_frames_has_a_ceiling_that_falls_when_the_node_runs_late(
+    stalls: bool, slowdown: int
+) -> None:
+    """A hundred claims arrive per second for 10 seconds, and none of them is lost."""
+    names = b.numbered_names(100)
+    node = linked_node(*names)
+
+    for incarnation in range(2, 12):
+        for name in names:
+            node.receive(signed_alive(name, incarnation))
+            node.advance(0.01)
+            if stalls:
+                node.handle(Stalled(0.25))
+
+    rounds = len(node.effects.frames(Claims)) / len(PEERS)
+    assert rounds <= ROUNDS.burst + 10 * ROUNDS.per_second / slowdown
+    node.advance(30)
+    assert all(len(node.effects.flooded(to=peer)) == 1000 for peer in PEERS)
+
+
+def test_node_asks_for_a_record_that_it_lacks_or_that_has_changed() -> None:
+    frame = frame_about_bob(incarnation=2)
+    request = SendOverLinks(Claims(wanted=(BOB,)), to=(EVES_KEY,))
+    stranger = Harness(CONFIG).start().add_nodes(EVE)
+    outdated = Harness(CONFIG).start(BOB).add_nodes(EVE)
+
+    assert stranger.receive_frame(EVES_KEY, frame) == [request]
+    assert outdated.receive_frame(EVES_KEY, frame) == [request]
+
+    (response,) = (
+        linked_node().receive_frame(EVES_KEY, Claims(wanted=(BOB,))).frames(Claims)
+    )
+    stranger.receive_frame(EVES_KEY, response)
+    assert stranger.status(BOB) is Status.ALIVE
+
+
+def test_suspect_gets_the_accusations_of_others_only_once_it_has_refuted() -> None:
+    """They would wait in its connection, and might arrive after a partition."""
+    node = linked_node()
+
+    node.receive(b.suspect("ann"), b.dead(BOB))
+    assert node.advance(1).flooded(to="ann") == [(ClaimKind.SUSPECT, "ann", 1)]
+
+    effects = node.receive(signed_alive("ann", incarnation=2))
+    assert (ClaimKind.DEAD, BOB, 1) in effects.flooded(to="ann")
+
+
+@pytest.mark.parametrize("is_recent", [True, False])
+def test_recent_claims_are_repeated_on_a_new_link(is_recent: bool) -> None:
+    node = linked_node("carl")
+    node.receive(b.dead(BOB))
+    node.advance(1 if is_recent else REPLAY_PERIOD + 1)
+
+    claims = node.handle(LinkMade(b.key_of("carl"))).flooded(to="carl")
+
+    assert claims == ([(ClaimKind.DEAD, BOB, 1)] if is_recent else [])
