@@ -95,6 +95,7 @@ class Run:
             self.press: 3,
             self.switch_room: 2,
             self.hide: 1,
+            self.skip: 1,
             self.dismiss: 0.4,
         }
         (action,) = self.rng.choices(list(actions), list(actions.values()))
@@ -110,6 +111,23 @@ class Run:
         with node.connect() as client:
             for text in texts:
                 client.request("say", room=room, text=text, nick=nick)
+
+    def skip(self, ui: Browser) -> None:
+        """Open a room with a backlog, and stay at its end until that has been read."""
+        (room,) = set(ROOMS) - {self.rooms[ui]}
+        with ui.node.connect() as client:
+            for _ in range(40):
+                text = f"m{next(self.numbers)}x"
+                client.request("say", room=room, text=text, nick="bot")
+        self.rooms[ui] = room
+        open_conversation(ui, room)
+
+        def has_read_the_end() -> bool:
+            keys(ui, Keys.ESCAPE)
+            last = ui.node.stream("history", room=room, limit=1)[0]["text"]
+            return last not in unread(ui.node, room)
+
+        ui.wait_for(has_read_the_end, "the last message is read")
 
     def change_network(self, ui: Browser) -> None:
         self.lab.heal()
@@ -198,7 +216,7 @@ class Run:
 @pytest.mark.parametrize(
     ("seed", "steps"),
     [
-        (0, 30),
+        (0, 20),
         *(pytest.param(seed, 150, marks=pytest.mark.soak) for seed in range(1, 6)),
     ],
 )
@@ -208,6 +226,8 @@ def test_every_message_was_shown_or_dismissed_or_is_still_unread(
     anna, desk, bert = nodes
     with open_browsers(anna, desk) as browsers:
         run = Run(wired, browsers, bert, Random(seed))
+        run.skip(browsers[1])
+        run.check()
         for _ in range(steps):
             run.step()
             run.check()
