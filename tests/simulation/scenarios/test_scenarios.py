@@ -19,6 +19,7 @@ from testbed.simulator.scenarios import (
     Action,
     ClockScenario,
     FaultScenario,
+    OverloadScenario,
     RestoreScenario,
 )
 from testbed.simulator.team_scenarios import TEAM_SCRIPT, TeamScenario
@@ -183,6 +184,11 @@ def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
 @seeds(10, in_ci=4)
 def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(ClockScenario(seed))
+
+
+@seeds(6)
+def test_random_faults_on_overloaded_hosts_violate_no_guarantee(seed: int) -> None:
+    assert_no_violations(OverloadScenario(seed))
 
 
 def test_placeholder_of_a_deleted_reply_need_not_wait_for_its_parent() -> None:
