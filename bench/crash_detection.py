@@ -8,7 +8,7 @@ The faults are:
     frozen     the process gets SIGSTOP, and its host still accepts connections
     rejected   a firewall blocks two members from each other, but not from the rest
     fenced     a firewall blocks one member from all others but one (--real only)
-    saturated  a host vanishes while other work leaves each member at most 0.7% of a
+    saturated  a host vanishes while other work leaves each member at most 1.4% of a
                CPU (--real only; use with --members 6)
 
 The benchmark reports the time until the first suspicion, the first detection and the

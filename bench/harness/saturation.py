@@ -12,8 +12,6 @@ from bench.harness.members import Member
 LOWEST_PRIORITY = 19
 """The niceness at which a process gets 1.4% of a CPU that one normal process wants."""
 
-BUSY_PROCESSES = 2
-
 BUSY_LOOP = """
 import os
 parent = os.getppid()
@@ -26,11 +24,11 @@ while os.getppid() == parent:
 @contextmanager
 def saturated(members: Sequence[Member]) -> Iterator[None]:
     """
-    Make members compete for a CPU with busy processes that have a higher priority.
+    Make members compete for a CPU with a busy process that has a higher priority.
 
-    Each member then gets at most 0.7% of the CPU, and waits for tenths of a second at a
-    time. All of them are moved to one CPU, so that the result does not depend on how
-    many the machine has. They stay there afterward, at their low priority.
+    Each member then gets at most 1.4% of the CPU, like one of 128 nodes on two cores.
+    All of them are moved to one CPU, so that the result does not depend on how many the
+    machine has. They stay there afterward, at their low priority.
     """
     cpus = {max(os.sched_getaffinity(0))}
     for member in members:
@@ -39,13 +37,9 @@ def saturated(members: Sequence[Member]) -> Iterator[None]:
                 os.sched_setaffinity(int(thread.name), cpus)
                 os.setpriority(os.PRIO_PROCESS, int(thread.name), LOWEST_PRIORITY)
 
-    processes = []
-    try:
-        for _ in range(BUSY_PROCESSES):
-            processes.append(subprocess.Popen([sys.executable, "-c", BUSY_LOOP]))
-            os.sched_setaffinity(processes[-1].pid, cpus)
-        yield
-    finally:
-        for process in processes:
+    with subprocess.Popen([sys.executable, "-c", BUSY_LOOP]) as process:
+        try:
+            os.sched_setaffinity(process.pid, cpus)
+            yield
+        finally:
             process.kill()
-            process.wait()
