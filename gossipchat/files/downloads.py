@@ -29,6 +29,7 @@ MAX_RUNNING = 12
 that users have requested and to background replication."""
 
 MAX_RUNNING_PER_UPLOADER = 4
+"""Keeps one uploader's files from taking all of the places of ``MAX_RUNNING``."""
 
 MAX_BLOCKS_IN_MEMORY = 128
 """Maximum number of blocks that are requested or not yet written, across all running

@@ -59,6 +59,8 @@ WINDOW_INCREMENT = 2048
 """Bytes added to a window per round trip. This makes competing windows converge."""
 
 MIN_SEGMENT_BYTES = 2048
+"""Blocks are sent in segments as small as this, because a whole block would occupy a
+slow uplink for longer than ``TARGET_DELAY``."""
 
 MAX_UNACKED_SEGMENTS = 256
 

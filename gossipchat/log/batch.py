@@ -30,6 +30,8 @@ from gossipchat.types import AuthorKey, FeedId
 
 VERSION = 3
 MAX_BATCH_ENTRIES = 256
+"""Maximum number of entries under one signature."""
+
 MAX_BATCH_BYTES = 262144
 """Maximum size of an encoded batch, including its header."""
 DECODED_ENTRY_BYTES = 640

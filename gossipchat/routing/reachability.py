@@ -99,6 +99,7 @@ FIRST_RELAYED_INTERVAL = 15.0
 interval doubles each time."""
 
 MAX_RELAYED_INTERVAL = 300.0
+"""The longest wait between the tests of a relayed node, in seconds."""
 
 
 class DialBackStream(Struct, frozen=True, eq=False):

@@ -49,6 +49,7 @@ URGENT_PERIOD = 600.0
 """Seconds without a relay after which ``OFFLINE_REDIAL_DELAY`` applies instead."""
 
 OFFLINE_REDIAL_DELAY = 3.0
+"""Seconds between dials by a node that has long had no relay, and is likely offline."""
 
 MAX_FOREIGN_RELAYS = 16
 """Maximum number of links to other members' relays."""

@@ -32,8 +32,13 @@ from gossipchat.store.retention import Retention, Step
 from gossipchat.types import AuthorKey
 
 WARNING_FRACTION = 13 / 16
+"""The part of the capacity at which the node warns, before it deletes anything."""
+
 START_FRACTION = 15 / 16
+"""The part of the capacity at which the writer starts to free space between writes."""
+
 STOP_FRACTION = 14 / 16
+"""The part of the capacity at which the writer stops freeing space."""
 
 SHARED_PERMANENT_FRACTION = 1 / 4
 """The part of the size limit that people share for their permanent rows."""

@@ -20,6 +20,7 @@ from PIL import Image, ImageOps
 from gossipchat.node.attachments.image_metadata import without_metadata
 from gossipchat.system.platforms import limit_process
 
+# A small, malicious image can take any amount of time or memory to decode.
 MAX_SECONDS = 60
 MAX_MEMORY_BYTES = 2 << 30
 
