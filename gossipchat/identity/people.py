@@ -5,7 +5,7 @@ The table holds everyone who can be addressed, and those who have left most rece
 The others are *unloaded*: their records are only on disk, and come back with the
 messages that name them (see ``People.recall``).
 
-See docs/explanation/people.md for the rules. The methods that change the table take
+See docs/explanation/people.md for the design. The methods that change the table take
 effect immediately and return no effects. The caller collects the changes with
 ``take_changes``, and then persists, publishes and reports them.
 """

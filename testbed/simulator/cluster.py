@@ -4,7 +4,7 @@ Run a cluster of gossipchat nodes in virtual time.
 ``SimulatedNode`` drives the same state machines as a real node, but performs their
 effects on a simulated network and disk. Packets, streams and frames are encoded and
 decoded as usual, and the cryptography is real. Handling an event takes no virtual time
-unless ``limit_cpu`` is called. See docs/explanation/simulator.md for an example.
+unless ``limit_cpu`` is called. See docs/how-to/use-the-simulator.md for an example.
 """
 
 from __future__ import annotations

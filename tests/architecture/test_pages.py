@@ -8,6 +8,12 @@ import pytest
 
 from gossipchat.node.config.settings import TABLES, table_config
 from tests.architecture.commands_page import render_commands_page
+from tests.architecture.promises_page import (
+    ATTACKS,
+    FAULTS,
+    find_marked_tests,
+    render_promises_page,
+)
 from tests.architecture.requests_page import render_requests_page
 from tests.architecture.rules import LAYERS, ROOT
 from tests.architecture.settings_page import render_settings_page
@@ -55,6 +61,15 @@ def test_commands_page_matches_the_code() -> None:
 def test_requests_page_matches_the_code() -> None:
     """If this fails, regenerate the page as described in requests_page.py."""
     assert read(DOCS / "reference" / "requests.md") == render_requests_page()
+
+
+def test_promises_page_matches_the_markers_on_the_tests() -> None:
+    """If this fails, regenerate the page as described in promises_page.py."""
+    assert read(DOCS / "reference" / "promises.md") == render_promises_page()
+
+
+def test_every_promise_has_a_test_and_every_marker_names_a_promise() -> None:
+    assert set(find_marked_tests()) == {*FAULTS, *ATTACKS}
 
 
 def test_architecture_page_lists_every_component() -> None:

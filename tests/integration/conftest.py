@@ -14,8 +14,7 @@ from tests.integration.support import reactor
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """
-    Add pytest markers to the integration tests, so that the test modules do not have to
-    import pytest.
+    Add the markers that decide how pytest runs the integration tests.
     """
     for item in items:
         if item.path.parent != Path(__file__).parent:

@@ -6,6 +6,8 @@ from pathlib import Path
 from random import Random
 from unittest import SkipTest
 
+import pytest
+
 from gossipchat.chat.model.bodies import Invitation
 from gossipchat.chat.model.file_status import Availability, FileStatusInfo
 from gossipchat.errors import RefusedError, StoreError
@@ -76,6 +78,7 @@ class FileTests(NodeTestCase):
         self.addCleanup(lambda: subprocess.check_call(["umount", "--lazy", disk]))
         return disk
 
+    @pytest.mark.promise("files")
     async def test_node_that_replicates_a_private_file_cannot_see_its_name_or_content(
         self,
     ) -> None:
@@ -118,6 +121,7 @@ class FileTests(NodeTestCase):
         on_disk = b"".join(bytes(path) + path.read_bytes() for path in paths)
         self.assertEqual([secret for secret in secrets if secret in on_disk], [])
 
+    @pytest.mark.promise("files")
     async def test_corrupt_copy_is_repaired_and_deletion_reaches_an_offline_node(
         self,
     ) -> None:

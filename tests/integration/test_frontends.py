@@ -10,6 +10,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 from urllib.parse import urlsplit
 
+import pytest
 from twisted.internet import reactor
 from twisted.internet.defer import Deferred
 from twisted.internet.threads import deferToThread
@@ -153,6 +154,7 @@ class IrcOverTlsTests(FrontendTestCase):
 
         assert (await deferToThread(upgrade)).startswith(b"HTTP/1.1 101")
 
+    @pytest.mark.promise("clients")
     async def test_body_of_an_http_or_https_post_is_not_executed(self) -> None:
         """A path of 600 bytes makes the request line too long to be parsed as IRC."""
         self.start_irc("tcp:0")
@@ -205,6 +207,7 @@ class WebStrangerTests(FrontendTestCase):
             client.sendall(request)
             return read_until_closed(client)
 
+    @pytest.mark.promise("clients")
     async def test_anonymous_connections_neither_displace_nor_lock_out_a_signed_in_user(
         self,
     ) -> None:
@@ -275,6 +278,7 @@ class MetricsTests(FrontendTestCase):
         assert response.endswith(b"\r\n\r\nok\n")
         assert response.count(b"HTTP/1.1") == 1
 
+    @pytest.mark.promise("clients")
     async def test_request_that_uses_dns_rebinding_is_forbidden(self) -> None:
         response, _ = await fetch(
             self.port_of("metrics"), "/livez", host="evil.example"

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from msgspec.structs import replace
 from twisted.internet.defer import CancelledError, Deferred, DeferredList
@@ -84,6 +85,7 @@ class InviteTests(NodeTestCase):
             await request
         self.assertIn(text, str(caught.exception))
 
+    @pytest.mark.promise("invites")
     async def test_code_is_used_only_if_it_does_what_its_preview_said(self) -> None:
         anna = await self.start_device(TeamBuilder(), "anna")
         bert = await self.start_service("bert")
@@ -106,6 +108,7 @@ class InviteTests(NodeTestCase):
         joined = await accept(for_person, expected=as_person.description)
         self.assertEqual(joined, "Joined Lab as bert.")
 
+    @pytest.mark.promise("invites")
     async def test_used_code_tells_a_stranger_nothing_about_the_team(self) -> None:
         """The stranger asks in the name of the device that used the code."""
         anna = await self.start_device(TeamBuilder(), "anna")
@@ -123,6 +126,7 @@ class InviteTests(NodeTestCase):
 
         self.assertIsInstance(exchange.decrypt(response), JoinDenial)
 
+    @pytest.mark.promise("invites")
     async def test_bad_invite_codes_are_refused_and_the_right_one_works_afterward(
         self,
     ) -> None:
@@ -152,6 +156,7 @@ class InviteTests(NodeTestCase):
         await wait_until_all_alive(anna.node, bert.node)
         self.assertEqual(anna.node.invites.open_invites(), [])
 
+    @pytest.mark.promise("invites")
     async def test_invite_code_admits_only_one_of_several_simultaneous_joiners(
         self,
     ) -> None:
@@ -272,6 +277,7 @@ class InviteTests(NodeTestCase):
 
         self.assertEqual(await join(bert.team_services(), code), "Joined Lab as bert.")
 
+    @pytest.mark.promise("strangers")
     async def test_forged_requests_are_rate_limited_and_do_not_use_up_the_invite(
         self,
     ) -> None:
@@ -297,6 +303,7 @@ class InviteTests(NodeTestCase):
         self.assertEqual(deliveries, {InviteDelivery.DELIVERED, InviteDelivery.BUSY})
         self.assertEqual(await join(bert.node, code), "Joined Lab as bert.")
 
+    @pytest.mark.promise("strangers")
     def test_one_source_cannot_exhaust_the_overall_rate_limit_for_join_requests(
         self,
     ) -> None:

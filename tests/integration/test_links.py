@@ -9,6 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import SkipTest
 
+import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
@@ -630,6 +631,7 @@ class FlowControlTests(LinkTestCase):
         client.transport.resumeProducing()
         self.assertEqual(bob.wait_for(Drained, 3), [Drained(link)] * 3)
 
+    @pytest.mark.promise("relays")
     def test_routed_frames_for_stalled_links_are_limited_per_link_and_in_total(
         self,
     ) -> None:

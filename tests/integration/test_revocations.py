@@ -13,6 +13,8 @@ from itertools import product
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from gossipchat.errors import GossipChatError, StoreError
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.chat_node import ChatNode
@@ -257,6 +259,7 @@ class RevocationTests(NodeTestCase):
         await say(bert.node, "back")
         await wait_for_history(self.anna, 1)
 
+    @pytest.mark.promise("revocation")
     async def test_revocation_survives_a_crash_after_any_of_its_writes(self) -> None:
         """Each write is atomic, so a crash leaves every file either old or new."""
         await self.set_up_anna()
@@ -281,6 +284,7 @@ class RevocationTests(NodeTestCase):
             self.assertTrue(await accepts_token(self.kept_token, self.anna))
             await self.service.stopService()
 
+    @pytest.mark.promise("revocation")
     async def test_revocation_on_a_full_disk_fails_and_is_saved_when_there_is_room(
         self,
     ) -> None:
@@ -318,6 +322,7 @@ class RevocationTests(NodeTestCase):
             self.assertEqual(await self.working(), set(), written)
             await self.service.stopService()
 
+    @pytest.mark.promise("revocation")
     async def test_restored_node_accepts_no_old_credential_until_it_has_caught_up(
         self,
     ) -> None:

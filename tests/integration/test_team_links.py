@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from gossipchat.net.connections import team_key
 from gossipchat.net.links import MAX_UNTRUSTED_BYTES
 from gossipchat.replication.events import (
@@ -67,6 +69,7 @@ class TeamLinkTests(TransportTestCase):
             assert explanation in dialer.wait_for(SeedNotReached)[0].reason
             assert not listener.has_emitted(LinkOpened)
 
+    @pytest.mark.promise("strangers")
     def test_device_outside_the_team_receives_nothing_but_a_refusal(self) -> None:
         client = LinkClient(self.start_in(TEAM), cluster_key=KEY)
 
@@ -95,6 +98,7 @@ class TeamLinkTests(TransportTestCase):
             )
         )
 
+    @pytest.mark.promise("removal")
     def test_untrusted_links_share_the_quotas_for_unauthenticated_peers(self) -> None:
         server = self.start_in(
             TEAM, max_unauthenticated_links=2, max_stream_buffer_bytes=100_000

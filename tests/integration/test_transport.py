@@ -7,6 +7,8 @@ import socket
 import sys
 import tracemalloc
 
+import pytest
+
 from gossipchat.errors import UsageError
 from gossipchat.membership.events import (
     OpenStream,
@@ -425,6 +427,7 @@ class UnauthenticatedClientTests(TransportTestCase):
 
         self.reactor.run_until(lambda: bob.counters["streams.evicted"] == 1)
 
+    @pytest.mark.promise("strangers")
     def test_undecryptable_stream_is_freed_without_garbage_collection(self) -> None:
         """The garbage collector counts objects, not bytes, so it would run too late."""
         bob = self.start_transport(KEY)

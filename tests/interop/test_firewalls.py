@@ -177,6 +177,7 @@ def test_node_survives_blocked_udp_and_recovers_from_a_full_outage(
     )
 
 
+@pytest.mark.promise("detection")
 def test_firewall_that_rejects_connections_is_not_mistaken_for_a_crash(
     lab: FirewallLab,
 ) -> None:

@@ -293,6 +293,7 @@ def request(command: str, body: object = None) -> bytes:
     return header + (b"" if body is None else msgpack.packb(body))
 
 
+@pytest.mark.promise("clients")
 def test_malformed_or_unauthenticated_input_does_not_affect_the_node(lab: Lab) -> None:
     node = lab.start("node", "--rpc-addr", "127.0.0.1:0", "--rpc-auth", TOKEN)
     signed_in = HANDSHAKE + request("auth", {"AuthKey": TOKEN})

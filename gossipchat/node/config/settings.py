@@ -278,7 +278,7 @@ class NodeSettings:
             help="Your nick in the chat.",
             argument="NICK",
             default="your current nick; at first your"
-            " [login](../explanation/people.md#the-owners-handle) name, or the"
+            " [login](../explanation/people.md#the-default-nick) name, or the"
             " node's name on a server",
             details="It must consist of 1 to 32 visible characters, cannot contain a"
             " space, a comma or any of `! @ * ? ~`, and cannot start with any"

@@ -78,6 +78,7 @@ def link_to(client: Irc, name: str) -> str:
     return line.split()[-1]
 
 
+@pytest.mark.promise("files")
 def test_private_file_can_be_downloaded_only_by_people_in_its_conversation(
     lab: Lab,
 ) -> None:

@@ -47,6 +47,7 @@ def test_changes_to_a_message_replicate_to_every_node(
         assert ben.run_cli(*args).returncode == 1
 
 
+@pytest.mark.promise("durability")
 def test_direct_message_reaches_offline_recipient_after_its_author_crashes(
     lab: Lab,
 ) -> None:
@@ -78,6 +79,7 @@ def test_direct_message_reaches_offline_recipient_after_its_author_crashes(
     assert not any(b"under the mat" in path.read_bytes() for path in files)
 
 
+@pytest.mark.promise("key-holders")
 def test_rate_limit_rejects_a_flood_without_affecting_other_users(lab: Lab) -> None:
     """
     The limit is a burst of three messages, then one per second. ``say -`` waits for the

@@ -81,6 +81,7 @@ def wait_for_replication(lab: Lab, nodes: Sequence[NodeProcess]) -> None:
     )
 
 
+@pytest.mark.promise("private-rooms")
 def test_private_room_stays_confidential_through_crashes_and_partitions(
     wired: NamespaceLab,
 ) -> None:
@@ -130,6 +131,7 @@ def test_private_room_stays_confidential_through_crashes_and_partitions(
         assert b"family" not in exposed
 
 
+@pytest.mark.promise("private-rooms")
 def test_concurrent_removals_during_a_partition_both_take_effect(
     wired: NamespaceLab,
 ) -> None:

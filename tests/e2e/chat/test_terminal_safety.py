@@ -30,6 +30,7 @@ PADDINGS = (
 )
 
 
+@pytest.mark.promise("private-text")
 @pytest.mark.parametrize("command", MODES, ids=["full-screen", "plain"])
 def test_typing_mistakes_neither_publish_private_text_nor_lose_a_draft(
     lab: Lab, command: str
@@ -86,6 +87,7 @@ def test_draft_is_shown_in_the_next_session_if_the_window_is_closed(
     assert not saved.exists()
 
 
+@pytest.mark.promise("hostile-text")
 def test_wrapped_text_is_indented_so_that_it_cannot_imitate_a_new_message(
     lab: Lab,
 ) -> None:
@@ -107,6 +109,7 @@ def test_wrapped_text_is_indented_so_that_it_cannot_imitate_a_new_message(
         assert sum("<nina>" in row for row in starts) == len(PADDINGS) + 1, command
 
 
+@pytest.mark.promise("hostile-text")
 def test_notification_cannot_carry_a_command_to_the_terminal(lab: Lab) -> None:
     """``OSC 9;4`` sets a progress bar, and other numbers can start programs."""
     node = lab.start("node", "--nick", "nina")

@@ -15,6 +15,7 @@ from testbed.lab import Lab, NodeProcess
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("no-essential-node")
 @pytest.mark.daily
 @pytest.mark.parametrize(
     ("shut_down", "status"), [(NodeProcess.leave, "left"), (NodeProcess.kill, "dead")]
@@ -39,6 +40,7 @@ def test_cluster_stays_connected_after_the_first_node_goes_away(
     lab.wait_for(lambda: newcomer.texts() == history, "the newcomer has the history")
 
 
+@pytest.mark.promise("no-essential-node")
 @pytest.mark.daily
 def test_chain_of_nodes_keeps_chatting_after_the_middle_node_crashes(
     lab: Lab,
@@ -85,6 +87,7 @@ def test_chain_of_nodes_keeps_chatting_after_the_middle_node_crashes(
     )
 
 
+@pytest.mark.promise("durability")
 def test_relayed_messages_are_shown_once_and_do_not_loop(
     lab: Lab,
 ) -> None:

@@ -18,6 +18,7 @@ def nicks(node: NodeProcess) -> list[str]:
     return sorted(row["nick"] for row in node.stream("people"))
 
 
+@pytest.mark.promise("detection")
 def test_user_list_tracks_logins_logouts_and_node_restarts(lab: Lab) -> None:
     """
     People come online when they log in or send a message. They go offline when their
@@ -87,6 +88,7 @@ def test_presence_changes_are_visible_locally_at_once_and_then_replicate(
     assert zoe_on(bob) is None
 
 
+@pytest.mark.promise("impostors")
 def test_reinstalled_node_gets_its_nick_back_once_its_key_is_accepted(
     lab: Lab,
 ) -> None:

@@ -77,6 +77,7 @@ def fuzz_node(lab: Lab, seed: int, bursts: int, key: bytes | None = None) -> flo
     return growth
 
 
+@pytest.mark.promise("strangers")
 @pytest.mark.parametrize("key", [None, KEY], ids=["open", "encrypted"])
 def test_node_survives_20000_malformed_datagrams_and_2000_malformed_streams(
     lab: Lab, key: bytes | None
@@ -91,6 +92,7 @@ def test_memory_growth_levels_off_under_prolonged_fuzzing(lab: Lab, seed: int) -
     assert fuzz_node(lab, seed, bursts=800) < 25
 
 
+@pytest.mark.promise("strangers")
 def test_idle_connections_do_not_prevent_a_new_node_from_joining(lab: Lab) -> None:
     anna = lab.start("anna")
     idle_connections = [
@@ -102,6 +104,7 @@ def test_idle_connections_do_not_prevent_a_new_node_from_joining(lab: Lab) -> No
         connection.close()
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.exclusive
 @pytest.mark.parametrize("failures", [20, pytest.param(100, marks=pytest.mark.soak)])
 def test_cluster_withstands_a_sybil_attack_and_a_connection_flood(

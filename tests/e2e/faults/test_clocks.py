@@ -14,6 +14,7 @@ THREE_DAYS = 3 * 24 * 3600
 YEAR = 31_556_952
 
 
+@pytest.mark.promise("clocks")
 def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     """
     Carl's clock is two hours ahead. Every node warns about it, and his messages are
@@ -52,6 +53,7 @@ def test_clock_skew_is_reported_and_does_not_block_messages(lab: Lab) -> None:
     lab.wait_for_each(others, lambda node: node.texts() == ["what time?", "high time"])
 
 
+@pytest.mark.promise("clocks")
 @pytest.mark.parametrize("year", [1969, 10**9])
 def test_clock_before_1970_or_after_9999_does_not_stop_a_node(
     lab: Lab, year: int

@@ -7,6 +7,7 @@ from testbed.lab import Lab
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("detection")
 @pytest.mark.daily
 def test_killed_node_is_declared_dead_once_peers_confirm_the_crash(lab: Lab) -> None:
     """

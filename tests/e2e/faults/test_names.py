@@ -15,6 +15,7 @@ from tests.e2e.usage.test_library import Program
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("names")
 @pytest.mark.daily
 @pytest.mark.parametrize("moves", [False, True], ids=["same-address", "new-address"])
 def test_node_that_lost_its_data_directory_reclaims_its_name(
@@ -51,6 +52,7 @@ def test_name_can_be_reused_by_a_serf_agent_and_then_by_a_node(lab: Lab) -> None
     lab.wait_for_member([anna, ben], "victim", address=victim.address)
 
 
+@pytest.mark.promise("names")
 def test_node_with_conflicting_name_uses_a_fallback_until_the_name_is_free(
     lab: Lab,
 ) -> None:
@@ -86,6 +88,7 @@ def test_node_with_conflicting_name_uses_a_fallback_until_the_name_is_free(
     lab.wait_for_member([ben], "anna", address=second.address)
 
 
+@pytest.mark.promise("names")
 def test_program_without_a_data_directory_rejoins_under_the_same_name(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
     for _ in range(10):
@@ -99,6 +102,7 @@ def readable_texts(node: NodeProcess) -> set[str]:
     return {row["text"] for row in node.run_json("tail")}
 
 
+@pytest.mark.promise("key-holders")
 def test_new_holder_of_a_name_cannot_read_earlier_direct_messages(
     lab: Lab,
 ) -> None:
@@ -131,6 +135,7 @@ def test_new_holder_of_a_name_cannot_read_earlier_direct_messages(
     assert not {"for bert", "secret one", "secret two"} & readable_texts(bert)
 
 
+@pytest.mark.promise("key-holders")
 def test_stolen_cluster_key_is_revoked_by_copying_a_new_key_to_each_host(
     lab: Lab,
 ) -> None:

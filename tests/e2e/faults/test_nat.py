@@ -26,6 +26,7 @@ pytestmark = pytest.mark.processes
 EVERYONE = {"hub", "anna", "ben", "cleo"}
 
 
+@pytest.mark.promise("nat")
 @pytest.mark.parametrize(
     "uplink",
     [
@@ -66,6 +67,7 @@ def test_members_behind_nat_have_no_suspicions_and_log_little_for_two_minutes(
     assert all(len(node.log_lines()) < 15 for node in team.nodes)
 
 
+@pytest.mark.promise("nat")
 def test_members_behind_nat_survive_the_loss_of_either_relay(internet: NatLab) -> None:
     team = RemoteTeam.start(internet)
     relay = team.add_second_relay()
@@ -86,6 +88,7 @@ def test_members_behind_nat_survive_the_loss_of_either_relay(internet: NatLab) -
         assert not node.log_lines(r"'(anna|ben|cleo)' .* is dead")
 
 
+@pytest.mark.promise("nat")
 def test_lan_without_internet_keeps_chatting_across_a_restart(internet: NatLab) -> None:
     team = RemoteTeam.start(internet)
     home = [team.anna, team.ben]
@@ -107,6 +110,7 @@ def test_lan_without_internet_keeps_chatting_across_a_restart(internet: NatLab) 
         wait_for_message(team.nodes, message_id)
 
 
+@pytest.mark.promise("nat")
 def test_laptop_recovers_from_lost_nat_mappings_sleep_and_network_changes(
     internet: NatLab,
 ) -> None:
@@ -149,6 +153,7 @@ def test_laptop_recovers_from_lost_nat_mappings_sleep_and_network_changes(
     assert all(len(node.log_lines()) < 40 for node in nodes)
 
 
+@pytest.mark.promise("nat")
 def test_relayed_member_is_declared_dead_if_it_fails_but_not_if_it_pauses(
     internet: NatLab,
 ) -> None:

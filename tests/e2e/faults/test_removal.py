@@ -24,6 +24,7 @@ from tests.e2e.hostile.removed import RemovedDevice
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("removal")
 def test_removed_device_cannot_rejoin_or_read_even_with_a_modified_program(
     lab: Lab,
 ) -> None:

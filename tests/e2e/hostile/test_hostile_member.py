@@ -67,6 +67,7 @@ FULL_SCALE = Scale(identities=50, max_bytes=10 * MB)
 SMALL_SCALE = Scale(identities=12, max_bytes=4 * MB)
 
 
+@pytest.mark.promise("key-holders")
 def test_flood_generator_exists_for_every_kind_of_log_entry() -> None:
     """If this fails, add a generator for the new kind to ``FLOODS``."""
     flooded = {flood.entry_kind for flood in FLOODS.values()}
@@ -74,6 +75,7 @@ def test_flood_generator_exists_for_every_kind_of_log_entry() -> None:
     assert flooded == {*EntryKind, UNKNOWN_KIND}
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.processes
 @pytest.mark.minute
 def test_node_withstands_every_kind_of_entry_and_frame(lab: Lab) -> None:

@@ -36,6 +36,7 @@ def nicks_on(node: NodeProcess) -> set[str]:
     return {row["nick"] for row in node.stream("people")}
 
 
+@pytest.mark.promise("team-members")
 def test_member_can_be_removed_while_flooding_every_node_with_team_frames(
     lab: Lab,
 ) -> None:
@@ -85,6 +86,7 @@ def test_member_can_be_removed_while_flooding_every_node_with_team_frames(
     assert all(node.peak_memory() < MEMORY_LIMIT for node in nodes)
 
 
+@pytest.mark.promise("limits")
 def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
     lab: Lab,
 ) -> None:
@@ -114,6 +116,7 @@ def test_flooder_is_paused_and_named_and_removing_them_makes_the_nodes_healthy(
     lab.wait_for_each(honest, lambda node: node.status()["healthy"])
 
 
+@pytest.mark.promise("admins")
 def test_removing_fake_people_who_ask_to_leave_does_not_exhaust_the_roster_budget(
     lab: Lab,
 ) -> None:
@@ -157,6 +160,7 @@ def test_person_with_too_many_feeds_is_removed_after_a_warning(lab: Lab) -> None
     assert nicks_on(anna) == {"anna"}
 
 
+@pytest.mark.promise("theft")
 def test_removal_by_id_ignores_a_device_that_is_named_after_that_id(lab: Lab) -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("stolen", to="bert")

@@ -225,7 +225,7 @@ def key_changes_after_a_removal(facts: Facts) -> Violations:
 
 
 def memory_is_bounded(facts: Facts) -> Violations:
-    """A node's memory stays below the limit that the threat model gives for floods."""
+    """A node's memory stays below 200 MB."""
     for _, snapshot in _all_snapshots(facts):
         if snapshot.memory_bytes > MAX_MEMORY_BYTES:
             yield f"{snapshot.device} has used {snapshot.memory_bytes} bytes"

@@ -115,6 +115,7 @@ def threads(node: NodeProcess, room: str) -> list[tuple[str, str]]:
     return sorted((row["text"], texts.get(row.get("reply_to"), "")) for row in rows)
 
 
+@pytest.mark.promise("restores")
 @pytest.mark.parametrize("kind", ["backup", "snapshot", "clone"])
 def test_copy_of_a_node_loses_and_duplicates_nothing(lab: Lab, kind: str) -> None:
     """
@@ -209,6 +210,7 @@ def test_no_message_is_lost_when_two_copies_of_a_node_run_at_once(lab: Lab) -> N
     assert_same_history([anna, ben, cleo], sent)
 
 
+@pytest.mark.promise("restores")
 def test_node_recovers_its_history_after_losing_local_data(
     lab: Lab,
 ) -> None:
@@ -261,6 +263,7 @@ def cloned_author(node: NodeProcess, replica: NodeProcess) -> Author:
     return Author(key, epoch=1, resume=end)
 
 
+@pytest.mark.promise("restores")
 def test_every_node_shows_both_branches_of_a_forked_feed(lab: Lab) -> None:
     """A live clone of Anna's node reuses her sequence numbers for other messages."""
     anna, ben, cleo = nodes = lab.cluster("anna", "ben", "cleo")

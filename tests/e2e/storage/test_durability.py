@@ -10,6 +10,7 @@ from testbed.lab import Lab
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("durability")
 @pytest.mark.daily
 def test_acknowledged_message_survives_sigkill(lab: Lab) -> None:
     """After three crashes, a new node receives every message in the original order."""
@@ -64,6 +65,7 @@ def test_acknowledged_messages_survive_sigkill_during_a_bulk_send(lab: Lab) -> N
     lab.wait_for(lambda: acked_ids <= {row["id"] for row in ben.messages_by_arrival()})
 
 
+@pytest.mark.promise("durability")
 @pytest.mark.daily
 def test_node_killed_right_after_sending_replicates_the_message_on_restart(
     lab: Lab,
@@ -77,6 +79,7 @@ def test_node_killed_right_after_sending_replicates_the_message_on_restart(
     lab.wait_for_texts([anna, ben, cleo], "last words", "is anna gone?", "no")
 
 
+@pytest.mark.promise("durability")
 def test_late_joiner_receives_the_full_history_in_the_same_order(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben", options=lab.no_rate_limit())
     texts = [f"message {number}" for number in range(150)]

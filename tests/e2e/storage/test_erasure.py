@@ -20,6 +20,7 @@ ANNAS_CONVERSATIONS = ("#lobby", "&family", "@bert")
 BERTS_CONVERSATIONS = ("#lobby", "&family", "@anna")
 
 
+@pytest.mark.promise("erasure")
 def test_deleted_password_is_in_no_file_of_any_node(lab: Lab) -> None:
     """
     Anna sends a password to a public room, to a private room and to Bert, and then

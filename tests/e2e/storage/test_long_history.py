@@ -8,6 +8,7 @@ from testbed.lab.history import write_history
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("durability")
 @pytest.mark.parametrize("count", [50_000, pytest.param(10**6, marks=pytest.mark.soak)])
 def test_new_node_can_chat_during_backfill_and_resumes_it_after_a_crash(
     lab: Lab, count: int

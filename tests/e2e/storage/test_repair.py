@@ -61,6 +61,7 @@ def restart_and_recover(
     return moved_file
 
 
+@pytest.mark.promise("disks")
 def test_corrupt_database_is_moved_aside_and_history_is_refetched(lab: Lab) -> None:
     anna, ben = lab.cluster("anna", "ben")
     sent_ids = exchange_messages(anna, ben)
@@ -103,6 +104,7 @@ def test_unreplicated_messages_are_salvaged_from_a_corrupt_database(lab: Lab) ->
     lab.wait_for(lambda: ben.ids() == sent_ids, "ben receives the salvaged messages")
 
 
+@pytest.mark.promise("disks")
 def test_corrupt_batch_is_repaired_while_the_node_runs(lab: Lab) -> None:
     """
     The SQLite file is structurally valid, but one bit of a signed batch is flipped.

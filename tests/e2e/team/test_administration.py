@@ -187,6 +187,7 @@ def test_remove_since_undoes_what_a_former_admin_did_after_that_time(lab: Lab) -
     assert anna.stream("team")[0]["void_changes"] == []
 
 
+@pytest.mark.promise("theft")
 def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> None:
     """The thief has used the owner's laptop to remove every other device."""
     team = TeamBuilder.of("anna", "bert")
@@ -223,6 +224,7 @@ def test_recovery_key_restores_control_of_the_team_after_a_theft(lab: Lab) -> No
     assert "we are back" not in laptop.texts()
 
 
+@pytest.mark.promise("removal")
 def test_removal_by_a_concurrently_removed_admin_is_undone_and_can_be_repeated(
     lab: Lab,
 ) -> None:
@@ -263,6 +265,7 @@ def status_for_guest(node: NodeProcess) -> str:
             return "".join(takewhile(lambda line: "Status: " not in line, lines))
 
 
+@pytest.mark.promise("sessions")
 def test_guest_learns_nothing_about_the_recovery_key_from_the_status(lab: Lab) -> None:
     team = TeamBuilder.of("anna")
     (anna,) = lab.start_team(team, options=WITH_GUESTS)

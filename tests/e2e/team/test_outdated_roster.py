@@ -41,6 +41,7 @@ def start_new_member(lab: Lab, team: TeamBuilder, seed: NodeProcess) -> NodeProc
     return lab.start("bert", seeds=[seed])
 
 
+@pytest.mark.promise("team-recovery")
 def test_message_is_not_delivered_twice_if_the_admission_of_its_sender_was_not_saved(
     lab: Lab,
 ) -> None:
@@ -65,6 +66,7 @@ def test_message_is_not_delivered_twice_if_the_admission_of_its_sender_was_not_s
     assert len(numbers | arrival_numbers(anna, "hello")) == 1
 
 
+@pytest.mark.promise("team-recovery")
 def test_message_is_not_delivered_twice_if_the_removal_of_its_sender_was_not_saved(
     lab: Lab,
 ) -> None:

@@ -41,6 +41,7 @@ def kill_daemon(lab: Lab) -> None:
     lab.wait_for(lambda: not is_running(pid))
 
 
+@pytest.mark.promise("restarts")
 def test_daemon_starts_after_a_power_cut_has_left_stale_and_empty_files(
     lab: Lab,
 ) -> None:

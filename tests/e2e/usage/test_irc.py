@@ -188,6 +188,7 @@ def test_500_users_on_one_node_are_visible_on_another(
     )
 
 
+@pytest.mark.promise("key-holders")
 def test_flood_of_line_breaks_does_not_disconnect_clients_in_or_joining_the_room(
     lab: Lab,
 ) -> None:

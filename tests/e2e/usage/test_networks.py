@@ -20,6 +20,7 @@ def ip(wired: NamespaceLab, name: str, *args: str) -> None:
     subprocess.run([*wired.command_prefix(name), "ip", *args], check=True)
 
 
+@pytest.mark.promise("restarts")
 def test_node_waits_until_its_listen_address_is_available(wired: NamespaceLab) -> None:
     """At boot, the node may start before the network is configured."""
     anna = NodeProcess(wired, "anna", (*NO_FRONTENDS, *OPEN))
@@ -72,6 +73,7 @@ def test_invited_laptop_starts_offline_and_syncs_when_the_network_returns(
     )
 
 
+@pytest.mark.promise("names")
 def test_multihomed_node_advertises_the_address_on_the_cluster_network(
     wired: NamespaceLab,
 ) -> None:
@@ -129,6 +131,7 @@ def test_members_are_discovered_on_an_ipv6_only_network(wired: NamespaceLab) -> 
     assert live_addresses(nodes[0]) == {"a": "[fd00::a]:7946", "b": "[fd00::b]:7946"}
 
 
+@pytest.mark.promise("names")
 def test_nodes_adopt_new_addresses_or_warn_when_the_lan_is_renumbered(
     wired: NamespaceLab,
 ) -> None:

@@ -7,6 +7,7 @@ from testbed.lab import Lab
 pytestmark = pytest.mark.processes
 
 
+@pytest.mark.promise("restarts")
 def test_node_reports_an_unreachable_seed_and_retries_until_it_starts(lab: Lab) -> None:
     seed = lab.start("late")
     address = seed.address

@@ -59,6 +59,7 @@ def test_leave_command_announces_the_departure_and_stops_the_node(lab: Lab) -> N
     assert ben.run_cli("status").returncode == 1
 
 
+@pytest.mark.promise("detection")
 def test_suspended_node_refutes_its_death_and_catches_up_when_resumed(lab: Lab) -> None:
     anna, ben, cleo = lab.cluster("anna", "ben", "cleo")
     cleo.signal(signal.SIGSTOP)

@@ -64,6 +64,7 @@ def other_site() -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.promise("sessions")
 def test_page_from_another_origin_cannot_load_or_connect_to_the_web_ui(
     lab: Lab,
 ) -> None:
@@ -118,6 +119,7 @@ def test_content_security_policy_blocks_assigning_a_string_to_inner_html(
         assert browser.driver.execute_script(script) == "TypeError"
 
 
+@pytest.mark.promise("sessions")
 def test_sign_in_link_is_printed_to_a_terminal_but_never_to_a_log(lab: Lab) -> None:
     logged = lab.start("anna", *WEB_UI_OPTIONS)
     logged.stop()
@@ -133,6 +135,7 @@ def test_sign_in_link_is_printed_to_a_terminal_but_never_to_a_log(lab: Lab) -> N
             assert link[1] not in browser.driver.current_url
 
 
+@pytest.mark.promise("sessions")
 def test_web_command_signs_in_without_a_secret_on_the_command_line(lab: Lab) -> None:
     """Other users can read the command lines of ``xdg-open`` and of the browser."""
     anna = lab.start("anna", *WEB_UI_OPTIONS)
@@ -152,6 +155,7 @@ def test_web_command_signs_in_without_a_secret_on_the_command_line(lab: Lab) -> 
         browser.wait_until_loaded()
 
 
+@pytest.mark.promise("strangers")
 def test_node_without_a_key_warns_that_local_users_can_join(lab: Lab) -> None:
     warning = "other users of this computer can join"
     anna = lab.start("anna")

@@ -40,6 +40,7 @@ LOAD_AS_SCRIPT = """
 """
 
 
+@pytest.mark.promise("files")
 def test_svg_html_and_script_attachments_never_execute_however_they_are_opened(
     lab: Lab,
 ) -> None:

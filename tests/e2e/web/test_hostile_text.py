@@ -53,6 +53,7 @@ def assert_inert(ui: Browser) -> None:
     assert not ui.console_errors()
 
 
+@pytest.mark.promise("hostile-text")
 def test_hostile_text_cannot_run_scripts_or_impersonate_another_person(
     lab: Lab,
 ) -> None:

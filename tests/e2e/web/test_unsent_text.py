@@ -50,6 +50,7 @@ def wait_for_notice(ui: Browser, words: str) -> None:
     ui.wait_for_text(words, ".composer-notice")
 
 
+@pytest.mark.promise("private-text")
 def test_text_meant_for_another_conversation_is_never_posted(
     ui: Browser, room: str
 ) -> None:

@@ -1,5 +1,7 @@
 """Test clusters with full, failing, slow or corrupt disks, power loss and retention."""
 
+import pytest
+
 from testbed.simulator.disk import SimulatedDisk, WriteBackDisk
 from tests.simulation.builders import (
     delivered_texts,
@@ -11,6 +13,7 @@ from tests.simulation.builders import (
 )
 
 
+@pytest.mark.promise("disks")
 @seeds(5)
 def test_node_with_full_disk_forwards_messages_and_catches_up_later(seed: int) -> None:
     """The only path from n0 to n2 goes through n1, whose disk is full."""

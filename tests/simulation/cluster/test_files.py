@@ -95,6 +95,7 @@ def worst_latency(cluster: SimulatedCluster, sender: str, seconds: float) -> flo
 # --- Replicas -------------------------------------------------------------------------
 
 
+@pytest.mark.promise("file-recovery")
 @seeds(2)
 @pytest.mark.parametrize("size", [0, 200_000])
 def test_new_member_gets_replicated_file_after_sender_and_one_replica_fail(
@@ -137,6 +138,7 @@ def test_file_is_not_fully_replicated_until_two_other_members_exist() -> None:
     assert cluster.run_until(lambda: sender.files.is_safe(file), timeout=5)
 
 
+@pytest.mark.promise("file-recovery")
 @seeds(2)
 def test_files_from_both_sides_of_a_partition_are_available_after_it_heals(
     seed: int,
@@ -200,6 +202,7 @@ def test_sender_is_notified_when_too_few_members_can_store_a_replica(
     assert changes()[-1] == (2, False)
 
 
+@pytest.mark.promise("file-recovery")
 def test_replica_holder_dead_for_a_day_is_replaced_even_if_the_uploader_is_down() -> (
     None
 ):
@@ -238,6 +241,7 @@ def test_sender_that_restarts_finishes_replicating_its_file() -> None:
 # --- Downloads ------------------------------------------------------------------------
 
 
+@pytest.mark.promise("file-recovery")
 @pytest.mark.parametrize("victim", ["n0", "n1"])
 @pytest.mark.parametrize("loses_power", [False, True])
 def test_transfer_resumes_after_either_side_is_killed_halfway(
@@ -260,6 +264,7 @@ def test_transfer_resumes_after_either_side_is_killed_halfway(
     assert sender.counters["file_bytes.sent"] <= file.stored_bytes + 4 * MIB
 
 
+@pytest.mark.promise("file-recovery")
 @pytest.mark.parametrize("block", [2, 4], ids=["chunk", "page"])
 def test_corrupt_file_block_is_not_served_and_is_repaired_from_another_member(
     block: int,
@@ -319,6 +324,7 @@ def test_canceled_download_stops_and_later_continues_where_it_was() -> None:
 # --- Slow uplinks ---------------------------------------------------------------------
 
 
+@pytest.mark.promise("file-recovery")
 @seeds(1)
 @pytest.mark.parametrize(
     ("rate", "latency", "stagger"),
@@ -421,6 +427,7 @@ def test_relay_with_a_slow_uplink_stays_responsive_while_it_forwards() -> None:
     assert count_suspicions(cluster) == 0
 
 
+@pytest.mark.promise("files")
 def test_removed_device_gets_no_file_blocks_and_its_replica_is_replaced() -> None:
     team = SimulatedTeam(SimulatedCluster(seed=1))
     cluster = team.cluster
@@ -491,6 +498,7 @@ def queued_bytes(node: SimulatedNode) -> int:
     return next(usage.used for usage in budgets if usage.name == "transfer_queues")
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize("attack", ["garbage", "silence", "trickle"])
 def test_malicious_members_that_have_a_file_cannot_stall_its_download(
     attack: str,
@@ -513,6 +521,7 @@ def test_malicious_members_that_have_a_file_cannot_stall_its_download(
     assert reader.counters["dropped.file_block_corrupt"] == expected_corrupt_blocks
 
 
+@pytest.mark.promise("files")
 def test_downloader_that_never_acks_ties_up_little_memory_and_delays_nobody() -> None:
     cluster = start_cluster(seed=0, size=3)
     victim, attacker, reader = cluster.running_nodes
@@ -532,6 +541,7 @@ def test_downloader_that_never_acks_ties_up_little_memory_and_delays_nobody() ->
     assert cluster.run_until(lambda: peer.is_closed, timeout=20)
 
 
+@pytest.mark.promise("files")
 def test_downloader_cannot_congest_the_sender_by_faking_a_long_round_trip() -> None:
     """Delayed acks would make two seconds of queueing look like path latency."""
     cluster = start_cluster(seed=0, size=3, conditions=INTERNET)
@@ -557,6 +567,7 @@ def test_downloader_cannot_congest_the_sender_by_faking_a_long_round_trip() -> N
     assert count_suspicions(cluster) == 0
 
 
+@pytest.mark.promise("files")
 def test_premature_ack_for_a_file_segment_closes_the_transfer_connection() -> None:
     cluster = start_cluster(seed=0, size=2)
     victim, attacker = cluster.running_nodes
@@ -569,6 +580,7 @@ def test_premature_ack_for_a_file_segment_closes_the_transfer_connection() -> No
     assert cluster.run_until(lambda: peer.is_closed, timeout=1)
 
 
+@pytest.mark.promise("files")
 def test_relay_limits_what_it_buffers_and_refuses_a_forged_origin() -> None:
     cluster = start_cluster(seed=0, size=4)
     relay, attacker, target, other = cluster.running_nodes
@@ -588,6 +600,7 @@ def test_relay_limits_what_it_buffers_and_refuses_a_forged_origin() -> None:
     assert MAX_BACKLOG_BYTES / 2 < peak <= MAX_BACKLOG_BYTES
 
 
+@pytest.mark.promise("files")
 def test_member_cannot_make_every_node_store_a_replica_of_its_file() -> None:
     cluster = start_cluster(seed=0, size=13)
     attacker, *others = cluster.running_nodes

@@ -130,6 +130,7 @@ def test_all_nodes_store_both_branches_of_a_fork_under_the_same_ids(
     assert newcomer.history() == history
 
 
+@pytest.mark.promise("restores")
 @pytest.mark.parametrize("has_witness", [False, True])
 @pytest.mark.parametrize(
     ("expired", "written"), [(8, 3), (8, 8), (8, 12), (5, 3), (5, 6), (5, 12)]
@@ -249,6 +250,7 @@ def test_references_to_forked_messages_resolve_to_the_correct_branch(
         }
 
 
+@pytest.mark.promise("restores")
 @seeds(2)
 def test_messages_from_both_copies_of_a_data_directory_are_delivered_once(
     seed: int,
@@ -280,6 +282,7 @@ def test_messages_from_both_copies_of_a_data_directory_are_delivered_once(
     assert no_duplicate_deliveries(cluster)
 
 
+@pytest.mark.promise("restores")
 @pytest.mark.parametrize("seed", [3, 9, 11, 13])
 def test_node_reclaims_its_name_within_two_seconds_after_its_clone_dies(
     seed: int,

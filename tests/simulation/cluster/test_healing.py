@@ -60,6 +60,7 @@ def heal_and_check_recovery(cluster: SimulatedCluster, grace: float = 0.0) -> No
     assert cluster.membership_converged()
 
 
+@pytest.mark.promise("partitions")
 @pytest.mark.parametrize(("seed", "sides"), PARTITIONS)
 def test_long_partition_heals_within_seconds_without_false_positives(
     seed: int, sides: list[list[str]]
@@ -75,6 +76,7 @@ def test_long_partition_heals_within_seconds_without_false_positives(
     assert nodes_notified_of(cluster, DeclaredDead) == declared_dead
 
 
+@pytest.mark.promise("partitions")
 @pytest.mark.parametrize(("seed", "sides"), PARTITIONS)
 def test_partition_heals_even_if_every_node_restarted_during_it(
     seed: int, sides: list[list[str]]
@@ -118,6 +120,7 @@ def test_partition_heals_after_a_year_of_restarts(seed: int) -> None:
     assert cluster.run_until(cluster.membership_converged, timeout=10)
 
 
+@pytest.mark.promise("partitions")
 @seeds(2)
 def test_both_sides_of_a_partition_converge_on_the_same_history(seed: int) -> None:
     """No message is sent after the partition, so the nodes must catch up unprompted."""
@@ -161,6 +164,7 @@ def test_membership_converges_within_half_a_second_after_a_long_partition() -> N
     assert cluster.run_until(cluster.membership_converged, timeout=0.5)
 
 
+@pytest.mark.promise("detection")
 @pytest.mark.parametrize(
     ("seed", "duration"), [(106, 5.9231), (119, 5.2603), (101, 4.37)]
 )
@@ -176,6 +180,7 @@ def test_short_three_way_partition_causes_no_false_positives_after_it_ends(
     heal_and_check_recovery(cluster, grace=cluster.network.conditions.slow_round_trip)
 
 
+@pytest.mark.promise("partitions")
 @pytest.mark.parametrize(("seed", "duration"), [(0, 1.2), (1, 2.0), (2, 4.7), (3, 8.0)])
 def test_messages_sent_during_a_short_partition_arrive_soon_after_it_ends(
     seed: int, duration: float

@@ -96,6 +96,7 @@ def assert_converges(cluster: SimulatedCluster, message_count: int) -> None:
         assert len(node.history()) == message_count
 
 
+@pytest.mark.promise("durability")
 @pytest.mark.parametrize("kind", OTHER_KINDS, ids=lambda kind: kind.__name__)
 def test_cluster_converges_if_the_first_frame_of_any_one_type_is_lost(
     kind: type,

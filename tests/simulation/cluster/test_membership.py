@@ -231,6 +231,7 @@ def test_node_that_joins_with_a_taken_name_uses_a_fallback_until_the_holder_dies
     assert cluster.running_nodes[0].status_of(fallback) is None
 
 
+@pytest.mark.promise("key-holders")
 @seeds(3)
 def test_forged_leave_message_does_not_release_a_name(seed: int) -> None:
     """Anyone with the cluster key can claim that another member has left."""
@@ -249,6 +250,7 @@ def test_forged_leave_message_does_not_release_a_name(seed: int) -> None:
     assert owns_its_name(owner)
 
 
+@pytest.mark.promise("names")
 @seeds(3)
 def test_name_conflict_after_a_partition_is_resolved_in_favor_of_the_majority(
     seed: int,

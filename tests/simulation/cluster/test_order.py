@@ -35,6 +35,7 @@ def has_delivered(node: SimulatedNode, text: str) -> bool:
     return text in delivered_texts(node)
 
 
+@pytest.mark.promise("replies")
 @seeds(2)
 def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
     seed: int,
@@ -62,6 +63,7 @@ def test_reply_is_delivered_after_its_parent_or_flagged_as_missing_context(
                 assert texts.index(parent) < texts.index(reply)
 
 
+@pytest.mark.promise("replies")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     """
@@ -92,6 +94,7 @@ def test_backfill_delivers_every_reply_after_its_parent(restarts: bool) -> None:
     assert [message.text for message in joiner.disk.messages] == thread
 
 
+@pytest.mark.promise("clocks")
 @pytest.mark.parametrize("error_hours", [-48, 50 * 365 * 24])
 def test_conversation_keeps_its_order_while_most_clocks_are_wrong_and_afterward(
     error_hours: int,
@@ -146,6 +149,7 @@ def test_entry_of_an_unknown_kind_is_stored_and_forwarded_but_not_shown() -> Non
     assert all(delivered_texts(node) == [] for node in cluster.nodes.values())
 
 
+@pytest.mark.promise("detection")
 @seeds(2)
 def test_packet_loss_and_reordering_cause_no_lost_messages_or_false_positives(
     seed: int,

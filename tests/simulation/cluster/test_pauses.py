@@ -23,6 +23,7 @@ def opinions_of_victim(cluster: SimulatedCluster) -> set[object]:
     return {node.status_of(VICTIM) for node in others}
 
 
+@pytest.mark.promise("detection")
 @seeds(2)
 @pytest.mark.parametrize("size", [2, 3, 16])
 def test_paused_member_is_suspected_but_not_declared_dead(seed: int, size: int) -> None:
@@ -37,6 +38,7 @@ def test_paused_member_is_suspected_but_not_declared_dead(seed: int, size: int) 
     assert not members_reported_as(cluster, DEAD)
 
 
+@pytest.mark.promise("detection")
 @seeds(2)
 @pytest.mark.parametrize("size", [2, 3, 16])
 def test_member_that_stays_paused_is_declared_dead_within_13_seconds(
@@ -96,6 +98,7 @@ def test_pause_causes_no_false_positive_in_a_cluster_larger_than_the_accept_queu
     assert not members_reported_as(cluster, DEAD)
 
 
+@pytest.mark.promise("detection")
 @seeds(1)
 def test_paused_member_with_a_full_accept_queue_is_declared_dead(seed: int) -> None:
     cluster = pause_one_of(8, seed, backlog=0)

@@ -67,6 +67,7 @@ def is_relayed(cluster: SimulatedCluster, name: str) -> bool:
     return all(member and member.address.is_relayed for member in members)
 
 
+@pytest.mark.promise("nat")
 @seeds(1)
 @pytest.mark.parametrize("allows_udp", [True, False])
 def test_members_with_the_same_private_address_are_not_suspected_and_get_receipts(
@@ -153,6 +154,7 @@ def test_events_and_queries_of_a_relayed_member_reach_everyone(seed: int) -> Non
     }
 
 
+@pytest.mark.promise("nat")
 @seeds(1)
 @pytest.mark.parametrize("relay", ["relay0", "relay1"])
 @pytest.mark.parametrize("fault", ["crash", "lose_power", "pause"])
@@ -171,6 +173,7 @@ def test_relay_failure_delays_messages_under_a_second_and_causes_no_false_positi
     assert members_reported_as(cluster, DEAD) == {relay}
 
 
+@pytest.mark.promise("nat")
 @seeds(1)
 def test_relayed_members_are_not_declared_dead_during_a_partition_between_relays(
     seed: int,
@@ -220,6 +223,7 @@ def test_no_false_positive_when_a_relayed_member_or_the_sole_relay_pauses_8_seco
     assert not members_reported_as(cluster, DEAD)
 
 
+@pytest.mark.promise("nat")
 @seeds(3)
 def test_lan_chat_works_during_an_uplink_outage_and_syncs_within_3_seconds_afterward(
     seed: int,
@@ -245,6 +249,7 @@ def test_lan_chat_works_during_an_uplink_outage_and_syncs_within_3_seconds_after
     )
 
 
+@pytest.mark.promise("nat")
 @seeds(1)
 @pytest.mark.parametrize("resets", [False, True])
 @pytest.mark.parametrize("sender", ["bob", "ann"])
@@ -259,6 +264,7 @@ def test_messages_flow_within_10_seconds_after_a_router_loses_its_nat_mappings(
     assert cluster.run_until(cluster.membership_converged, timeout=10)
 
 
+@pytest.mark.promise("nat")
 @seeds(1)
 @pytest.mark.parametrize("asleep_for", [0, 60])
 def test_messages_flow_within_10_seconds_after_a_laptop_moves_home_and_back(
@@ -297,6 +303,7 @@ def test_sole_relay_stays_reachable_when_a_relayed_laptop_moves_into_the_same_su
     assert cluster.membership_converged()
 
 
+@pytest.mark.promise("nat")
 @seeds(2)
 def test_office_lan_starts_using_relays_when_one_member_joins_a_public_node(
     seed: int,
@@ -338,6 +345,7 @@ def test_relayed_member_whose_host_vanishes_is_not_mistaken_for_a_paused_one(
     assert all(view and view.status is DEAD for view in views)
 
 
+@pytest.mark.promise("nat")
 @seeds(2)
 def test_member_switches_to_another_relay_when_both_of_its_relays_vanish(
     seed: int,
@@ -351,6 +359,7 @@ def test_member_switches_to_another_relay_when_both_of_its_relays_vanish(
     assert cluster.run_until(cluster.membership_converged, timeout=15)
 
 
+@pytest.mark.promise("nat")
 @seeds(2)
 def test_nodes_behind_nat_stay_alive_and_can_chat_without_a_relay_in_common(
     seed: int,

@@ -33,6 +33,7 @@ def caught_up(cluster: SimulatedCluster, *names: str) -> Callable[[], bool]:
     return condition
 
 
+@pytest.mark.promise("durability")
 @pytest.mark.parametrize("size", [5, 16, pytest.param(32, marks=pytest.mark.full)])
 def test_established_broadcast_trees_keep_duplicates_below_five_percent(
     size: int,
@@ -51,6 +52,7 @@ def test_established_broadcast_trees_keep_duplicates_below_five_percent(
     assert duplicate_ratio(cluster.running_nodes) < 0.05
 
 
+@pytest.mark.promise("durability")
 @seeds(2)
 def test_broken_tree_edge_is_repaired_by_a_graft(seed: int) -> None:
     """The first message waits for the graft timer. The second is not delayed."""
@@ -112,6 +114,7 @@ def test_late_joiner_backfills_the_history_with_few_duplicates(seed: int) -> Non
     assert duplicate_ratio([joiner]) < 0.1
 
 
+@pytest.mark.promise("durability")
 @seeds(2)
 def test_requested_page_of_history_is_backfilled_before_the_rest(seed: int) -> None:
     """A user scrolls up while the node is still backfilling over a slow link."""
@@ -154,6 +157,7 @@ def test_node_on_a_slow_link_does_not_delay_other_nodes(seed: int) -> None:
     assert slow_node_caught_up()
 
 
+@pytest.mark.promise("key-holders")
 @seeds(2)
 def test_flooding_author_does_not_starve_another_author_on_a_shared_link(
     seed: int,
@@ -218,6 +222,7 @@ def test_batches_that_a_neighbor_advertises_but_withholds_are_fetched_elsewhere(
     assert cluster.run_until(caught_up(cluster, "joiner"), timeout=20)
 
 
+@pytest.mark.promise("key-holders")
 @seeds(4)
 def test_truncated_batch_closes_the_link_and_is_fetched_after_reconnecting(
     seed: int,

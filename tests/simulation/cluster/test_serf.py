@@ -110,6 +110,7 @@ def send_event(cluster: SimulatedCluster, sender: str, name: str) -> None:
     cluster.nodes[sender].handle(events.UserEventRequest(name, name=name, payload=b""))
 
 
+@pytest.mark.promise("restarts")
 @seeds(3)
 @pytest.mark.parametrize("size", [2, 5])
 @pytest.mark.parametrize("path", ["seed", "remembered", "contacted"])
@@ -140,6 +141,7 @@ def test_past_events_and_queries_are_not_replayed_to_a_restarted_node(
     assert "n1" not in nodes_notified_of(cluster, events.QueryReceived)
 
 
+@pytest.mark.promise("restarts")
 @seeds(3)
 def test_past_events_are_not_replayed_to_nodes_that_join_the_cluster_as_a_group(
     seed: int,

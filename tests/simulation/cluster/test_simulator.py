@@ -25,7 +25,7 @@ CHAOS = (sys.executable, str(ROOT / "tools/chaos"), "--first=0", "--jobs=2")
 def test_examples_in_the_documentation_run_as_written(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    page = (ROOT / "docs/explanation/simulator.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/how-to/use-the-simulator.md").read_text(encoding="utf-8")
 
     for example in re.findall(r"```python\n(.*?)```", page, flags=re.DOTALL):
         exec(example, {})  # noqa: S102

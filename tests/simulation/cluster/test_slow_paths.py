@@ -50,6 +50,7 @@ def is_declared_dead(cluster: SimulatedCluster, victim: str) -> bool:
     return all(node.status_of(victim) is DEAD for node in observers)
 
 
+@pytest.mark.promise("detection")
 @seeds(1)
 @every_path_or_one_member
 def test_satellite_links_cause_almost_no_suspicions(
@@ -81,6 +82,7 @@ def test_suspicions_stop_soon_after_paths_become_slow(
     assert not members_reported_as(cluster, DEAD)
 
 
+@pytest.mark.promise("detection")
 @seeds(2)
 def test_slow_member_does_not_delay_the_detection_of_other_failures(seed: int) -> None:
     cluster = start_slow_cluster(seed, slow_down_one_member)

@@ -141,6 +141,8 @@ def test_groups_that_each_heard_that_the_other_has_left_find_each_other(
     )
 
 
+@pytest.mark.promise("removal")
+@pytest.mark.promise("team-recovery")
 @seeds(2)
 @pytest.mark.parametrize("duration", [3, 40])
 def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
@@ -166,6 +168,7 @@ def test_removals_on_both_sides_of_a_partition_apply_soon_after_it_heals(
     assert linked_to(team, "n3") == linked_to(team, "n7") == []
 
 
+@pytest.mark.promise("team-recovery")
 @seeds(3)
 def test_removed_device_rejoins_if_its_remover_was_concurrently_removed(
     seed: int,
@@ -184,6 +187,7 @@ def test_removed_device_rejoins_if_its_remover_was_concurrently_removed(
     assert outsiders(team) == {"n2"}
 
 
+@pytest.mark.promise("team-recovery")
 @seeds(2)
 def test_device_that_was_offline_through_three_removals_is_back_within_5_seconds(
     seed: int,
@@ -257,6 +261,7 @@ def test_new_device_behind_nat_gets_the_roster_and_learns_of_a_later_removal(
     assert outsiders(team) == {"n1"}
 
 
+@pytest.mark.promise("team-members")
 @seeds(3)
 def test_member_who_gives_each_node_a_different_key_does_not_split_the_team(
     seed: int,

@@ -148,6 +148,7 @@ def test_nick_change_on_a_full_disk_is_published_once_space_is_freed() -> None:
     ]
 
 
+@pytest.mark.promise("impostors")
 def test_nick_taken_on_both_sides_of_a_partition_gets_consistent_suffixes() -> None:
     cluster = SimulatedCluster(1)
     cluster.start_all(4)
@@ -201,6 +202,7 @@ def test_idle_node_does_not_republish_the_name_of_its_owner_after_a_restart() ->
     assert local.disk.entries() == entries
 
 
+@pytest.mark.promise("impostors")
 @pytest.mark.parametrize("clock_offset_hours", [-2, 0, 2])
 def test_impostor_with_a_backdated_clock_gets_no_direct_message_until_accepted(
     clock_offset_hours: int,

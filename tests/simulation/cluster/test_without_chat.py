@@ -57,6 +57,7 @@ def test_replication_frames_are_only_exchanged_between_nodes_with_chat(
     assert replicating_nodes == set(with_chat)
 
 
+@pytest.mark.promise("detection")
 @pytest.mark.parametrize("size", [6, 32, pytest.param(64, marks=pytest.mark.full)])
 def test_all_nodes_in_a_mixed_cluster_detect_a_crash_within_half_a_second(
     size: int,

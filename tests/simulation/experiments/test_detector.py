@@ -21,6 +21,7 @@ def members_declared_dead(harness: Harness) -> set[str]:
     return {observation.subject for observation in harness.observations_of(DEAD)}
 
 
+@pytest.mark.promise("detection")
 @seeds(2)
 @pytest.mark.parametrize("failure_mode", ["vanished", "killed"])
 def test_unresponsive_member_is_declared_dead_within_five_seconds(

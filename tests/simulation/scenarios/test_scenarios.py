@@ -3,7 +3,7 @@ Run random fault scenarios, and check that none of them violates a guarantee.
 
 In each scenario, five nodes exchange messages while processes, hosts, disks, clocks and
 the network fail. Set ``GOSSIPCHAT_SEED=17`` to replay one seed, or run ``make chaos``
-to try new ones. See docs/explanation/simulator.md.
+to try new ones. See docs/how-to/use-the-simulator.md.
 """
 
 import pytest
@@ -171,6 +171,7 @@ def assert_no_violations(scenario: FaultScenario) -> None:
     assert not violations, "\n".join(map(str, violations))
 
 
+@pytest.mark.promise("durability")
 @seeds(100, in_ci=20)
 def test_random_fault_scenario_violates_no_guarantee(seed: int) -> None:
     assert_no_violations(FaultScenario(seed))
@@ -181,6 +182,7 @@ def test_random_restores_from_snapshots_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(RestoreScenario(seed))
 
 
+@pytest.mark.promise("clocks")
 @seeds(10, in_ci=4)
 def test_random_wrong_clocks_violate_no_guarantee(seed: int) -> None:
     assert_no_violations(ClockScenario(seed))

@@ -210,6 +210,7 @@ def test_device_that_is_not_on_the_roster_learns_nothing_and_is_never_admitted(
     assert not anna.is_linked
 
 
+@pytest.mark.promise("removal")
 @pytest.mark.parametrize("does_removed_dial", [True, False])
 def test_removed_device_learns_only_of_its_removal(does_removed_dial: bool) -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
@@ -253,6 +254,7 @@ def test_device_whose_removal_is_undone_is_admitted_again(
     assert anna.is_linked
 
 
+@pytest.mark.promise("admins")
 def test_peer_with_a_full_roster_still_tells_a_device_that_its_removal_was_undone() -> (
     None
 ):

@@ -1,5 +1,7 @@
 """Tests for typing indicators, the list of mentions and notification levels."""
 
+import pytest
+
 from gossipchat.chat.delivery.typing_hints import MAX_RECIPIENTS
 from tests.fakes import FakeNode
 from tests.unit.api.builders import InMemoryClient, items
@@ -57,6 +59,7 @@ def test_typing_indicator_is_not_sent_to_a_room_with_too_many_devices() -> None:
     assert typing_seen_by(watcher) == [("#big", node.people.owner)]
 
 
+@pytest.mark.promise("private-text")
 def test_typing_indicator_in_a_private_conversation_is_shown_only_to_its_members() -> (
     None
 ):

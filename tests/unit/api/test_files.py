@@ -103,6 +103,7 @@ def test_file_in_a_direct_message_is_hidden_from_other_people_on_the_node() -> N
         )
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize(
     ("name", "expected"),
     [

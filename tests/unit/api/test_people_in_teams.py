@@ -66,6 +66,7 @@ def test_removed_device_refuses_to_send_messages(team: InlineTeam) -> None:
     assert team["carl"].texts() == []
 
 
+@pytest.mark.promise("team-members")
 def test_admin_can_moderate_an_invite_only_room_that_has_banned_them(
     team: InlineTeam,
 ) -> None:

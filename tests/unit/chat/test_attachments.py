@@ -28,6 +28,7 @@ def received(**fields: object) -> Attachment | None:
     return None if payload is None else attachment_of(clean_body(payload.body))
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize(
     ("name", "cleaned"),
     [
@@ -80,6 +81,7 @@ def test_message_with_oversized_metadata_is_ignored(fields: dict[str, object]) -
     assert received(**fields) is None
 
 
+@pytest.mark.promise("files")
 def test_hostile_media_type_and_dimensions_are_dropped() -> None:
     attachment = received(
         media_type="text/html\r\nSet-Cookie: a=b",

@@ -208,6 +208,7 @@ def test_node_can_encrypt_to_itself_but_not_to_a_small_order_key() -> None:
             ANN_CIPHER.encrypt(b"psst", {BOB_KEY: small})
 
 
+@pytest.mark.promise("private-text")
 def test_identity_key_does_not_decrypt_without_the_encryption_key() -> None:
     body = ANN_CIPHER.encrypt(b"psst", readers(BOB))
     converted = sha512(BOB.private_bytes_raw()).digest()[:32]
@@ -228,6 +229,7 @@ def test_simulated_hpke_is_repeatable_and_the_library_decrypts_it() -> None:
     assert BOB_CIPHER.unseal(b"info", first) == b"psst"
 
 
+@pytest.mark.promise("private-text")
 def test_encryption_key_that_the_recipient_has_not_signed_is_not_used() -> None:
     ann, bob = acquainted_nodes()
     forged = NameStatement(

@@ -254,6 +254,7 @@ def test_leaving_node_takes_its_people_offline_and_refuses_new_sessions(
     assert (ann.online(), bob.online(), len(ann.published)) == ([], [], 2)
 
 
+@pytest.mark.promise("names")
 def test_presence_survives_a_node_rename_but_not_a_key_change(
     ann: Node, bob: Node
 ) -> None:

@@ -36,6 +36,7 @@ def reply_to(parent: ChatMessage) -> Say:
     return Say(text="answer", reply_to=Reference(parent.id, parent.order_key))
 
 
+@pytest.mark.promise("clocks")
 @pytest.mark.parametrize("ahead_ms", [0, HOUR_MS, 10**6 * HOUR_MS, 10**7 * HOUR_MS])
 def test_reply_sorts_after_its_parent_even_if_the_parents_clock_was_ahead(
     ahead_ms: int,

@@ -1,5 +1,7 @@
 """Test how long chat lets the store hold replies whose parents are missing."""
 
+import pytest
+
 from gossipchat.chat.core import events
 from gossipchat.chat.delivery.reply_wait import BACKFILL_WAIT, MAX_REPLY_WAIT
 from gossipchat.chat.machine import REVEAL_RETRY_DELAY
@@ -42,6 +44,7 @@ def test_reply_stays_held_while_stored_messages_are_being_decrypted() -> None:
     assert run_until_wait_ends(node) == 5.5
 
 
+@pytest.mark.promise("replies")
 def test_endless_backfill_does_not_hold_a_reply_forever() -> None:
     node = node_with_held_reply()
 

@@ -163,6 +163,7 @@ def test_joining_requires_the_room_key_and_a_free_slot() -> None:
     assert rules.mode_blocking_join(ANN_ON_LAPTOP, "sesame", 1) == ""
 
 
+@pytest.mark.promise("key-holders")
 def test_flood_of_rules_is_bounded_and_leaves_other_peoples_rules_alone() -> None:
     table = table_of([message(1, modes("+om ann"))])
     flooder = AuthorKey(b"f" * 32)

@@ -1,5 +1,6 @@
 """Tests for typing hints, the datagrams that report that a person is typing."""
 
+import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
 from gossipchat.chat.core.events import LocalTyping, PersonTyping
@@ -40,6 +41,7 @@ def test_typing_indicator_for_a_direct_message_goes_only_to_the_other_person() -
     assert bob.feed(DatagramMessage(ann.key, sent.datagram)) == ANN_IS_TYPING
 
 
+@pytest.mark.promise("private-text")
 def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> None:
     """
     Carl has the cluster key and relays Ann's typing hint to Bob. He must not be able to
@@ -59,6 +61,7 @@ def test_typing_indicator_cannot_be_read_redirected_reflected_or_altered() -> No
         assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == []
 
 
+@pytest.mark.promise("private-text")
 def test_typing_indicator_that_its_sender_has_not_signed_is_dropped() -> None:
     """Anyone can seal a hint for Bob, so only the signature shows that it is Ann's."""
     ann, bob = acquainted_nodes(ANN, BOB)
@@ -76,6 +79,7 @@ def test_typing_indicator_that_its_sender_has_not_signed_is_dropped() -> None:
         assert bob.feed(DatagramMessage(ann.key, TypingDatagram(box=box))) == expected
 
 
+@pytest.mark.promise("private-text")
 def test_modified_node_cannot_send_a_typing_indicator_for_someone_else() -> None:
     """
     Carl's node is modified to treat Ann as its owner, so it sends a hint in her name.

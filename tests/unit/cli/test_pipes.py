@@ -186,6 +186,7 @@ async def test_follow_command_prints_stored_and_new_messages_exactly_once(
     await follower.interrupt()
 
 
+@pytest.mark.promise("restarts")
 async def test_follow_command_resumes_without_gaps_or_duplicates_after_a_restart(
     served: ServedNode,
 ) -> None:

@@ -239,6 +239,7 @@ def test_incompatible_greeting_is_rejected(
         connect(tmp_path)
 
 
+@pytest.mark.promise("strangers")
 @requires_other_users
 def test_socket_of_a_user_who_does_not_own_the_directory_is_rejected(
     tmp_path: Path,

@@ -96,6 +96,7 @@ def test_addresses_that_may_belong_to_the_same_host_share_one_connection_limit(
     assert (len(sources) == 1) is is_same
 
 
+@pytest.mark.promise("clients")
 def test_connection_flood_evicts_only_anonymous_connections_from_the_same_address() -> (
     None
 ):
@@ -137,6 +138,7 @@ def test_only_anonymous_connections_are_closed_at_the_deadline() -> None:
     assert not signed_in.is_released
 
 
+@pytest.mark.promise("clients")
 def test_password_guess_rate_of_an_address_does_not_grow_with_its_connections() -> None:
     port = Port()
     for _ in range(50):
@@ -157,6 +159,7 @@ def test_total_password_guess_rate_does_not_grow_with_the_number_of_addresses() 
     assert 10 <= len(port.checked) <= 1 + 3 / (HASH_SECONDS + TOTAL_FAILURE_INTERVAL)
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize(
     ("host", "name", "seconds"),
     [

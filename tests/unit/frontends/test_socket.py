@@ -81,6 +81,7 @@ async def test_service_stops_cleanly_if_the_socket_was_deleted(
     assert not served.path.exists()
 
 
+@pytest.mark.promise("restarts")
 async def test_deleted_socket_is_recreated_and_existing_clients_stay_connected(
     served: ServedNode,
 ) -> None:

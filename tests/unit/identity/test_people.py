@@ -370,6 +370,7 @@ def test_person_who_takes_someones_former_handle_gets_a_changed_key_warning(
     assert node.is_flagged(node.hear(2, "cara"))
 
 
+@pytest.mark.promise("impostors")
 @pytest.mark.parametrize("kind", [ACCOUNT, GUEST])
 @pytest.mark.parametrize("host", ["the same node", "another node", "this node"])
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -494,6 +495,7 @@ def test_accepting_a_key_by_handle_is_refused_if_the_handle_has_two_new_keys(
 # --- Limits ---------------------------------------------------------------------------
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("people_per_device", [1, 200, 10_000])
 def test_flood_of_invented_people_is_bounded_and_displaces_nobody_known_earlier(
     node: Node, people_per_device: int

@@ -168,6 +168,7 @@ def test_rename_on_another_device_is_not_undone(team: TeamBuilder) -> None:
     assert laptop.people.take_changes().statements == []
 
 
+@pytest.mark.promise("team-members")
 def test_entry_is_attributed_only_to_a_person_who_owns_its_device(
     team: TeamBuilder,
 ) -> None:
@@ -202,6 +203,7 @@ def test_person_field_of_an_entry_cannot_be_used_for_impersonation_outside_a_tea
     assert people.sender_of(carl, OWNER, bert) == team.person("carl")
 
 
+@pytest.mark.promise("team-members")
 def test_handle_assigned_by_the_roster_wins_over_an_earlier_self_chosen_one(
     team: TeamBuilder,
 ) -> None:

@@ -253,6 +253,7 @@ def test_maximum_size_batch_with_invalid_entries_parses_but_fails_verification(
 # --- Signatures -----------------------------------------------------------------------
 
 
+@pytest.mark.promise("key-holders")
 def test_only_the_author_can_sign_or_split_a_batch() -> None:
     """A node that accepted half of a batch could never accept the complete batch."""
     other_key = Ed25519PrivateKey.generate()

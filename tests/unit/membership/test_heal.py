@@ -197,6 +197,7 @@ def test_node_joins_through_an_unknown_sender_only_if_it_knows_no_members() -> N
     assert not node_in_cluster.receive(ping_from(BOB)).push_pulls()
 
 
+@pytest.mark.promise("partitions")
 @pytest.mark.parametrize(
     ("remote_members", "eves_incarnation"),
     [

@@ -2,6 +2,7 @@
 
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -148,6 +149,7 @@ def test_member_that_responds_at_its_old_address_keeps_its_name() -> None:
     assert len(node.effects.warnings()) == 1
 
 
+@pytest.mark.promise("names")
 def test_name_moves_to_a_new_address_if_the_old_address_does_not_respond() -> None:
     """
     The alive message for the new address is accepted despite its lower incarnation.

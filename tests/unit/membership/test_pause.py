@@ -149,6 +149,7 @@ def test_pause_report_cancels_a_death_check_in_progress() -> None:
     assert node.status_after(5, BOB) is Status.SUSPECT
 
 
+@pytest.mark.promise("key-holders")
 def test_repeated_pause_reports_are_not_forwarded_and_do_not_extend_the_limit() -> None:
     node = node_that_suspects_bob()
 

@@ -402,6 +402,7 @@ def ack_probes(node: Harness, transports: list[str]) -> b.Effects:
     return node.effects
 
 
+@pytest.mark.promise("detection")
 def test_member_that_acks_only_over_tcp_stays_alive_and_causes_one_warning() -> None:
     node, _ = start_probing(BOB)
     # Two failures in a row could be ordinary packet loss.

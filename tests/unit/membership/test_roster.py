@@ -1,5 +1,6 @@
 """Tests for the member list in a team, which follows the roster."""
 
+import pytest
 from msgspec.structs import replace
 
 from gossipchat.effects import MemberForgotten, RequestRejected, RosterChanged, WantLink
@@ -68,6 +69,7 @@ def alias(name: str, of: str, incarnation: int = 1) -> Alive:
     return alive(name, incarnation, meta=signed_meta(name, private_key_of(of)))
 
 
+@pytest.mark.promise("team-members")
 def test_members_whose_key_is_not_on_the_roster_are_ignored() -> None:
     node = team_node("bert")
 
@@ -79,6 +81,7 @@ def test_members_whose_key_is_not_on_the_roster_are_ignored() -> None:
     assert effects.counters() == ["dropped.not_on_roster"]
 
 
+@pytest.mark.promise("removal")
 def test_removed_device_is_permanently_forgotten_instead_of_being_declared_dead() -> (
     None
 ):
@@ -114,6 +117,7 @@ def test_stored_member_that_is_not_on_the_roster_is_not_restored() -> None:
     assert node.membership.names() == sorted(["bert", ME])
 
 
+@pytest.mark.promise("team-members")
 def test_number_of_member_names_per_device_key_is_limited() -> None:
     node = team_node("bert")
 
@@ -122,6 +126,7 @@ def test_number_of_member_names_per_device_key_is_limited() -> None:
     assert len(node.membership.names()) == 1 + MAX_NAMES_PER_DEVICE
 
 
+@pytest.mark.promise("team-members")
 def test_device_cannot_claim_the_address_of_another_live_device() -> None:
     node = team_node("bert", "mallory")
 
@@ -134,6 +139,7 @@ def test_device_cannot_claim_the_address_of_another_live_device() -> None:
     assert node.status("bert") is Status.ALIVE
 
 
+@pytest.mark.promise("team-members")
 def test_device_that_proves_its_address_evicts_a_member_that_falsely_uses_it() -> None:
     node = restarted_with("bert", roster=roster_of("bert", "mallory"))
     node.receive(replace(signed_alive("mallory"), address=address_of("bert")))

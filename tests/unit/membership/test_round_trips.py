@@ -165,6 +165,7 @@ def test_number_of_concurrent_round_trip_measurements_is_limited() -> None:
     )
 
 
+@pytest.mark.promise("key-holders")
 def test_member_that_delays_its_acks_stretches_only_its_own_timeouts() -> None:
     """
     Bob delays his acks more and more. Joe is a Serf agent whose round-trip time has

@@ -36,6 +36,7 @@ def surviving_connections(hosts: Iterable[str]) -> list[int]:
     return [connection.address.port for connection in net.connections]
 
 
+@pytest.mark.promise("strangers")
 @pytest.mark.parametrize(
     "host_template",
     ["198.51.100.7", "2001:db8:0:7::{:x}"],
@@ -52,6 +53,7 @@ def test_connection_flood_from_one_address_evicts_only_its_own_connections(
     assert surviving_connections([OTHER_HOST, *flood]) == [0, *range(985, 1000)]
 
 
+@pytest.mark.promise("strangers")
 def test_connection_flood_from_many_addresses_evicts_no_members_connections() -> None:
     """The member has two connections, which is more than any of the attacking hosts."""
     flood = [f"198.51.{number // 256}.{number % 256}" for number in range(998)]

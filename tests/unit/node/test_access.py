@@ -73,6 +73,7 @@ class SharedNode:
         return {message.text for message in messages if message.text}
 
 
+@pytest.mark.promise("private-rooms")
 def test_account_invited_without_history_cannot_read_earlier_messages() -> None:
     shared = SharedNode()
     shared.invite(shared.alice, shared.eve, history=False)
@@ -142,6 +143,7 @@ def test_account_cannot_pass_on_the_keys_of_history_that_it_cannot_read() -> Non
         shared.invite(shared.eve, shared.node.remote("bob").view, history=True)
 
 
+@pytest.mark.promise("private-rooms")
 def test_history_cannot_be_obtained_through_an_inviter_who_lacks_it() -> None:
     shared = SharedNode()
     bob = shared.node.remote("bob").view
@@ -170,6 +172,7 @@ def test_account_that_has_filled_the_node_with_rooms_cannot_create_more() -> Non
     assert not shared.eve.can_read(shared.room)
 
 
+@pytest.mark.promise("sessions")
 def test_account_cannot_flood_the_log_with_renames() -> None:
     shared = SharedNode()
     people = shared.node.people
@@ -183,6 +186,7 @@ def test_account_cannot_flood_the_log_with_renames() -> None:
     assert people.rename(shared.eve.id, handle="eva").nick == "eva"
 
 
+@pytest.mark.promise("sessions")
 def test_guest_cannot_hide_messages_sent_before_they_became_an_operator() -> None:
     shared = SharedNode()
     node = shared.node

@@ -127,6 +127,7 @@ async def test_sessions_and_revocations_survive_a_restart(host: Host) -> None:
     assert not host.accepts(phone)
 
 
+@pytest.mark.promise("sessions")
 async def test_secrets_are_stored_only_as_hashes_in_a_private_file(host: Host) -> None:
     carl = await host.accounts.add("carl", "correct horse")
     secrets = [
@@ -211,6 +212,7 @@ async def test_owner_cannot_be_removed(host: Host) -> None:
         await host.accounts.remove(host.owner)
 
 
+@pytest.mark.promise("sessions")
 async def test_login_that_was_checked_before_a_revocation_cannot_open_a_session(
     host: Host,
 ) -> None:
@@ -272,6 +274,7 @@ async def test_revoked_session_cannot_finish_creating_credentials(host: Host) ->
         await host.accounts.create_irc_password(host.owner, "", creator=phone.session)
 
 
+@pytest.mark.promise("sessions")
 async def test_session_expires_after_90_days_without_use(host: Host) -> None:
     idle, _ = await host.sign_in_browser(host.owner)
     used, login = await host.sign_in_browser(host.owner)

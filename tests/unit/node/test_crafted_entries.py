@@ -50,6 +50,7 @@ def crafted(node: FakeNode, *bodies: SendableBody, epoch: int = 50) -> Batch:
     return Author(identity_of("mallory"), epoch).compose(entries)
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("is_edit", [True, False])
 def test_edit_or_deletion_of_another_nodes_message_reaches_no_client(
     is_edit: bool,

@@ -131,6 +131,7 @@ def test_data_dir_may_be_writable_by_our_group_but_not_by_others(
         lock_data_dir(tmp_path)
 
 
+@pytest.mark.promise("strangers")
 @requires_other_users
 def test_data_dir_owned_by_another_user_is_rejected(tmp_path: Path) -> None:
     """The owner of a directory can replace every file in it."""

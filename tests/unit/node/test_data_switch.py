@@ -34,6 +34,7 @@ def contents(directory: Path) -> dict[str, str]:
     return {str(path.relative_to(directory)): path.read_text() for path in files}
 
 
+@pytest.mark.promise("team-recovery")
 @pytest.mark.parametrize("moves_before_crash", range(MOVE_COUNT + 1))
 def test_committed_team_join_or_leave_is_completed_after_a_crash_at_any_step(
     tmp_path: Path, moves_before_crash: int

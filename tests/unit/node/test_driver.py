@@ -2,6 +2,7 @@
 
 from typing import Any
 
+import pytest
 from twisted.internet.defer import Deferred
 from twisted.internet.selectreactor import SelectReactor
 from twisted.internet.task import Clock
@@ -232,6 +233,7 @@ class WallClockReactor(SelectReactor):
         """Open no sockets, since no other thread needs to wake this reactor."""
 
 
+@pytest.mark.promise("clocks")
 def test_setting_the_wall_clock_does_not_affect_delayed_calls() -> None:
     """Calls scheduled before the switch to a monotonic clock are unaffected too."""
     reactor: Any = WallClockReactor()

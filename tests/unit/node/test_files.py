@@ -125,6 +125,7 @@ def test_file_message_supports_replies_and_caption_edits_and_survives_a_crash(
     assert parent.excerpt == (Text("empty.txt"),)
 
 
+@pytest.mark.promise("files")
 def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
     devices: Devices,
 ) -> None:
@@ -158,6 +159,7 @@ def test_other_people_on_the_node_cannot_reach_a_file_that_they_may_not_read(
     assert not seen
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize("is_complete", [True, False])
 def test_deletion_from_a_linked_device_removes_complete_and_partial_copies(
     devices: Devices, is_complete: bool
@@ -213,6 +215,7 @@ def test_deletion_is_completed_after_a_crash(devices: Devices) -> None:
     assert count_files(devices.bert) == 0
 
 
+@pytest.mark.promise("files")
 def test_deleting_a_forged_copy_of_an_attachment_keeps_the_original_file(
     devices: Devices,
 ) -> None:
@@ -232,6 +235,7 @@ def test_deleting_a_forged_copy_of_an_attachment_keeps_the_original_file(
         assert result_of(read_file(device.owner, sent)) == CONTENT
 
 
+@pytest.mark.promise("files")
 def test_file_without_a_log_entry_is_refused(devices: Devices) -> None:
     sent = result_of(send_file(devices.laptop.owner, LOBBY, CONTENT))
 

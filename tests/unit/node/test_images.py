@@ -48,6 +48,7 @@ def color_at(image: Image.Image, x: float, y: float) -> object:
     return pytest.approx(pixel, abs=12)
 
 
+@pytest.mark.promise("files")
 @pytest.mark.parametrize(
     ("image_format", "orientation", "size"),
     [
@@ -170,6 +171,7 @@ def test_removing_metadata_changes_no_pixel_and_tolerates_truncation(
         assert PLACE.encode() not in without_metadata(original[:length], image_format)
 
 
+@pytest.mark.promise("files")
 def test_huge_image_is_sent_without_a_preview(node: FakeNode) -> None:
     bomb = decompression_bomb()
 

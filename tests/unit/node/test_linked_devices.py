@@ -94,6 +94,7 @@ def test_restarting_devices_writes_nothing_to_the_log(team: Devices) -> None:
 # --- Direct messages ------------------------------------------------------------------
 
 
+@pytest.mark.promise("theft")
 def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> None:
     phone = team.link("phone")
     tablet = team.link("tablet")
@@ -111,6 +112,7 @@ def test_direct_message_is_encrypted_for_current_devices_only(team: Devices) -> 
     assert team.laptop.texts(phone.direct(team.bert)) == ["hello", "hi"]
 
 
+@pytest.mark.promise("team-recovery")
 @pytest.mark.parametrize("keys_first", [False, True])
 def test_new_device_gets_earlier_messages_without_meeting_the_first_device(
     team: Devices, *, keys_first: bool
@@ -218,6 +220,7 @@ def test_second_linked_device_passes_message_keys_on_to_a_third(team: Devices) -
     assert tablet.entry(first).is_erased
 
 
+@pytest.mark.promise("theft")
 def test_keys_of_a_hosted_account_are_not_shared_with_a_linked_device(
     team: Devices,
 ) -> None:
@@ -347,6 +350,7 @@ def test_linked_device_cannot_delete_a_message_until_it_has_the_deletion_secret(
     assert phone.entry(message).is_erased
 
 
+@pytest.mark.promise("theft")
 def test_removed_device_cannot_erase_messages_even_through_an_accomplice(
     team: Devices,
 ) -> None:
@@ -383,6 +387,7 @@ def test_removed_device_cannot_erase_messages_even_through_an_accomplice(
         assert phone.entry(id).is_erased
 
 
+@pytest.mark.promise("theft")
 @pytest.mark.parametrize("is_unlinked_again", [False, True])
 def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     team: Devices, is_unlinked_again: bool
@@ -424,6 +429,7 @@ def test_member_who_links_a_stolen_device_cannot_erase_or_edit_its_messages(
     assert laptop.texts(LOBBY) == ["from the phone"]
 
 
+@pytest.mark.promise("theft")
 def test_deletion_secret_is_not_reused_after_a_device_removal_is_undone(
     team: Devices,
 ) -> None:
@@ -654,6 +660,7 @@ def test_person_with_one_device_writes_no_entries_to_sync_devices(
     assert laptop.handovers_written() == 0
 
 
+@pytest.mark.promise("theft")
 def test_read_marker_from_a_removed_device_does_not_apply_to_later_messages(
     team: Devices,
 ) -> None:

@@ -189,6 +189,7 @@ def test_status_warning_is_listed_for_as_long_as_it_applies(
         assert expected in warning
 
 
+@pytest.mark.promise("nat")
 def test_members_that_fail_and_return_together_are_logged_in_a_few_lines() -> None:
     """In each of two partitions, 50 members become suspect, die and return."""
     clock = Clock()

@@ -151,6 +151,7 @@ def test_removed_devices_with_only_valid_entries_cause_no_work_after_a_restart(
         assert read_restricted_devices(connection) == ()
 
 
+@pytest.mark.promise("removal")
 def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     team: InlineTeam,
 ) -> None:
@@ -169,6 +170,7 @@ def test_node_stores_no_new_entries_from_a_device_after_its_removal(
     assert anna.closed_links == []
 
 
+@pytest.mark.promise("removal")
 def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_removal(
     team: InlineTeam,
 ) -> None:
@@ -188,6 +190,7 @@ def test_thief_cannot_alter_the_history_that_a_newcomer_fetches_after_the_remova
     assert len(erik.peer.replication.feeds_of(rewrite.feed)) == 1
 
 
+@pytest.mark.promise("removal")
 @pytest.mark.parametrize("forks", [1, MAX_BRANCHES + 1])
 @pytest.mark.parametrize("has_real_entries", [True, False])
 def test_forks_received_before_a_removal_are_replaced_by_the_real_history(
@@ -441,6 +444,7 @@ def vandalized(team: InlineTeam) -> InlineTeam:
     return team
 
 
+@pytest.mark.promise("removal")
 def test_removal_discards_later_entries_everywhere_and_after_a_restart(
     vandalized: InlineTeam,
 ) -> None:
@@ -658,6 +662,7 @@ def test_receipts_stop_counting_a_removed_device(team: InlineTeam) -> None:
 # --- Discarding what arrived after a time ---------------------------------------------
 
 
+@pytest.mark.promise("team-members")
 def test_removal_discards_by_arrival_time_whatever_date_an_entry_claims(
     team: InlineTeam,
 ) -> None:

@@ -1,5 +1,7 @@
 """Tests that an attacker cannot make descriptions of roster changes misleading."""
 
+import pytest
+
 from gossipchat.identity.roster.changes import sign_device_list
 from gossipchat.identity.roster.edits import RosterEdit
 from gossipchat.node.team.roster_text import RosterText
@@ -14,6 +16,7 @@ def text_on_owners_node(team: TeamBuilder, **device_names: str) -> RosterText:
     return RosterText(team.roster, node.people)
 
 
+@pytest.mark.promise("theft")
 def test_device_name_cannot_forge_text_in_the_description_of_a_roster_change() -> None:
     team = TeamBuilder.of("anna", "bert", admins=["bert"])
     invitation = team.invite("carl", by="bert")
@@ -27,6 +30,7 @@ def test_device_name_cannot_forge_text_in_the_description_of_a_roster_change() -
     assert f"({team.device('bert').hex()[:16]}). Gives access to" in details
 
 
+@pytest.mark.promise("theft")
 def test_leave_request_description_reveals_a_device_planted_in_the_request() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.link("planted", to="bert")
@@ -41,6 +45,7 @@ def test_leave_request_description_reveals_a_device_planted_in_the_request() -> 
     assert "planted" in text_on_owners_node(team).statement(request)
 
 
+@pytest.mark.promise("removal")
 def test_report_warns_that_a_device_may_have_signed_a_change_after_its_removal() -> (
     None
 ):

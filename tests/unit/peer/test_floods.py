@@ -373,6 +373,7 @@ def test_memory_flood_test_covers_every_kind_of_message() -> None:
     assert set(ROOM_BODIES) == set(bodies.MessageKind) - {bodies.MessageKind.VOID}
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
 def test_memory_that_a_flood_really_uses_is_covered_by_a_limit(kind: str) -> None:

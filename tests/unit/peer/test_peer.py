@@ -137,6 +137,7 @@ def test_packet_is_split_among_state_machines_and_unknown_parts_are_counted() ->
     assert node.replication.received[1:] == [valid]
 
 
+@pytest.mark.promise("names")
 def test_identity_key_of_a_renamed_node_resolves_to_its_current_name() -> None:
     """
     The member record with the old name is declared dead and later forgotten, which must

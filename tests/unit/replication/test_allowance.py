@@ -2,6 +2,8 @@
 
 from random import Random
 
+import pytest
+
 from gossipchat.effects import BatchesNotPersisted
 from gossipchat.log.feed import Feed
 from gossipchat.memory import MIB
@@ -41,6 +43,7 @@ def has_requested(node: ReplicationHarness) -> bool:
     return any(isinstance(frame, Want) for _, frame in node.drain_all())
 
 
+@pytest.mark.promise("limits")
 def test_author_is_paused_at_the_allowance_and_resumes_as_it_grows() -> None:
     node = ReplicationHarness(1, allowance_bytes=THREE_BATCHES)
 
@@ -107,6 +110,7 @@ def test_flood_of_feeds_uses_up_only_its_own_authors_allowance() -> None:
     assert node.core.contiguous_end(FEED) == 6
 
 
+@pytest.mark.promise("limits")
 def test_known_device_keeps_writing_after_invented_identities_fill_max_feeds() -> None:
     node = ReplicationHarness(1, max_feeds=5)
     node.receive_batches(1, BATCHES[0])

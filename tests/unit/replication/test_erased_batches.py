@@ -43,6 +43,7 @@ def test_erased_and_intact_copies_of_a_batch_are_treated_as_duplicates_not_a_for
     assert not node.effects_of(EndLink)
 
 
+@pytest.mark.promise("erasure")
 def test_peer_that_omits_a_message_body_is_disconnected_and_another_supplies_it() -> (
     None
 ):

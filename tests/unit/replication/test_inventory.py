@@ -73,6 +73,7 @@ def test_digest_does_not_depend_on_how_the_stored_batches_arrived(
     assert (digest(node) == digest_of_all) == (persisted_count == len(batches))
 
 
+@pytest.mark.promise("limits")
 @pytest.mark.parametrize(
     ("batches", "settings", "reason"),
     [
@@ -230,6 +231,7 @@ def test_feed_with_too_many_branches_gets_no_new_ones_but_everything_else_flows(
     assert node.batches_sent(2) == later
 
 
+@pytest.mark.promise("restores")
 def test_device_that_forks_in_each_of_its_feeds_loses_nothing() -> None:
     """A snapshot is restored every month for ten years, and the user writes offline."""
     batches = []

@@ -74,6 +74,7 @@ FLOODS: dict[str, Callable[[int], Frame]] = {
 """For each kind of flood, a function that builds its nth frame."""
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("kind", FLOODS)
 def test_state_stops_growing_when_a_neighbor_floods_frames_and_never_reads(
     kind: str,
@@ -91,6 +92,7 @@ def test_state_stops_growing_when_a_neighbor_floods_frames_and_never_reads(
     assert sizes[2] <= max(sizes[:2]) + 20, sizes
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("kind", ["haves", "announcements", "wants"])
 def test_flooding_over_more_links_does_not_use_more_memory(kind: str) -> None:
     """All links share one limit, because an attacker can invent many members."""

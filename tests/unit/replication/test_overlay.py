@@ -189,6 +189,7 @@ def test_relayed_members_are_not_dialed_and_do_not_count_toward_the_link_target(
     assert node.effects_of(EndLink) == []
 
 
+@pytest.mark.promise("relays")
 def test_links_from_relayed_members_have_a_limit_of_their_own() -> None:
     node = ReplicationHarness(max_relay_links=20)
     node.update_members(*range(1, 30))

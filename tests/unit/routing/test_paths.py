@@ -75,6 +75,7 @@ def test_packet_between_reachable_members_is_unchanged_even_if_they_are_linked()
     assert node.send(R1) == [SendPacket(R1.address, (PART,))]
 
 
+@pytest.mark.promise("nat")
 def test_packet_for_a_relayed_member_goes_through_both_of_its_relays() -> None:
     node = laptop()
     assert node.hops(node.send(BOB)) == ["r1", "r2"]
@@ -99,6 +100,7 @@ def test_relayed_node_never_uses_udp_to_reach_a_reachable_member() -> None:
     assert node.hops(node.send(reachable("server"))) == ["r1", "r2"]
 
 
+@pytest.mark.promise("nat")
 def test_member_on_the_same_lan_is_reached_without_any_relay() -> None:
     """The member was restored from disk, so it is listed as dead."""
     node = RoutingHarness.behind_nat()
@@ -136,6 +138,7 @@ def test_unknown_member_is_answered_through_the_relay_that_forwarded_its_ping() 
     assert node.hops(node.send(stranger)) == ["r2"]
 
 
+@pytest.mark.promise("relays")
 @pytest.mark.parametrize("has_key", [True, False])
 def test_invented_member_cannot_take_over_a_relayed_address(has_key: bool) -> None:
     node = laptop()
@@ -174,6 +177,7 @@ def test_renamed_member_keeps_its_route_when_its_previous_name_is_forgotten() ->
     assert node.hops(node.receive("anna", routed("anna", "bob"))) == ["bob"]
 
 
+@pytest.mark.promise("relays")
 def test_peer_that_poses_as_a_relay_does_not_displace_the_real_relays() -> None:
     node = laptop()
     node.link("mallory")
@@ -196,6 +200,7 @@ def test_only_the_first_copy_of_a_packet_is_delivered() -> None:
     assert second == []
 
 
+@pytest.mark.promise("relays")
 def test_malicious_relay_cannot_suppress_the_copy_from_the_other_relay() -> None:
     node = laptop()
 
@@ -271,6 +276,7 @@ def test_relayed_address_belongs_only_to_the_key_that_it_is_derived_from(
 # --- Forwarding -----------------------------------------------------------------------
 
 
+@pytest.mark.promise("relays")
 @pytest.mark.parametrize(
     ("packet", "expected"),
     [
@@ -291,6 +297,7 @@ def test_relay_forwards_only_first_hop_packets_addressed_to_a_member(
     assert node.hops(node.receive("anna", packet)) == expected
 
 
+@pytest.mark.promise("relays")
 @pytest.mark.parametrize(
     ("sender", "target", "expected"),
     [("r1", "bob", ["bob"]), ("r1", "r2", []), ("stranger", "bob", [])],
@@ -305,6 +312,7 @@ def test_datagram_is_forwarded_only_from_a_member_and_only_over_a_link(
     assert node.hops(output) == expected
 
 
+@pytest.mark.promise("relays")
 def test_packet_nested_in_another_packet_is_dropped() -> None:
     inner = memberlist.encode(DatagramMessage(key_of("r1"), routed("r1", "bob")))
 

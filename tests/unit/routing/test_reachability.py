@@ -77,6 +77,7 @@ def test_reachable_node_joins_without_waiting_and_never_retests_reachability() -
     assert node.advance(3600) == []
 
 
+@pytest.mark.promise("nat")
 def test_node_behind_nat_changes_address_and_links_to_the_seed_before_joining() -> None:
     node = RoutingHarness()
     node.answer_test(request_join(node), "seed", connects=False)
@@ -173,6 +174,7 @@ def test_unanswered_reachability_test_is_repeated_every_three_seconds_after_slee
     assert len(node.advance(30).of(OpenStream)) == 10
 
 
+@pytest.mark.promise("nat")
 def test_partition_does_not_make_a_node_relayed() -> None:
     node = node_in_office()
     node.learn(replace(COLLEAGUE, status=Status.DEAD))
@@ -283,6 +285,7 @@ def test_node_configured_as_reachable_joins_without_a_reachability_test() -> Non
     assert RoutingHarness(Reachable.YES).handle(JOIN) == [PassUp(JOIN)]
 
 
+@pytest.mark.promise("relays")
 @pytest.mark.parametrize(
     ("host", "is_believed"), [("203.0.113.1", True), ("10.9.9.9", False)]
 )
@@ -328,6 +331,7 @@ def test_only_the_member_that_failed_to_connect_can_prove_a_node_reachable_again
     assert output.of(AddressChanged) == [AddressChanged(LAN_ADDRESS)]
 
 
+@pytest.mark.promise("nat")
 @pytest.mark.parametrize(
     "event", [AddressChanged(Address("192.168.7.7", 7946)), Stalled(3600.0)]
 )
@@ -368,6 +372,7 @@ def test_new_address_is_announced_only_after_a_reachability_test_or_a_timeout(
     assert [change.address for change in output.of(AddressChanged)] == [expected]
 
 
+@pytest.mark.promise("relays")
 def test_node_limits_its_concurrent_connections_for_reachability_tests() -> None:
     node = RoutingHarness()
     request = Ping(1, NO_NAME, source=SEED.address, source_node=REQUEST_MARKER)

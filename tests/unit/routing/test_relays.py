@@ -56,6 +56,7 @@ def test_relays_are_announced_once_and_are_not_replaced_while_they_work() -> Non
     assert not output.of(CloseLink)
 
 
+@pytest.mark.promise("nat")
 def test_lost_relay_is_redialed_and_then_replaced() -> None:
     node = RoutingHarness.behind_nat("r1", "r2")
     node.learn(reachable("spare"))
@@ -72,6 +73,7 @@ def test_lost_relay_is_redialed_and_then_replaced() -> None:
     assert len(RouteTag.parse(change.route).relays) == 2
 
 
+@pytest.mark.promise("nat")
 def test_relay_that_ignores_keepalives_is_replaced() -> None:
     node = RoutingHarness.behind_nat("r1", "r2")
     node.learn(reachable("spare"))
@@ -105,6 +107,7 @@ def test_long_redial_delay_is_cut_short_when_the_last_relay_is_lost() -> None:
     assert "r1" in node.advance(1).dials()
 
 
+@pytest.mark.promise("nat")
 def test_links_are_reopened_when_the_host_changes_networks() -> None:
     node = RoutingHarness.behind_nat("r1", "r2")
     node.advance(10)

@@ -1,5 +1,6 @@
 """Tests for routing in a team."""
 
+import pytest
 from msgspec.structs import replace
 
 from gossipchat.effects import RosterChanged
@@ -8,6 +9,7 @@ from testbed.team_builder import TeamBuilder
 from tests.unit.routing.builders import RoutingHarness, key_of, routed
 
 
+@pytest.mark.promise("removal")
 def test_packet_from_a_removed_device_is_dropped_even_if_a_relay_forwards_it() -> None:
     team = TeamBuilder.of("anna")
     devices = dict.fromkeys(map(key_of, ["me", "hub", "bert"]), team.person("anna"))

@@ -1,5 +1,6 @@
 """Tests for a reachable node whose firewall blocks UDP."""
 
+import pytest
 from msgspec.structs import replace
 
 from gossipchat.effects import Notify
@@ -46,6 +47,7 @@ def receive_tcp_pings(node: RoutingHarness, count: int, sender: Member = BOB) ->
     return output
 
 
+@pytest.mark.promise("detection")
 def test_node_with_blocked_udp_keeps_its_address_and_uses_relays_until_udp_works() -> (
     None
 ):

@@ -244,6 +244,7 @@ class History:
         return endings is not None and position <= max(endings, default=position)
 
 
+@pytest.mark.promise("team-members")
 @settings(max_examples=30, deadline=None)
 @given(st.integers(0, 2**32))
 def test_verdicts_do_not_depend_on_timestamps_or_on_the_order_of_arrival(
@@ -287,6 +288,7 @@ def test_verdicts_do_not_depend_on_timestamps_or_on_the_order_of_arrival(
 # --- Appointments ---------------------------------------------------------------------
 
 
+@pytest.mark.promise("team-members")
 @pytest.mark.parametrize("authority", [None, AS_MEMBER, b"made up"])
 def test_actions_of_an_ordinary_member_are_neither_applied_nor_delivered(
     authority: bytes | None,
@@ -373,6 +375,7 @@ def test_demoted_admin_cannot_act_in_a_fork_before_the_cutoff(
     assert bans_on(node) == {"shared", "real", "last"}
 
 
+@pytest.mark.promise("team-members")
 @pytest.mark.parametrize("name", ["ann", "bob"])
 def test_gap_below_the_cutoff_does_not_let_a_former_moderator_go_on(name: str) -> None:
     """The moderator skips ahead in good time, and later fills the gap with actions."""
@@ -430,6 +433,7 @@ def test_only_admins_can_change_operators(step: str) -> None:
 # --- Removals and retention -----------------------------------------------------------
 
 
+@pytest.mark.promise("team-members")
 @pytest.mark.parametrize("has_expired", [False, True])
 def test_removal_undoes_discarded_actions_and_those_of_their_appointees(
     has_expired: bool,

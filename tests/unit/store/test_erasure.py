@@ -175,6 +175,7 @@ def test_node_that_cannot_decrypt_erases_the_message_and_its_edits(
     assert store.messages() == []
 
 
+@pytest.mark.promise("erasure")
 @pytest.mark.parametrize("is_same_write", [False, True])
 def test_body_that_arrives_after_its_deletion_is_never_written(
     store: BlockingStore, is_same_write: bool
@@ -333,6 +334,7 @@ def test_repaired_batch_does_not_bring_a_deleted_body_back(
     assert_is_erased_from_files(store)
 
 
+@pytest.mark.promise("erasure")
 def test_erasing_many_batches_continues_in_the_background_after_a_restart(
     store: BlockingStore,
 ) -> None:

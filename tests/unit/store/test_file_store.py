@@ -112,6 +112,7 @@ def test_partial_download_resumes_after_a_restart_and_corruption_is_not_served(
     assert disk.store.read_range(file, KEY, 0, 1) is None
 
 
+@pytest.mark.promise("files")
 def test_member_who_uploads_ten_times_the_quota_displaces_only_their_own_files(
     disk: Disk,
 ) -> None:
@@ -152,6 +153,7 @@ def test_download_evicts_the_least_recently_used_download_before_any_replica(
     assert [evicted.file for evicted in disk.evicted] == [unused, used, replicas[0]]
 
 
+@pytest.mark.promise("files")
 def test_download_of_a_huge_file_cannot_evict_all_replicas_and_uploads(
     disk: Disk,
 ) -> None:
@@ -222,6 +224,7 @@ def test_file_that_cannot_fit_in_the_quota_evicts_no_other_files(disk: Disk) -> 
     assert not disk.evicted
 
 
+@pytest.mark.promise("files")
 def test_files_are_refused_if_free_space_is_below_the_minimum(disk: Disk) -> None:
     file, blocks = encrypted(b"partial")
     disk.store.open_download(file, LOCK, SpacePurpose.REPLICA)

@@ -306,6 +306,7 @@ def removed_operator_attack() -> tuple[list[Node], list[Batch]]:
 HONEST = ["honest one", "honest two", "of cat", "without bob"]
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("forged_first", [False, True])
 def test_backdated_entries_from_a_removed_member_are_rejected(
     forged_first: bool,
@@ -369,6 +370,7 @@ def test_demoted_operator_cannot_remove_more_members() -> None:
     assert ann.members() == "ann bob dan"
 
 
+@pytest.mark.promise("private-rooms")
 def test_actions_are_valid_only_if_taken_before_the_member_left_the_room() -> None:
     ann, bob, cat, _, eve = family(
         "ann mode +o bob; sync; bob invite dan; bob say goodbye; sync"
@@ -380,6 +382,7 @@ def test_actions_are_valid_only_if_taken_before_the_member_left_the_room() -> No
     assert cat.texts() == ["goodbye"]
 
 
+@pytest.mark.promise("private-rooms")
 def test_member_who_left_gets_no_new_keys_even_if_no_operator_is_online() -> None:
     _, bob, cat, *_ = family("bob say hello; cat say hi; sync")
 
@@ -648,6 +651,7 @@ def test_renames_and_restarts_do_not_affect_bans_ranks_or_room_membership() -> N
         play("bob say I am the new bob", *nodes)
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("clock_offset_hours", [0, -2])
 @pytest.mark.parametrize("shares_history", [False, True])
 def test_known_handle_with_a_new_key_cannot_be_invited_until_the_key_is_accepted(
@@ -672,6 +676,7 @@ def test_known_handle_with_a_new_key_cannot_be_invited_until_the_key_is_accepted
     assert impostor.texts() == (["the code is 4711"] if shares_history else [])
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize(
     ("action", "text"),
     [
@@ -697,6 +702,7 @@ def test_removed_account_immediately_loses_its_rights(action: str, text: str) ->
     assert ann.access.view(ROOM, carl) is None
 
 
+@pytest.mark.promise("private-rooms")
 def test_node_stops_receiving_room_keys_once_it_hosts_no_member_of_the_room() -> None:
     ann, _, _, dan, _ = family()
     carl = dan.add_account("carl")
@@ -823,6 +829,7 @@ def test_forged_second_invitation_does_not_hide_an_existing_members_messages() -
     assert ann.texts() == ["hello"]
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("role", ["-o", "+o"])
 @pytest.mark.parametrize("leaves_first", [False, True])
 def test_kicked_member_cannot_return(role: str, leaves_first: bool) -> None:
@@ -1171,6 +1178,7 @@ def test_node_loads_earlier_kicks_from_disk_when_it_is_invited_to_a_room() -> No
     assert dan.members() == ann.members() == "ann cat dan"
 
 
+@pytest.mark.promise("key-holders")
 @pytest.mark.parametrize("attacker", ["bob", "cat", "eve"])
 def test_flood_in_a_room_does_not_stop_its_operators_from_removing_members(
     attacker: str,

@@ -34,6 +34,7 @@ def streamed(node: Node) -> str:
     return " ".join(message.text + "*" * message.gap for message in messages)
 
 
+@pytest.mark.promise("replies")
 @pytest.mark.parametrize("founder_asks", [False, True])
 def test_reply_waits_until_its_parent_has_been_decrypted(founder_asks: bool) -> None:
     """
@@ -51,6 +52,7 @@ def test_reply_waits_until_its_parent_has_been_decrypted(founder_asks: bool) -> 
     assert streamed(cat) == "question answer"
 
 
+@pytest.mark.promise("replies")
 def test_reply_waits_for_a_parent_that_could_not_be_written() -> None:
     """The disk is full for the parent's write, but not for the one queued behind it."""
     ann, bob, cat = Node("ann"), Node("bob"), Node("cat", config=PATIENT)

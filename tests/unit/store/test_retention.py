@@ -134,6 +134,7 @@ def test_retention_deletes_just_enough_data_from_the_authors_that_store_the_most
     assert share == 0 or removed < excess + len(sizes)
 
 
+@pytest.mark.promise("limits")
 def test_oldest_messages_are_deleted_first_even_if_they_arrived_last(
     store: BlockingStore,
 ) -> None:
@@ -270,6 +271,7 @@ def test_age_counts_from_arrival_whatever_the_senders_clock_says(
     assert store.texts() == []
 
 
+@pytest.mark.promise("clocks")
 @pytest.mark.parametrize("restarts", [False, True])
 @pytest.mark.parametrize("error_ms", [-20 * YEAR_MS, 50 * YEAR_MS])
 def test_jump_of_the_local_clock_neither_expires_messages_nor_stops_expiry(

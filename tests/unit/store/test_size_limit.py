@@ -241,6 +241,7 @@ def test_recorded_disk_usage_of_a_flood_is_at_least_half_of_its_real_size(
 # --- Floods ---------------------------------------------------------------------------
 
 
+@pytest.mark.promise("limits")
 @pytest.mark.full
 @pytest.mark.parametrize("kind", FLOODS)
 def test_flood_from_all_of_a_persons_devices_displaces_nobody_elses_history(
@@ -364,6 +365,7 @@ def test_store_says_why_it_refuses_everyone_if_max_bytes_is_too_low_for_its_room
     assert store.texts() == ["local"]
 
 
+@pytest.mark.promise("limits")
 def test_store_reports_that_it_is_nearly_full_before_it_deletes_anything(
     store: BlockingStore,
 ) -> None:
@@ -466,6 +468,7 @@ def test_max_bytes_setting_that_is_too_small_for_one_batch_is_rejected() -> None
 # --- Statements that grant or revoke access -------------------------------------------
 
 
+@pytest.mark.promise("limits")
 def test_room_keys_statements_and_rules_survive_the_deletion_of_their_batches(
     store: BlockingStore,
 ) -> None:
@@ -505,6 +508,7 @@ def test_room_rules_that_are_exempt_from_retention_survive_a_database_rebuild(
 # --- Erasure --------------------------------------------------------------------------
 
 
+@pytest.mark.promise("limits")
 @pytest.mark.parametrize("restarts", [False, True])
 def test_text_deleted_by_retention_is_erased_from_every_file(
     store: BlockingStore, restarts: bool

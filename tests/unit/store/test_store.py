@@ -194,6 +194,7 @@ def test_close_completes_queued_jobs_in_order_and_rejects_later_ones(
     assert not store.raw.ok
 
 
+@pytest.mark.promise("disks")
 @pytest.mark.parametrize("file_name", ["chat.db", "chat.db-wal"])
 def test_writes_fail_while_the_database_or_wal_is_missing(
     store: BlockingStore, file_name: str

@@ -171,6 +171,7 @@ def test_device_linked_after_all_messages_have_expired_still_gets_the_room() -> 
     assert office["cat"].texts() == []
 
 
+@pytest.mark.promise("private-rooms")
 def test_private_room_keys_change_when_a_device_is_removed_from_the_team() -> None:
     """
     Bob never encrypts his room key for Ann's phone, but the phone gets it from Ann's
@@ -204,6 +205,7 @@ def test_removal_from_the_team_removes_a_person_and_their_accounts_from_rooms() 
     assert bob.texts() == ["one"]
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("arrives_first", [False, True])
 def test_removing_a_stolen_device_undoes_the_thiefs_room_changes(
     arrives_first: bool,
@@ -287,6 +289,7 @@ def test_room_survives_when_its_founder_creates_a_team() -> None:
 # --- Attacks that use removals from the team ------------------------------------------
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize(
     ("before", "kick"),
     [
@@ -394,6 +397,7 @@ def test_repeated_kick_discards_what_the_member_wrote_after_the_first_kick() -> 
         assert not office[name].access.known(ROOM).roster.lapsed_endings
 
 
+@pytest.mark.promise("private-rooms")
 def test_leaving_a_room_cannot_be_undone_by_unlinking_the_device_used_to_leave() -> (
     None
 ):
@@ -410,6 +414,7 @@ def test_leaving_a_room_cannot_be_undone_by_unlinking_the_device_used_to_leave()
     assert {office[name].members() for name in ("ann", "cat")} == {"ann cat"}
 
 
+@pytest.mark.promise("private-rooms")
 def test_kicked_operator_cannot_undo_earlier_changes_by_unlinking_a_device() -> None:
     office = Office("ann mode +o bob")
     office.link("phone", to="bob")
@@ -468,6 +473,7 @@ def test_kicked_operator_cannot_forge_room_details_for_an_existing_invitation() 
     assert cat.access.snapshot_topic(ROOM) == (0, "")
 
 
+@pytest.mark.promise("private-rooms")
 @pytest.mark.parametrize("victim", ["ann", "cat"])
 def test_non_operator_cannot_make_a_new_member_accept_a_forged_invitation(
     victim: str,
@@ -496,6 +502,7 @@ def test_non_operator_cannot_make_a_new_member_accept_a_forged_invitation(
         dan.start()
 
 
+@pytest.mark.promise("private-rooms")
 def test_forged_room_details_from_a_stranger_do_not_block_the_real_invitation() -> None:
     """
     Bob, who is no longer a member, sends Dan a forged *room snapshot*, the entry that

@@ -106,6 +106,7 @@ def test_derived_device_key_is_deterministic_but_differs_by_invite_and_by_node()
     assert key != public_key_of(derive_device_key(new_key(), CODE))
 
 
+@pytest.mark.promise("admins")
 def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -> None:
     """
     An inviter who could register the newcomer's device as one of their own could later
@@ -132,6 +133,7 @@ def test_inviter_cannot_trick_a_new_person_into_joining_as_its_linked_device() -
 # --- What a forwarding member can do --------------------------------------------------
 
 
+@pytest.mark.promise("invites")
 def test_member_that_forwards_a_join_can_neither_read_nor_alter_it() -> None:
     exchange = JoinExchange(CODE, random_bytes)
     encoded = exchange.encrypt(INQUIRY)
@@ -151,6 +153,7 @@ def test_member_that_forwards_a_join_can_neither_read_nor_alter_it() -> None:
             exchange.decrypt(flipped(response, index))
 
 
+@pytest.mark.promise("invites")
 def test_someone_who_has_seen_an_invite_code_cannot_pose_as_the_inviter() -> None:
     exchange = JoinExchange(CODE, random_bytes)
     request = EncryptedJoinRequest.parse(exchange.encrypt(INQUIRY))
@@ -218,6 +221,7 @@ def test_invite_from_a_clock_that_was_far_ahead_expires_with_the_correction() ->
     assert inviter.check(invite, device, 49_500) is None
 
 
+@pytest.mark.promise("invites")
 def test_removed_device_cannot_reuse_its_invite() -> None:
     team = TeamBuilder.of("anna", "bert")
     team.remove("bert")
@@ -228,6 +232,7 @@ def test_removed_device_cannot_reuse_its_invite() -> None:
     assert reason is DenialReason.USED
 
 
+@pytest.mark.promise("invites")
 def test_only_primary_devices_can_invite_and_only_admins_can_invite_new_people() -> (
     None
 ):
@@ -258,6 +263,7 @@ def test_handle_is_refused_while_it_or_a_look_alike_is_in_use() -> None:
     assert isinstance(admit(team, "bill"), RosterStatement)
 
 
+@pytest.mark.promise("invites")
 def test_invite_cannot_readmit_or_replace_a_device_key_that_the_roster_knows() -> None:
     team = TeamBuilder.of("anna", "bert", "cleo")
     team.link("stolen", to="bert")
@@ -280,6 +286,7 @@ def test_join_application_cannot_be_altered_or_reused_in_another_request() -> No
     assert not inviter.is_authentic(replace(application, handle="eve"), b"header")
 
 
+@pytest.mark.promise("invites")
 def test_inviter_cannot_substitute_the_joiners_encryption_key() -> None:
     team = TeamBuilder()
     application = apply_to_join(offer_of(team), new_key(), ENCRYPTION_KEY, "bert", b"")

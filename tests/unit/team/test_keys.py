@@ -51,6 +51,7 @@ def key_recipients(device: Device) -> set[bytes]:
     }
 
 
+@pytest.mark.promise("removal")
 def test_new_cluster_key_is_never_sent_to_the_removed_device() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)
@@ -122,6 +123,7 @@ def test_new_cluster_key_is_adopted_even_if_it_arrives_before_the_removal() -> N
     assert bert.machine.keys[0] == key.secret
 
 
+@pytest.mark.promise("removal")
 @pytest.mark.parametrize("flaw", ["removed maker", "earlier label"])
 def test_cluster_key_that_a_removed_device_could_know_is_ignored(
     flaw: str,
@@ -157,6 +159,7 @@ def test_signed_cluster_key_is_valid_only_in_its_team_and_cannot_be_altered() ->
             ClusterKey.parse(team.team, bytes(altered))
 
 
+@pytest.mark.promise("team-members")
 def test_flood_of_ever_higher_priority_cluster_keys_causes_limited_work() -> None:
     """
     The cluster key with the lowest hash wins, so each of the 1,000 keys that arrive
@@ -181,6 +184,7 @@ def test_flood_of_ever_higher_priority_cluster_keys_causes_limited_work() -> Non
     assert anna.machine.keys == bert.machine.keys == (keys[-1].secret,)
 
 
+@pytest.mark.promise("team-members")
 def test_member_who_keeps_forcing_key_rotations_can_still_be_removed() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     network, (anna, bert, carl) = start_mesh(team)

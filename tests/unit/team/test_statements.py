@@ -135,6 +135,7 @@ def test_local_roster_change_that_cannot_be_written_has_no_effect() -> None:
     assert removal.encoded not in anna.disk.statements
 
 
+@pytest.mark.promise("team-recovery")
 def test_received_removal_takes_effect_despite_a_full_disk_and_is_written_later() -> (
     None
 ):
@@ -386,6 +387,7 @@ def test_verification_tasks_stay_small_during_a_flood_of_statements() -> None:
     assert len(large.statements) == 1
 
 
+@pytest.mark.promise("team-members")
 def test_statement_flood_from_the_devices_of_one_person_does_not_block_others() -> None:
     team = TeamBuilder.of("anna", "bert", "carl")
     phones = [f"phone{number}" for number in range(MAX_LARGE_ITEMS - 1)]
@@ -421,6 +423,7 @@ def test_burst_of_roster_queries_is_coalesced_into_two_responses() -> None:
 # --- Budgets --------------------------------------------------------------------------
 
 
+@pytest.mark.promise("team-members")
 def test_statement_floods_by_lower_or_equal_ranks_do_not_evict_any_removal() -> None:
     team = TeamBuilder.of("anna", "good", "bad", "x", "y", "z", admins=["good", "bad"])
     team.invite("v", by="good")
@@ -441,6 +444,7 @@ def test_statement_floods_by_lower_or_equal_ranks_do_not_evict_any_removal() -> 
     assert sum(map(size_of, roster.retained.values())) <= 3 * 40_000
 
 
+@pytest.mark.promise("removal")
 def test_statements_by_a_removed_admin_do_not_use_up_the_memory_budget_for_admins() -> (
     None
 ):
@@ -507,6 +511,7 @@ def test_local_statement_that_exceeds_the_memory_budget_is_rejected() -> None:
     assert "no room" in str(anna.outcomes[request])
 
 
+@pytest.mark.promise("admins")
 def test_roster_change_is_rejected_if_it_would_evict_changes_by_the_same_signer() -> (
     None
 ):

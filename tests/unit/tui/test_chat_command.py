@@ -133,6 +133,7 @@ async def test_every_piped_line_is_sent_before_the_command_exits(
     assert [message.text for message in served.node.stored_messages] == texts
 
 
+@pytest.mark.promise("restarts")
 async def test_chat_survives_a_node_restart_without_losing_or_repeating_messages(
     served: ServedNode,
 ) -> None:

@@ -31,6 +31,7 @@ def receive_stream(message: Message, key: bytes) -> Message:
     return reader.finish()
 
 
+@pytest.mark.promise("removal")
 def test_only_probe_messages_are_accepted_from_a_packet_with_a_retired_key() -> None:
     messages = (PING, Dead(incarnation=9, node=BERT, by=BERT), Ack(seq_no=2))
     parts = [encode(message) for message in messages]
@@ -43,6 +44,7 @@ def test_only_probe_messages_are_accepted_from_a_packet_with_a_retired_key() -> 
     assert retired.messages == (PING, Ack(seq_no=2))
 
 
+@pytest.mark.promise("removal")
 def test_stream_encrypted_with_a_retired_key_can_ping_but_not_push_pull() -> None:
     push_pull = PushPull(join=True, nodes=())
 

@@ -164,6 +164,7 @@ def test_client_is_told_of_its_kick_even_if_the_kick_is_queued_behind_a_flood(
     assert LOBBY not in user.rooms
 
 
+@pytest.mark.promise("key-holders")
 def test_slow_client_misses_only_the_flooders_messages_and_stays_connected(
     server: Server,
 ) -> None:

@@ -84,6 +84,7 @@ def probes(command: str, secrets: Secrets) -> list[str]:
     return lines
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize("spy", ["guest", "account", "owner"])
 def test_no_command_reveals_another_persons_conversations(spy: str) -> None:
     """The spy is an IRC operator too. Commands that end a connection come last."""
@@ -149,6 +150,7 @@ def read_everything(client: FakeClient) -> list[str]:
     return client.welcome + client.send("CAP REQ draft/chathistory", *requests)
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize("kind", ["guest", "account"])
 def test_next_holder_of_a_nick_gets_none_of_its_direct_messages(
     server: Server, kind: str

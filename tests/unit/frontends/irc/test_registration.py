@@ -18,6 +18,7 @@ from tests.unit.frontends.irc.builders import (
 REGISTER_AS_EVE = ("NICK eve", "USER eve 0 * :Eve")
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize("first_line", ["PONG x", "PASS sesame"])
 def test_client_without_an_account_is_rejected_by_default(first_line: str) -> None:
     """Neither a local connection nor the password for guests admits anyone."""

@@ -67,6 +67,7 @@ async def tab(tmp_path: Path) -> AsyncIterator[Tab]:
     await web.frontend.stopService()
 
 
+@pytest.mark.promise("files")
 async def test_invalid_upload_is_refused_before_its_body_is_read(tab: Tab) -> None:
     def check() -> None:
         too_large = tab.api.request("upload", room="lobby", name="a", size=5 << 30)

@@ -96,6 +96,7 @@ async def web(tmp_path: Path) -> AsyncIterator[WebServer]:
 # --- Access control -------------------------------------------------------------------
 
 
+@pytest.mark.promise("clients")
 @pytest.mark.parametrize("host", ["rebound.example", "localhost.evil.example", ""])
 async def test_non_local_host_header_is_rejected_on_every_path(
     web: WebServer, host: str
@@ -116,6 +117,7 @@ async def test_local_host_header_is_accepted_with_any_port(
     assert response.status == 200
 
 
+@pytest.mark.promise("clients")
 async def test_page_is_not_served_under_the_name_localhost(web: WebServer) -> None:
     """Another user who listens on [::1] would share that origin, and its session."""
     for path in ("/", "/index.html"):
@@ -142,6 +144,7 @@ async def test_websocket_requires_an_origin_that_matches_the_host(
     assert greeting["nick"] == "alice"
 
 
+@pytest.mark.promise("sessions")
 @pytest.mark.parametrize(
     "first_message",
     [
@@ -167,6 +170,7 @@ async def test_local_client_gets_no_response_until_it_has_signed_in(
     assert messages == [{"refused": "sign_in_required"}, None]
 
 
+@pytest.mark.promise("sessions")
 async def test_sign_in_link_works_only_once(web: WebServer) -> None:
     carl = await web.node.accounts.add("carl")
     link = web.node.accounts.create_sign_in_link(carl.id)
@@ -197,6 +201,7 @@ async def test_new_sign_in_link_does_not_add_a_session_for_a_signed_in_browser(
     assert accounts.redeem_link(link) is None
 
 
+@pytest.mark.promise("sessions")
 async def test_what_a_browser_created_ends_with_its_session(web: WebServer) -> None:
     accounts = web.node.accounts
     web.node.member.frontends["irc"] = "127.0.0.1:6667"
@@ -246,6 +251,7 @@ async def test_only_a_browser_on_the_nodes_computer_can_link_a_device(
     assert is_refused == (browser != "local")
 
 
+@pytest.mark.promise("sessions")
 @pytest.mark.parametrize("how", ["revoke", "remove"])
 async def test_ending_a_session_disconnects_the_tab_and_drops_its_queued_requests(
     web: WebServer, how: str
@@ -295,6 +301,7 @@ async def lan_address(web: WebServer, external_address: str) -> AsyncIterator[st
     await frontend.stopService()
 
 
+@pytest.mark.promise("sessions")
 async def test_remote_client_is_redirected_to_https(
     web: WebServer, lan_address: str
 ) -> None:
@@ -319,6 +326,7 @@ async def test_one_port_serves_http_locally_and_https_to_other_devices(
         assert greeting["nick"] == "alice"
 
 
+@pytest.mark.promise("sessions")
 async def test_network_access_to_the_web_ui_persists_across_restarts_until_disabled(
     web: WebServer, external_address: str
 ) -> None:

@@ -1,5 +1,5 @@
 """
-A second reading of docs/explanation/roster.md, to compare ``evaluate`` with.
+A second reading of docs/reference/roster-rules.md, to compare ``evaluate`` with.
 
 It shares only the statement types with the implementation. Instead of making passes
 over mutable state, it defines each term of the specification by a recursive query. It

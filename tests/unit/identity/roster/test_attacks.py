@@ -113,6 +113,7 @@ def test_member_cannot_take_over_the_history_of_a_removed_phone(team: FakeTeam) 
     assert cutoff_tips(team, phone) == team.tips[phone.device]
 
 
+@pytest.mark.promise("admins")
 @pytest.mark.parametrize("role", [ADMIN, OWNER])
 def test_admin_cannot_bring_back_someone_whom_a_higher_rank_removed(
     team: FakeTeam, role: TeamRank
@@ -225,6 +226,7 @@ def test_recovery_discards_a_forged_device_removal_instead_of_reapplying_it(
     assert cutoff_tips(team, member) == team.tips[member.device]
 
 
+@pytest.mark.promise("admins")
 def test_removing_an_admin_undoes_an_invitation_that_the_owner_had_not_yet_seen(
     team: FakeTeam,
 ) -> None:

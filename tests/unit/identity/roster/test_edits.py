@@ -145,6 +145,7 @@ def test_role_change_keeps_linked_devices(team: FakeTeam) -> None:
     assert roster.people[member.person].devices == (member, desktop)
 
 
+@pytest.mark.promise("admins")
 def test_roster_change_by_too_low_a_rank_raises_an_error_naming_the_required_rank(
     team: FakeTeam,
 ) -> None:
@@ -224,6 +225,7 @@ def test_invitation_canceled_by_a_thief_is_restored_if_that_change_is_discarded(
     assert {admin.person, colleague.person} <= roster.people.keys()
 
 
+@pytest.mark.promise("theft")
 def test_owner_can_discard_an_invitation_that_a_thief_has_concealed(
     team: FakeTeam,
 ) -> None:
@@ -292,6 +294,7 @@ def test_claiming_ownership_with_the_recovery_key_removes_the_old_owner(
     assert not any(unmet_intent(roster, void.statement) for void in roster.void)
 
 
+@pytest.mark.promise("theft")
 def test_thief_cannot_evade_removal_by_the_recovery_key_by_demoting_themselves(
     team: FakeTeam,
 ) -> None:
@@ -346,6 +349,7 @@ def test_no_retry_is_needed_when_two_admins_remove_the_same_person(
     assert unmet_intent(roster, void.statement) is None
 
 
+@pytest.mark.promise("team-members")
 def test_flood_of_void_statements_cannot_push_an_undone_removal_down_the_list(
     team: FakeTeam,
 ) -> None:

@@ -115,6 +115,7 @@ def check_seeds(seeds: range, build: Callable[[int], Trial]) -> None:
             raise
 
 
+@pytest.mark.promise("admins")
 @pytest.mark.full
 def test_roster_matches_the_reference_implementation_in_random_histories() -> None:
     check_seeds(range(CI_HISTORIES), cached_trial)

@@ -210,6 +210,7 @@ def test_name_conflict_query_is_answered_with_the_owner_of_the_name() -> None:
     assert payloads_for(b"me") == []
 
 
+@pytest.mark.promise("strangers")
 def test_query_seen_before_a_restart_cannot_be_replayed() -> None:
     """An attacker can record an encrypted packet and send it again without the key."""
     node = Harness(b.quiet_config(), local=b.local_node(last_seen_ltime=7)).start(BOB)
